@@ -1,7 +1,9 @@
 //! Inputs that ask equipment for its data. See `docs/reference/drivers.md`.
 
 mod connections;
+mod credentials;
 mod definitions;
+mod disabled;
 mod failsafe;
 mod guide;
 mod javascript;
@@ -11,6 +13,7 @@ mod outages;
 mod polling;
 mod power_limit;
 mod pseudo_terminal;
+mod register_maps;
 mod writes;
 
 use serde_json::{Value, json};

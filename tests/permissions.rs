@@ -193,6 +193,8 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/canary/promote", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/explain", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("GET", "/tidegate/v1/inputs/{name}/certificate", INPUT_READERS),
+    ("PUT DELETE", "/tidegate/v1/inputs/{name}/trust", Roles("TIDEGATE_INPUT_ADMIN+TIDEGATE_OPERATOR")),
     ("GET", "/tidegate/v1/inputs/{name}/frames", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/query", Roles("TIDEGATE_INPUT_ADMIN+TIDEGATE_OPERATOR")),
     ("GET DELETE", "/tidegate/v1/inputs/{name}/held", Roles("TIDEGATE_INPUT_ADMIN")),

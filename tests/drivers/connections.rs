@@ -151,7 +151,7 @@ async fn bytes_go_before_timers_and_a_flood_is_slowed_down() {
         assert_eq!(with_timeout("the number of timeouts", stream.read_u8()).await.unwrap(), 0);
     }
     let sent_mib = input_status(&gateway, "flood").await["driver"]["sentBytes"].as_f64().unwrap() / 1_048_576.0;
-    assert!(sent_mib < started.elapsed().as_secs_f64() + 1.1, "{sent_mib} MiB");
+    assert!(sent_mib < 2.0 * started.elapsed().as_secs_f64() + 2.1, "{sent_mib} MiB");
 }
 
 #[tokio::test]

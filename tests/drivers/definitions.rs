@@ -20,7 +20,7 @@ fn modbus_input(address: &str) -> Value {
 }
 
 /// Runs `tidegate` while the mocks keep answering. Returns its standard output, or its standard error if it fails.
-async fn run(gateway: &Gateway, line: &str, env: &[(&str, &str)]) -> Result<String, String> {
+pub(super) async fn run(gateway: &Gateway, line: &str, env: &[(&str, &str)]) -> Result<String, String> {
     let mut command = gateway.cli_command(&line.split(' ').collect::<Vec<_>>(), "");
     command.envs(env.iter().copied());
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();

@@ -11,7 +11,7 @@ use crate::harness::{Gateway, eventually};
 use crate::inputs::{INPUTS, create_input, input_status, measurements_of, upload_script};
 use crate::rules::{put_rule, wait_for_json};
 
-fn modbus_input(mock: &ModbusMock, seconds: f64, devices: &[&str]) -> Value {
+pub(super) fn modbus_input(mock: &ModbusMock, seconds: f64, devices: &[&str]) -> Value {
     let registers = json!([
         {"name": "total", "table": "holding", "address": 0, "type": "u16", "class": "counter", "missing": 65_535},
         {"name": "limit", "table": "holding", "address": 1, "type": "u16", "writable": true},

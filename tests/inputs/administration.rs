@@ -81,6 +81,7 @@ async fn inputs_are_validated_rendered_and_kept_apart_by_tenant() {
     });
     let defaults = json!({
         "name": "plugs", "self": url, "onFault": "set-aside", "createDevices": true, "maxDevices": 10_000,
+        "enabled": true,
         "quotaBytes": DEFAULT_QUOTA, "onFull": "evict-oldest", "status": status,
     });
     assert_eq!(created, with_fields(json_input("tele/+"), &defaults));
@@ -207,8 +208,8 @@ async fn set_changes_any_field_and_the_kind() {
     let url = closed_port_url();
     command(&gateway, &format!("update in --set broker.url={url} --set broker.clientId=box --set maxDevices=null"));
     let expected = format!(
-        "name: in\ntopic: #\nbroker.url: {url}\nbroker.clientId: box\nbroker.version: mqtt3.1.1\ndecoder: json\n\
-         settings: {{}}\nonFault: set-aside\ncreateDevices: true\nmaxDevices: 10000\n"
+        "name: in\nenabled: true\ntopic: #\nbroker.url: {url}\nbroker.clientId: box\nbroker.version: mqtt3.1.1\n\
+         decoder: json\nsettings: {{}}\nonFault: set-aside\ncreateDevices: true\nmaxDevices: 10000\n"
     );
     assert_contains(&command(&gateway, "show in"), &[&expected]);
 }

@@ -108,7 +108,7 @@ enum Command {
     Mqtt(MqttArgs),
     /// Manage bridges, which forward MQTT topics to and from another broker
     Bridge(BridgeArgs),
-    /// Import another broker's setup, or history from InfluxDB or a CSV file
+    /// Import another broker's setup, Modbus registers, or history from InfluxDB or a CSV file
     Import(ImportArgs),
     /// Manage inputs, which decode the payloads of devices, and show their raw messages
     Input(InputArgs),

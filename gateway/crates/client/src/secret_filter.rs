@@ -19,7 +19,8 @@ const MIN_SEARCHED_BYTES: usize = 4;
 pub struct SecretFilter(Arc<[String]>);
 
 impl SecretFilter {
-    pub(crate) fn new(secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+    /// Ignores secrets that are too short to search for.
+    pub fn new(secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let mut forms = Vec::new();
         for secret in secrets {
             let secret = secret.as_ref();
@@ -47,6 +48,17 @@ impl SecretFilter {
             if has_secret { REDACTED.to_owned() } else { word.to_owned() }
         };
         text.split(' ').map(redact_word).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Overwrites each secret with as many `*`.
+    pub fn redact_bytes(&self, bytes: &mut [u8]) {
+        for form in self.0.iter() {
+            for start in 0..bytes.len() {
+                if bytes[start..].starts_with(form.as_bytes()) {
+                    bytes[start..][..form.len()].fill(b'*');
+                }
+            }
+        }
     }
 
     pub(crate) fn redact_failure(&self, mut failure: PushFailure) -> PushFailure {

@@ -107,7 +107,8 @@ pub fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInpu
     redacted.map_or(Ok(()), |pointer| Err(no_stored_secret(&pointer[1..].replace('/', "."))))
 }
 
-fn no_stored_secret(field: &str) -> InvalidInput {
+/// The error for a `***` that stands for nothing.
+pub fn no_stored_secret(field: &str) -> InvalidInput {
     InvalidInput::new(field, format!("has {REDACTED}, but there is no stored secret to keep; give the secret itself"))
 }
 

@@ -10,7 +10,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::deferred_data::DeferredDataSource;
 use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
-use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::{DriverKey, Fingerprint, StatefulEvent};
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
 use tokio::sync::{Mutex, MutexGuard};
@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::command::remote_outbox::RemoteOutbox;
 use super::context::InputContext;
 use super::discovery::declared_topics::{DeclaredTopic, TopicDeclarer};
-use super::discovery::requests::{BIRTH_INTERVAL, BIRTH_PERIOD, BirthReceivers};
+use super::discovery::requests::{BIRTH_INTERVAL, BIRTH_PERIOD, BirthReceivers, report_timeout, request_announcement};
+use super::discovery::sessions::SessionEvent;
+use super::driver::identity;
 use super::queue::held::HeldMessage;
 use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::queue::state::QueueState;
@@ -63,10 +65,35 @@ impl Input {
         self.active().spec.quota_bytes.unwrap_or(self.context.app.config.backlog.quota_bytes)
     }
 
+    /// Fails with the reason to give to a client while the input is disabled.
+    pub fn check_enabled(&self) -> Result<(), String> {
+        if self.queue.is_enabled() {
+            return Ok(());
+        }
+        Err(format!("the input '{0}' is disabled; enable it with `tidegate input enable {0}`", self.queue.name))
+    }
+
+    /// The key of the input's driver, which is created on first use.
+    pub fn driver_key(&self) -> BoxFuture<'_, Result<Arc<DriverKey>, ApiError>> {
+        Box::pin(async {
+            self.wait_until_loaded().await?;
+            if !self.active().decoder.plugin().imports_interface("cryptography") {
+                return Err(ApiError::unprocessable("The input has no driver that uses certificates."));
+            }
+            Ok(identity::load_or_create(&self.context.app, &self.queue).await?.key)
+        })
+    }
+
+    /// Replaces the approved certificate of the equipment, and reconnects. It must run to completion.
+    pub async fn approve_peer(&self, fingerprint: Option<Fingerprint>) -> Result<(), ApiError> {
+        self.driver_key().await?;
+        identity::store_approval(&self.context.app, &self.queue, fingerprint).await
+    }
+
     /// Whether the input takes the messages of this topic.
     pub fn reads(&self, topic: &str) -> bool {
         match &self.queue.discovery {
-            Some(discovery) => discovery.reads(topic),
+            Some(discovery) => discovery.reads(topic) && filters_overlap(&self.active().filter, topic),
             None => filters_overlap(&self.active().filter, topic),
         }
     }
@@ -195,8 +222,34 @@ impl Input {
         let mut receivers = BirthReceivers::default();
         let end = Instant::now() + BIRTH_PERIOD;
         while self.queue.discovery.is_some() && !self.deleted.is_cancelled() && Instant::now() < end {
-            receivers.send_to_new(&self.context.app, &self.queue, &self.active());
+            if self.queue.is_enabled() {
+                receivers.send_to_new(&self.context.app, &self.queue, &self.active());
+            }
             self.deleted.run_until_cancelled(sleep(BIRTH_INTERVAL)).await;
+        }
+    }
+
+    /// Asks devices with sessions for the announcements that the decoder lacks, until the input is deleted.
+    pub(super) async fn request_announcements(&self) {
+        let Some(sessions) = self.queue.sessions() else { return };
+        let app = &self.context.app;
+        while let Some(event) = self.deleted.run_until_cancelled(sessions.next_event()).await {
+            let active = self.active();
+            if !active.spec.enabled {
+                continue;
+            }
+            let (topic, publisher) = match event {
+                SessionEvent::Request(topic, publisher) => (topic, publisher),
+                SessionEvent::Timeout(topic) => {
+                    report_timeout(&self.queue, topic).await;
+                    continue;
+                }
+            };
+            let sent = request_announcement(app, &self.queue.tenant, &active, &self.outbox, topic, publisher).await;
+            if let Err(reason) = sent {
+                let text = format!("a device is not asked to announce itself again: {reason}");
+                self.queue.notices.report("discovery:request", &text, app.clock.now_ms());
+            }
         }
     }
 

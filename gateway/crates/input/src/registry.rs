@@ -145,9 +145,9 @@ impl Inputs {
                 Some(input) => input.queue.id,
                 None => app.ids.allocate(1, &app.writer).await?,
             };
-            let mut active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
             let before = existing.as_ref().map(|input| input.active());
             let before = before.as_ref().map(|before| &before.spec);
+            let mut active = ActiveInput::load_new(self.loader(tenant, LoadMode::Strict), id, spec, before).await?;
             active.check_discovery(before)?;
             active.authorize_commands(app, principal, before)?;
             if let Some(input) = existing {
@@ -215,12 +215,18 @@ impl Inputs {
             statements.push(queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", []));
         }
         let is_other_source = before.spec.source.differs_from(&*after.spec.source);
-        if is_other_source {
+        // What a driver remembers about its equipment stays true at a new address.
+        let keeps_driver = before.spec.source.has_driver() && after.spec.source.has_driver();
+        let resets_position = if keeps_driver { is_other_plugin } else { is_other_source };
+        if resets_position {
             statements.push(queue.rows().source_position_statement(source_position));
         }
         let invalidation = invalidation_by(&before, &after);
         statements.extend(invalidation.map(|invalidation| invalidation.statement(queue.rows())));
-        let must_restart = is_other_source || before.spec.topic != after.spec.topic;
+        let must_restart = is_other_source
+            || resets_position
+            || before.spec.topic != after.spec.topic
+            || before.spec.enabled != after.spec.enabled;
         if must_restart {
             self.stop_source(queue.id).await;
         }
@@ -358,7 +364,12 @@ impl Inputs {
                 input.load_plugins().await;
             }
             input.loaded.cancel();
-            tokio::join!(input.run(), input.reload_unavailable_decoder(), input.send_birth_message());
+            tokio::join!(
+                input.run(),
+                input.reload_unavailable_decoder(),
+                input.send_birth_message(),
+                input.request_announcements()
+            );
         });
         self.context.tasks.spawn(supervised("input", async move {
             work.await;
@@ -380,6 +391,9 @@ impl Inputs {
     /// Changes the input's filter at the gateway's own broker.
     fn update_subscription(&self, queue: &Arc<InputQueue>, before: Option<&str>, after: Option<&str>) {
         let (broker, subscriber): (_, Arc<dyn DurableSubscriber>) = (&self.context.app.broker, queue.clone());
+        if let Some(discovery) = queue.discovery.as_ref().filter(|_| after.is_some() && before != after) {
+            discovery.mark_interruption();
+        }
         match (before, after) {
             (Some(before), _) => broker.move_subscriber(&queue.tenant, before, after, &subscriber),
             (None, Some(after)) => broker.add_subscriber(&queue.tenant, after, subscriber),
@@ -390,6 +404,10 @@ impl Inputs {
     fn start_source(&self, input: &Input) {
         let (active, stop) = (input.active(), self.context.stopping.child_token());
         input.queue.update_statistics(|statistics| statistics.connection_error = None);
+        // A driver still has to say which of its values are unavailable.
+        if !active.spec.enabled && !active.spec.source.has_driver() {
+            return;
+        }
         let context = ReaderContext {
             context: self.context.clone(),
             queue: input.queue.clone(),

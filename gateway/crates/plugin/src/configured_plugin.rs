@@ -147,6 +147,12 @@ impl PluginInstance {
         self.0.commands.birth_message.as_ref()
     }
 
+    /// The settings that this driver has declared as secrets.
+    #[must_use]
+    pub fn secret_settings(&self) -> &[String] {
+        &self.0.commands.secret_settings
+    }
+
     /// What a device of this decoder can set, unless the decoder declares other values for it.
     #[must_use]
     pub fn default_settables(&self) -> &[Settable] {

@@ -7,7 +7,7 @@
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
 //! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
-//! and encoders get the gateway's time, as an argument, and drivers the time since their start.
+//! and encoders get the gateway's time, as an argument, and drivers through their [`DriverHost`].
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
@@ -21,6 +21,7 @@
 
 mod calls;
 mod configured_plugin;
+mod cryptography;
 mod expressions;
 mod faults;
 mod host;
@@ -46,10 +47,14 @@ pub use self::calls::stateful::{StatefulEvent, StatefulInput};
 pub use self::calls::trials::{TrialResult, TrialRunner};
 pub use self::calls::verdict_cache::CachedVerdicts;
 pub use self::configured_plugin::PluginInstance;
+pub use self::cryptography::certificate::Certificate;
+pub use self::cryptography::driver_key::DriverKey;
+pub use self::cryptography::fingerprint::Fingerprint;
 pub use self::expressions::{Expression, ExpressionBatch};
 use self::faults::quarantine::Quarantine;
 pub use self::faults::quarantine::{QuarantineChange, QuarantineEntry};
 pub use self::faults::usage_and_failures::{LastFault, PluginUsage};
+pub use self::host::driver::state::DriverHost;
 pub use self::host::functions::{LogLine, SourceDirectory};
 pub use self::host::notices::{DecoderNotices, Notice};
 pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};

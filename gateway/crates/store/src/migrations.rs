@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 49] = files![
+const FILES: [(&str, &str); 50] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -64,6 +64,7 @@ const FILES: [(&str, &str); 49] = files![
     "0048_login_sessions",
     "0049_home_assistant",
     "0050_influx_catalog",
+    "0051_input_identity",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -99,7 +100,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 49] = [
+    const RELEASED: [(i64, &str); 50] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -149,5 +150,6 @@ mod tests {
         (48, "a0e43d1a48e0"),
         (49, "77250020368e"),
         (50, "d988aa0cb92c"),
+        (51, "be8ea9aefcef"),
     ];
 }

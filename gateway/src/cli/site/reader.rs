@@ -224,6 +224,11 @@ impl Converter<'_> {
             let key: &str = key.get_ref();
             fields.insert(key.to_owned(), self.convert_at(key, value));
         }
+        if matches!(&self.path[..], [section, _, field] if section == "inputs" && field == "driver")
+            && let Err(message) = self.include_driver_secrets(&mut fields)
+        {
+            self.errors.push(FieldError { path: self.path.clone(), message });
+        }
         // The path of the file may itself be a reference that could not be resolved.
         if is_plugin
             && self.errors.len() == errors_before
@@ -284,6 +289,26 @@ impl Converter<'_> {
         let [section, _, field, settings, _, ..] = &self.path[..] else { return None };
         let is_reference = [section, field, settings] == ["inputs", "driver", "settings"] && table.len() == 1;
         table.get("file").filter(|_| is_reference)?.get_ref().as_str()
+    }
+
+    /// Puts the variables that a driver's settings refer to into its `secrets`. Only the gateway knows which settings
+    /// are secrets, and for any other, `{ env = "NAME" }` is an ordinary table. A missing variable is ignored here; the
+    /// gateway reports it if the setting is a secret.
+    fn include_driver_secrets(&mut self, driver: &mut Map<String, Value>) -> Result<(), String> {
+        let mut found = Map::new();
+        for (name, value) in driver.get("settings").and_then(Value::as_object).into_iter().flatten() {
+            if value.as_object().is_some_and(|table| table.len() == 1)
+                && let Some(Ok(secret)) = value["env"].as_str().map(|variable| self.read_variable(variable))
+            {
+                found.insert(name.clone(), self.include_secret(secret)?);
+            }
+        }
+        if !found.is_empty()
+            && let Value::Object(secrets) = driver.entry("secrets").or_insert_with(|| Map::new().into())
+        {
+            secrets.extend(found);
+        }
+        Ok(())
     }
 
     fn read_variable(&self, name: &str) -> Result<String, String> {

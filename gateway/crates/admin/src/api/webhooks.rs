@@ -83,6 +83,7 @@ async fn receive(
 ) -> Result<StatusCode, ApiError> {
     let (parts, body) = request.into_parts();
     let input = authenticate(&app, &path, &parts).await?;
+    input.check_enabled().map_err(Problem::unavailable)?;
     let (active, topic) = (input.active(), path.topic.unwrap_or_else(|| path.name.clone()));
     check_topic(&topic, &active.filter)?;
     let limit = BodyLimit { bytes: app.config.mqtt.payload_bytes, setting: Some("mqtt.payload_bytes") };

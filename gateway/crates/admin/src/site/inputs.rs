@@ -1,6 +1,6 @@
 //! `[inputs.NAME]`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use tidegate_base::json::JsonFields;
@@ -40,19 +40,23 @@ pub(super) async fn plan(
         if existing.is_none() {
             planner.count_new(&path, &mut count, app.config.limits.inputs_per_tenant, "limits.inputs_per_tenant");
         }
+        let secrets = take_secrets(planner, &path, &mut fields);
         let (world, decoder) = take_plugin(&mut fields);
         let named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
         let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder));
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
         let mut command_topics = Vec::new();
+        let mut secret_names: Vec<_> = previous.iter().flat_map(|previous| previous.secrets.keys().cloned()).collect();
         let is_other_world = previous.as_ref().is_some_and(|previous| previous.world() != world);
         if let Some(decoder) = &decoder
-            && (is_other_world || Some(decoder.canonical()) != current_decoder)
+            && (is_other_world || Some(decoder.masked(&secret_names).canonical()) != current_decoder)
         {
             planner.commands.add_input(&name, spec.as_ref().is_some_and(|spec| spec.discovery.is_some()));
-            let checked = catalog.check_ref(planner, world, decoder).await?;
-            command_topics = checked.map(|(_, topics)| topics).unwrap_or_default();
+            if let Some((_, instance)) = catalog.check_ref(planner, world, decoder).await? {
+                command_topics = instance.command_topics().to_vec();
+                secret_names = instance.secret_settings().to_vec();
+            }
         } else if let Some(active) = existing.as_ref().map(|input| input.active())
             && spec.as_ref().is_some_and(|spec| spec.reads_elsewhere(&active.spec))
         {
@@ -60,6 +64,14 @@ pub(super) async fn plan(
         }
         let Some(mut spec) = spec else { continue };
         spec.decoder = named.unwrap_or(spec.decoder);
+        if let Some(driver) = decoder.as_ref().filter(|_| world == World::Driver) {
+            spec.decoder = driver.named.clone();
+            spec.secrets = secrets;
+            if let Err(error) = spec.separate_secrets(&secret_names, None) {
+                planner.errors.add_invalid(&path, error);
+            }
+        }
+        let decoder = decoder.map(|decoder| decoder.masked(&secret_names));
         if let Some(Err(error)) = previous.as_ref().map(|previous| spec.check_replaces(previous)) {
             planner.errors.add_invalid(&path, error);
         }
@@ -71,8 +83,9 @@ pub(super) async fn plan(
             planner.used.insert((ItemKind::Stream, stream.to_owned()));
         }
         spec.quota_bytes = check_quota(app, caller, spec.quota_bytes, previous.as_ref())?;
-        let current = previous.as_ref().zip(current_decoder).map(|(previous, decoder)| render(app, previous, decoder));
-        let desired = render(app, &spec, decoder.as_ref().map(PlannedPluginRef::canonical).unwrap_or_default());
+        let current =
+            previous.as_ref().zip(current_decoder).map(|(previous, decoder)| comparable(app, previous, decoder));
+        let desired = comparable(app, &spec, decoder.as_ref().map(PlannedPluginRef::canonical).unwrap_or_default());
         if let Err(error) = ports.claim(&name, &spec) {
             planner.errors.add_invalid(&path, error);
         }
@@ -112,6 +125,17 @@ fn take_plugin(fields: &mut Fields) -> (World, Option<Value>) {
     let world = if has_driver { World::Driver } else { World::Decoder };
     let written = fields.get_mut(world.name()).map(|plugin| std::mem::replace(plugin, json!({"plugin": "json"})));
     (world, written.or_else(|| default_decoder(fields)))
+}
+
+/// Removes `driver.secrets`. It stands apart from the settings, because those can be JSON text without references.
+fn take_secrets(planner: &mut Planner<'_>, path: &SitePath, fields: &mut Fields) -> BTreeMap<String, String> {
+    let Some(secrets) = fields.get_mut("driver").and_then(|driver| driver.as_object_mut()?.remove("secrets")) else {
+        return BTreeMap::new();
+    };
+    serde_json::from_value(secrets).unwrap_or_else(|_| {
+        planner.errors.add(&path.join("driver").join("secrets"), "must be a table of texts or references");
+        BTreeMap::new()
+    })
 }
 
 fn default_decoder(fields: &Fields) -> Option<Value> {
@@ -185,12 +209,19 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
         }
         let mut fields = Value::Object(fields);
         replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
+        for setting in spec.secrets.keys() {
+            fields["driver"]["secrets"][setting] = SecretPath::new(&["input", name, "driver", setting], "").reference();
+        }
         items.push((name.to_string(), into_fields(fields)));
     }
     items
 }
 
-/// The plugin, and the fields that differ from their defaults, including secrets.
+fn comparable(app: &AdminState, spec: &InputSpec, plugin: Value) -> Fields {
+    render(app, spec, Value::Array(vec![plugin, json!(spec.secrets)]))
+}
+
+/// The plugin, and the fields that differ from their defaults, including the secrets of the source.
 fn render(app: &AdminState, spec: &InputSpec, decoder: Value) -> Fields {
     let mut fields = into_fields(spec.to_site());
     fields.insert(spec.world().name().to_owned(), decoder);

@@ -14,7 +14,8 @@ use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::{PluginVersion, RegistryError};
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
-use tidegate_plugin::{Plugin, World};
+use tidegate_input::mask_settings;
+use tidegate_plugin::{Plugin, TrialRunner, World};
 
 use super::document::ItemKind;
 use super::field_errors::{SitePath, to_text};
@@ -80,14 +81,14 @@ impl PluginCatalog {
         Some(PlannedPluginRef { named, digest, path })
     }
 
-    /// Checks that the plugin exists, fits `world` and accepts its settings. If it does, returns its own world and the
-    /// topic filters of its commands.
+    /// Checks that the plugin exists, fits `world` and accepts its settings. If it does, returns its own world and an
+    /// instance with its declarations.
     pub(super) async fn check_ref(
         &self,
         planner: &mut Planner<'_>,
         world: World,
         planned: &PlannedPluginRef,
-    ) -> Result<Option<(World, Vec<String>)>, ApiError> {
+    ) -> Result<Option<(World, TrialRunner)>, ApiError> {
         const FIELD: &str = "plugin";
         let is_named =
             |file: &&PluginFile| file.name == planned.named.plugin && planned.digest.as_ref() == Some(&file.digest);
@@ -101,7 +102,7 @@ impl PluginCatalog {
         match loader.check(world, &named, candidate, FIELD).await {
             Ok((world, instance)) => {
                 planner.commands.add_plugin(world, &instance);
-                return Ok(Some((world, instance.command_topics().to_vec())));
+                return Ok(Some((world, instance)));
             }
             Err(PluginLoadError::Invalid(mut error)) => {
                 error.field = error.field.strip_prefix(FIELD).unwrap_or_default().to_owned();
@@ -130,6 +131,13 @@ impl PlannedPluginRef {
         // A version that does not exist must differ from every stored reference, so that it is checked.
         let missing_version = self.named.version.filter(|_| self.digest.is_none()).map(|version| version.to_string());
         json!([render_ref(&self.named.plugin, &self.named), self.digest.clone().or(missing_version)])
+    }
+
+    /// Returns a copy that has `***` for the secret settings `names`, like a stored reference.
+    pub(super) fn masked(&self, names: &[String]) -> Self {
+        let mut masked = self.clone();
+        (masked.named.settings, _) = mask_settings(&self.named.settings, names);
+        masked
     }
 
     /// Fills in the version, which an earlier step may have uploaded.

@@ -80,7 +80,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Chart => spec::schema::<ChartSpec>(),
         ItemKind::DeviceSettings => spec::schema::<DeviceSettings>(),
-        ItemKind::Input => tidegate_input::schema(),
+        ItemKind::Input => input_schema(),
         ItemKind::Retention => spec::schema::<RetentionSpec>(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),
@@ -124,6 +124,14 @@ fn inline_reference(keywords: &mut Map<String, Value>, api: &Value) {
     for (keyword, value) in target.as_object().into_iter().flatten() {
         keywords.entry(keyword).or_insert_with(|| value.clone());
     }
+}
+
+fn input_schema() -> Value {
+    let mut schema = tidegate_input::schema();
+    let mut secrets = field("object", "In a site file, the texts of the settings that are given as `***`.");
+    secrets["additionalProperties"] = json!({"type": "string"});
+    schema["properties"]["driver"]["properties"]["secrets"] = secrets;
+    schema
 }
 
 /// Removes the fields that only responses have, and adds the one that only site files have.

@@ -35,6 +35,10 @@ impl CommandRoute {
         &self.input.queue.name
     }
 
+    pub(super) fn check_enabled(&self) -> Result<(), String> {
+        self.input.check_enabled()
+    }
+
     pub(super) fn has_driver(&self) -> bool {
         self.input.active().spec.source.has_driver()
     }
@@ -178,6 +182,7 @@ impl Inputs {
         let input = self.get(tenant, name).ok_or_else(|| format!("the input '{name}' was deleted"))?;
         let active = input.active();
         // The input may have changed since the command was encoded.
+        input.check_enabled()?;
         check_topic(&input, &message.topic)?;
         let Some(broker) = active.spec.source.remote_broker() else { return app.broker.publish(tenant, &message) };
         let receives_echo = |other: &Arc<Input>| {

@@ -190,6 +190,12 @@ impl Commands {
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
+                // A safe command waits as in an outage, so that it leaves as soon as the input is enabled.
+                if !options.is_safe
+                    && let Err(reason) = route.check_enabled()
+                {
+                    return Err(ApiError::unprocessable(format!("'{name}' cannot be set: {reason}")));
+                }
                 let rounded = options.is_computed.then(|| values::round_to_step(&route.settable.kind, value)).flatten();
                 (convert(&route.settable, rounded.as_ref().unwrap_or(value))?, Some(route))
             }
@@ -256,7 +262,8 @@ impl Commands {
         let routes = self.inputs.settables(tenant, device).await?;
         let names = || routes.iter().map(|route| route.settable.name.as_str());
         let advice = if routes.is_empty() {
-            "the device offers no commands; it must have reported the value through an input that has `commands`"
+            "the device offers no commands; it must have reported the value through an input that has `commands`, or \
+             whose driver has it as `writable`"
                 .to_owned()
         } else {
             format!("the device can set {}{}", join_with_or(names()), suggestion(&name, names()))

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use tidegate_client::secret_filter::SecretFilter;
 use tidegate_plugin::{ExchangeEntry, ExchangeLine};
 
 const MAX_FRAMES: usize = 100;
@@ -18,12 +19,26 @@ pub(super) struct RecentFrames {
     opening: Option<ExchangeEntry>,
     bytes: usize,
     last_ms: i64,
+    secret_filter: SecretFilter,
 }
 
 impl RecentFrames {
+    pub(super) fn new(secret_filter: SecretFilter) -> Self {
+        Self { secret_filter, ..Self::default() }
+    }
+
     pub(super) fn list(&self) -> Vec<ExchangeLine> {
         let opening = self.opening.clone().map(|entry| ExchangeLine { time_ms: None, entry });
-        opening.into_iter().chain(self.lines.iter().cloned()).collect()
+        opening.into_iter().chain(self.lines.iter().map(|line| self.redact(line.clone()))).collect()
+    }
+
+    fn redact(&self, mut line: ExchangeLine) -> ExchangeLine {
+        if let ExchangeEntry::Sent(frame) | ExchangeEntry::Received(frame) = &mut line.entry {
+            let mut bytes = frame.to_vec();
+            self.secret_filter.redact_bytes(&mut bytes);
+            *frame = bytes.into();
+        }
+        line
     }
 
     pub(super) fn push(&mut self, entry: ExchangeEntry, time_ms: i64) {
@@ -65,6 +80,16 @@ fn size(entry: &ExchangeEntry) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_is_hidden_even_if_it_arrives_in_pieces() {
+        let mut frames = RecentFrames::new(SecretFilter::new(["s3cret"]));
+        frames.push(ExchangeEntry::Sent("LOGIN s3cret".into()), 0);
+        frames.push(ExchangeEntry::Received("s3c".into()), 1);
+        frames.push(ExchangeEntry::Received("ret?".into()), 2);
+        let entries: Vec<_> = frames.list().into_iter().map(|line| line.entry).collect();
+        assert_eq!(entries, [ExchangeEntry::Sent("LOGIN ******".into()), ExchangeEntry::Received("******?".into())]);
+    }
 
     #[test]
     fn pieces_are_joined_until_a_gap() {

@@ -21,7 +21,7 @@ struct RateLimit {
 const LIMITS: [RateLimit; 4] = [
     RateLimit { unit: "calls", per_input: 2_000, in_sum: 20_000 },
     RateLimit { unit: "messages", per_input: 1_000, in_sum: 10_000 },
-    RateLimit { unit: "bytes", per_input: 1 << 20, in_sum: 8 << 20 },
+    RateLimit { unit: "bytes", per_input: 2 << 20, in_sum: 8 << 20 },
     RateLimit { unit: "connections", per_input: 1, in_sum: 200 },
 ];
 

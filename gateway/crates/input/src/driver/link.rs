@@ -1,10 +1,12 @@
 //! The state of one input's driver that other tasks read and change.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidegate_client::secret_filter::SecretFilter;
 use tidegate_core::error::ApiError;
-use tidegate_plugin::{ExchangeEntry, ExchangeLine, PluginInstance};
+use tidegate_plugin::{Certificate, DriverKey, ExchangeEntry, ExchangeLine, Fingerprint, PluginInstance};
 use tokio::sync::watch;
 
 use super::commands::DriverCommands;
@@ -28,13 +30,52 @@ pub struct DriverStatus {
     pub received_bytes: u64,
     /// How often a rate limit has delayed the driver.
     pub throttled: u64,
+    /// `None` unless the driver uses cryptography.
+    pub key: Option<Arc<DriverKey>>,
+    /// `None` until the equipment has presented a certificate.
+    pub peer: Option<PeerStatus>,
+}
+
+/// Whether the equipment is the expected one.
+#[derive(Clone)]
+pub struct PeerStatus {
+    /// The last one that it has presented.
+    pub certificate: Arc<Certificate>,
+    pub(super) approved: Option<Fingerprint>,
+    /// From the driver's settings.
+    pub(super) configured: Arc<[Fingerprint]>,
+}
+
+impl PeerStatus {
+    /// Whether an operator or the settings have approved the certificate.
+    pub fn is_trusted(&self) -> bool {
+        self.expected().any(|expected| *expected == self.certificate.fingerprint)
+    }
+
+    /// Whether they have approved only other ones.
+    pub fn has_changed(&self) -> bool {
+        !self.is_trusted() && self.expected().next().is_some()
+    }
+
+    fn expected(&self) -> impl Iterator<Item = &Fingerprint> {
+        self.configured.iter().chain(&self.approved)
+    }
+}
+
+/// The parts of an input's definition that its driver depends on.
+#[derive(Clone, PartialEq)]
+pub(crate) struct DriverSetup {
+    pub(crate) plugin: PluginInstance,
+    pub(crate) address: String,
+    pub(crate) secrets: BTreeMap<String, String>,
+    pub(crate) is_enabled: bool,
 }
 
 /// Every input has one, because it can get a driver later.
 #[derive(Default)]
 pub struct DriverLink {
     /// `None` if the input has no driver.
-    pub(crate) plugin: watch::Sender<Option<PluginInstance>>,
+    pub(crate) setup: watch::Sender<Option<DriverSetup>>,
     pub(crate) commands: Arc<DriverCommands>,
     pub(crate) queries: DriverQueries,
     pub(crate) status: Mutex<DriverStatus>,
@@ -56,16 +97,23 @@ impl DriverLink {
         self.queries.ask(request).await
     }
 
-    /// Restarts the driver if the plugin, its version or its settings have changed.
-    pub(crate) fn configure(&self, plugin: Option<PluginInstance>) {
-        if *self.plugin.borrow() != plugin {
+    /// Restarts the driver if its setup has changed.
+    pub(crate) fn configure(&self, setup: Option<DriverSetup>) {
+        if *self.setup.borrow() != setup {
             self.commands.return_waiting();
-            self.plugin.send_replace(plugin);
+            self.status.lock().key = None;
+            self.status.lock().peer = None;
+            self.setup.send_replace(setup);
         }
     }
 
-    pub(crate) fn clear_frames(&self) {
-        *self.frames.lock() = RecentFrames::default();
+    pub(super) fn restart(&self) {
+        self.setup.send_modify(|_| {});
+    }
+
+    /// `secret_filter` applies to the frames that follow.
+    pub(crate) fn clear_frames(&self, secret_filter: SecretFilter) {
+        *self.frames.lock() = RecentFrames::new(secret_filter);
     }
 
     /// Adds to the last frames and to the counters.

@@ -2,6 +2,9 @@
 
 pub(super) mod commands;
 mod frames;
+pub(super) mod host;
+pub(super) mod identity;
 pub(super) mod limits;
 pub(super) mod link;
+pub(super) mod memory;
 mod queries;

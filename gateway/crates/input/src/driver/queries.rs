@@ -19,8 +19,9 @@ type Answer = Result<String, ApiError>;
 
 struct OpenQuery {
     id: u32,
-    /// `None` once the driver has it.
-    request: Option<String>,
+    request: String,
+    /// Whether the driver has it.
+    is_started: bool,
     reply: oneshot::Sender<Answer>,
 }
 
@@ -57,7 +58,7 @@ impl DriverQueries {
         }
         let (reply, answer) = oneshot::channel();
         list.last_id = list.last_id.wrapping_add(1);
-        list.open.push(OpenQuery { id: list.last_id, request: Some(request), reply });
+        list.open.push(OpenQuery { id: list.last_id, request, is_started: false, reply });
         self.wakeup.notify_one();
         Ok(answer)
     }
@@ -66,12 +67,21 @@ impl DriverQueries {
     pub(crate) fn take_new(&self) -> Option<(u32, String)> {
         let mut list = self.list.lock();
         list.open.retain(|query| !query.reply.is_closed());
-        list.open.iter_mut().find_map(|query| Some((query.id, query.request.take()?)))
+        let query = list.open.iter_mut().find(|query| !query.is_started)?;
+        query.is_started = true;
+        Some((query.id, query.request.clone()))
+    }
+
+    /// Has the driver's next connection start all queries again.
+    pub(crate) fn repeat_started(&self) {
+        for query in &mut self.list.lock().open {
+            query.is_started = false;
+        }
     }
 
     /// Resolves once there is a query that the driver has not seen.
     pub(crate) async fn wait_for_new(&self) {
-        while !self.list.lock().open.iter().any(|query| query.request.is_some()) {
+        while self.list.lock().open.iter().all(|query| query.is_started) {
             self.wakeup.notified().await;
         }
     }
@@ -90,7 +100,7 @@ impl DriverQueries {
 
     /// Fails the queries that the driver has seen. The others are left to its successor.
     pub(crate) fn fail_started(&self, reason: &str) {
-        for query in self.list.lock().open.extract_if(.., |query| query.request.is_none()) {
+        for query in self.list.lock().open.extract_if(.., |query| query.is_started) {
             let _ = query.reply.send(Err(unanswered(reason)));
         }
     }

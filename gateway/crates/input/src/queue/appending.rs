@@ -15,6 +15,7 @@ use super::fair_share::{Origin, describe_sender};
 use super::rows::quota_size;
 use super::state::{Storage, WaitingEntry};
 use super::{AppendError, InputQueue};
+use crate::discovery::sessions::Sessions;
 
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
 /// only after the commit, so the delay would limit their rate.
@@ -151,6 +152,11 @@ impl InputQueue {
         Some(format!("the input '{name}' has reached its quota of {quota} bytes; see 'tidegate input show {name}'"))
     }
 
+    /// `None` unless the input discovers devices in a format with sessions.
+    pub(crate) fn sessions(&self) -> Option<&Sessions> {
+        self.discovery.as_ref()?.sessions.as_ref()
+    }
+
     /// A bridge's login says nothing about who has announced a device.
     fn user_of<'a>(&self, publisher: &'a Publisher) -> Option<&'a str> {
         (self.discovery.is_none() || !publisher.is_bridge).then_some(&publisher.user)
@@ -158,12 +164,13 @@ impl InputQueue {
 
     fn raw_message(&self, message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
         let properties = readable_properties(&message.properties).into_iter();
+        let connection = self.sessions().map(Sessions::connection_property);
         RawMessage {
             topic: message.topic.clone(),
             client_id: publisher.client_id.to_string(),
             payload: message.payload.clone(),
             time_ms: publisher.arrival_ms,
-            properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
+            properties: properties.map(|(name, value)| RawProperty { name, value }).chain(connection).collect(),
             transport: "mqtt".to_owned(),
             user: self.user_of(publisher).map(str::to_owned),
             is_replay: publisher.is_replaying,
@@ -189,12 +196,19 @@ impl DurableSubscriber for InputQueue {
         if self.is_own_topic(&message.topic) {
             return false;
         }
+        if !self.is_enabled() {
+            // Refusing the message would keep it from the topic's other subscribers too.
+            if self.discovery.as_ref().is_none_or(|discovery| discovery.reads(&message.topic)) {
+                self.update_statistics(|statistics| statistics.dropped_while_disabled += 1);
+            }
+            return false;
+        }
         let Some(discovery) = &self.discovery else { return true };
         discovery.select(&message.topic, self.user_of(publisher), publisher.arrival_ms)
     }
 
     fn wants_repetition(&self, topic: &str) -> bool {
-        self.discovery.as_ref().is_some_and(|discovery| discovery.needs_repetition(topic))
+        self.is_enabled() && self.discovery.as_ref().is_some_and(|discovery| discovery.needs_repetition(topic))
     }
 
     fn on_broker_changed(&self) {

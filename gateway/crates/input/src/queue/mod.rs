@@ -17,6 +17,7 @@ pub(crate) mod rows;
 pub(crate) mod state;
 mod unstored;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ use self::held::HeldIndex;
 use self::rows::{InputRows, quota_size};
 use self::state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
 use super::discovery::shared::Discovery;
-use super::driver::link::DriverLink;
+use super::driver::link::{DriverLink, DriverSetup};
 use super::spec::{ActiveInput, InputOnFault};
 use super::status::failed_polls::FailedPolls;
 use super::status::notices::InputNotices;
@@ -80,6 +81,7 @@ pub struct InputQueue {
     /// What the input's driver, if any, shares with commands and the API.
     pub driver: DriverLink,
     pub(crate) failed_polls: FailedPolls,
+    is_enabled: AtomicBool,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
@@ -104,6 +106,10 @@ pub struct InputQueue {
 impl InputQueue {
     pub(super) fn rows(&self) -> InputRows {
         InputRows(self.id)
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
     }
 
     /// Whether the topic belongs to an output to Home Assistant. Reading it would copy the gateway's own devices.
@@ -152,6 +158,7 @@ impl InputQueue {
             discovery,
             driver: DriverLink::default(),
             failed_polls: FailedPolls::default(),
+            is_enabled: AtomicBool::new(true),
             wakeup: Notify::new(),
             fallback,
             this: this.clone(),
@@ -173,8 +180,17 @@ impl InputQueue {
         *self.source_key.write() = (active.source_key().clone(), active.filter.clone());
         if let Some(discovery) = &self.discovery {
             discovery.configure(active.decoder.announcement_filters());
+            if active.spec.enabled && !self.is_enabled() {
+                discovery.mark_interruption();
+            }
         }
-        self.driver.configure(active.spec.source.has_driver().then(|| active.decoder.clone()));
+        self.is_enabled.store(active.spec.enabled, Ordering::Relaxed);
+        self.driver.configure(active.spec.source.has_driver().then(|| DriverSetup {
+            plugin: active.decoder.clone(),
+            address: active.spec.source.summary(),
+            secrets: active.spec.secrets.clone(),
+            is_enabled: active.spec.enabled,
+        }));
         self.update(|state| {
             state.quota_bytes = quota_bytes;
             state.sets_aside = active.spec.on_fault == InputOnFault::SetAside;
@@ -327,7 +343,7 @@ impl InputQueue {
 
     pub fn statistics(&self) -> InputStatistics {
         let discovery = self.discovery.as_deref().map(Discovery::counts);
-        let driver = self.driver.plugin.borrow().is_some().then(|| self.driver.status());
+        let driver = self.driver.setup.borrow().is_some().then(|| self.driver.status());
         self.inspect(|state| {
             let evicting_held = state.evicting_held.messages as usize;
             InputStatistics {

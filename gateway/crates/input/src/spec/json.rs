@@ -17,7 +17,7 @@ const RESPONSE_FIELDS: [(&str, &str); 3] =
     [("name", "The input's name."), ("self", "The input's URL."), ("status", "The input's counters and errors.")];
 
 const DRIVER_DESCRIPTION: &str = "The plugin that talks to the equipment at `connect`, such as the built-in `modbus`, \
-                                  `sunspec` or `p1`. It replaces `decoder`.";
+                                  `sunspec`, `opcua` or `p1`. It replaces `decoder`.";
 
 static SCHEMA: LazyLock<Value> = LazyLock::new(schema);
 
@@ -52,6 +52,10 @@ impl InputSpec {
         }
         if let (None, Some(previous)) = (fields.get("onFault"), previous) {
             spec.on_fault = previous.on_fault;
+        }
+        // An unrelated change must not end maintenance.
+        if let (None, Some(previous)) = (fields.get("enabled"), previous) {
+            spec.enabled = previous.enabled;
         }
         let previous = previous.map(|previous| &*previous.source);
         let resolved = spec.source.resolve(&SourceRequest { origin, filter: &spec.topic, previous });

@@ -5,7 +5,9 @@
 pub(crate) mod json;
 pub(crate) mod row;
 pub(crate) mod schema_fields;
+pub(crate) mod secrets;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use schemars::JsonSchema;
@@ -57,8 +59,12 @@ pub(super) enum InputOnFull {
 #[serde(rename_all = "camelCase")]
 #[schemars(title = "Input", deny_unknown_fields)]
 pub struct InputSpec {
-    /// Reads the devices that announce themselves in this format at the gateway's own broker. The input then needs no
-    /// `topic` or `decoder`. It cannot be changed later.
+    /// With `false`, the input reads nothing and sends no commands, as for maintenance. If you omit it, an existing
+    /// input keeps its value.
+    #[serde(default = "default_true")]
+    pub enabled: bool,
+    /// Reads the devices that announce themselves in this format at the gateway's own broker, or with `sparkplug` at
+    /// any. The input then needs no `topic` or `decoder`. It cannot be changed later.
     pub discovery: Option<DiscoveryFormat>,
     /// The MQTT filter that selects the messages, such as `tele/+/SENSOR`. Required to read the gateway's own broker or
     /// another one without `discovery`; otherwise it defaults to `#`.
@@ -80,12 +86,12 @@ pub struct InputSpec {
     /// A template that tells the sources of messages apart. Each source has its own decoder state, and is decoded in
     /// order. Set it if several devices share a topic, or if one device needs the same state on several topics.
     ///
-    /// It can contain `{topic}`, `{clientId}`, `{user}`, what a wildcard of `topic` matched (`{1}`, `{2}`), and a JSON
-    /// pointer into the payload (`{/device/id}`). Only the first 512 bytes of the result count. Defaults to the
-    /// decoder's choice, usually `{topic}`.
+    /// It can contain `{topic}`, `{clientId}`, `{user}`, what a wildcard of `topic` matched (`{1}`, `{2}`), a topic
+    /// level (`{level2}`), and a JSON pointer into the payload (`{/device/id}`). Only the first 512 bytes of the result
+    /// count. Defaults to the decoder's choice, usually `{topic}`.
     pub source_key: Option<String>,
     /// Whether to create unknown devices. Otherwise their messages fail, and `onFault` applies.
-    #[serde(default = "default_create_devices")]
+    #[serde(default = "default_true")]
     pub(crate) create_devices: bool,
     /// How many devices the input may create. The messages of further devices fail, and `onFault` applies.
     #[serde(default = "default_max_devices")]
@@ -110,9 +116,12 @@ pub struct InputSpec {
     /// With discovery, the user whose MQTT permissions limit the commands. `None` if the author had all rights.
     #[serde(skip)]
     pub(super) restricted_author: Option<String>,
+    /// The driver's secret settings, by name.
+    #[serde(skip)]
+    pub secrets: BTreeMap<String, String>,
 }
 
-fn default_create_devices() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -131,11 +140,19 @@ impl InputSpec {
             SourceKey::parse(template).map_err(|reason| InvalidInput::new("sourceKey", reason))?;
         }
         let invalid_topic = |reason: &str| InvalidInput::new("topic", reason);
-        if self.discovery.is_some() && !self.source.reads_own_broker() {
+        let has_sessions = self.discovery.is_some_and(DiscoveryFormat::has_sessions);
+        if has_sessions && !self.source.reads_own_broker() && self.source.remote_broker().is_none() {
+            return Err(InvalidInput::new("discovery", "reads only the gateway's own broker, or the one in 'broker'"));
+        }
+        if has_sessions && self.source_key.is_some() {
+            return Err(InvalidInput::new("sourceKey", "is fixed for this format of discovery; omit it"));
+        }
+        let finds_topics = self.discovery.is_some() && !has_sessions;
+        if finds_topics && !self.source.reads_own_broker() {
             let reason = "reads only the gateway's own broker; use a bridge to bring in the topics of another one";
             return Err(InvalidInput::new("discovery", reason));
         }
-        if self.discovery.is_some() && self.topic != "#" {
+        if finds_topics && self.topic != "#" {
             return Err(invalid_topic("cannot be combined with discovery, which finds the topics by itself"));
         }
         if self.topic.is_empty() {
@@ -161,7 +178,7 @@ impl InputSpec {
     }
 
     pub(super) fn default_topic(&self) -> Option<&str> {
-        if self.discovery.is_some() { Some("#") } else { self.source.default_topic() }
+        self.discovery.map(DiscoveryFormat::default_topic).or_else(|| self.source.default_topic())
     }
 
     /// The decoder that applies if the definition names none.
@@ -232,13 +249,29 @@ impl ActiveInput {
         let world = spec.world();
         let decoder = loader.load(world, &mut spec.decoder, id, world.name()).await?;
         // Sources can overtake each other, but a state must stay behind its announcement.
-        let template = spec.source_key.as_deref().or(spec.discovery.map(|_| "{clientId}"));
+        let by_client = spec.discovery.filter(|format| !format.has_sessions()).map(|_| "{clientId}");
+        let template = spec.source_key.as_deref().or(by_client);
         let source_key = template.and_then(|template| SourceKey::parse(template).ok()).map(Arc::new);
         let (filter, decoder_key, canary) = (spec.topic.as_str().into(), decoder.source_key(), spec.canary.take());
         let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key };
         let Some(mut canary) = canary else { return Ok(active) };
         let instance = loader.load_canary(id, &mut canary).await?;
         Ok(active.with_canary(canary, instance))
+    }
+
+    /// Loads a user's definition, whose driver may have secrets among its settings.
+    pub(super) async fn load_new(
+        loader: SubscriptionPluginLoader<'_>,
+        id: u64,
+        spec: InputSpec,
+        previous: Option<&InputSpec>,
+    ) -> Result<Self, PluginLoadError> {
+        let mut active = Self::load(loader, id, spec).await?;
+        active.spec.separate_secrets(active.decoder.secret_settings(), previous)?;
+        if active.spec.decoder.settings.as_str() == active.decoder.settings() {
+            return Ok(active);
+        }
+        Self::load(loader, id, active.spec).await
     }
 
     /// Checks that the decoder suits the field `discovery`, and that the definition may replace `previous`.

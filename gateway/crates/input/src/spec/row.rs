@@ -26,6 +26,8 @@ struct StoredInput {
     canary: Option<CanarySpec>,
     rolled_back: Option<CanaryRollback>,
     restricted_author: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    secrets: BTreeMap<String, String>,
 }
 
 impl InputSpec {
@@ -37,6 +39,7 @@ impl InputSpec {
             canary: self.canary.clone(),
             rolled_back: self.rolled_back.clone(),
             restricted_author: self.restricted_author.clone(),
+            secrets: self.secrets.clone(),
         };
         serde_json::to_string(&stored).expect("invariant: strings and numbers serialize")
     }
@@ -44,9 +47,9 @@ impl InputSpec {
     pub(crate) fn from_row(body: &str) -> Result<Self> {
         let is_flat = !serde_json::from_str::<RawFields>(body)?.contains_key("common");
         let stored = if is_flat { convert_flat_row(body)? } else { serde_json::from_str(body)? };
-        let StoredInput { common, kind, source, canary, rolled_back, restricted_author } = stored;
+        let StoredInput { common, kind, source, canary, rolled_back, restricted_author, secrets } = stored;
         let kind = sources::find_kind(&kind).ok_or_else(|| Error::custom(format!("unknown kind '{kind}'")))?;
-        Ok(Self { source: (kind.deserialize)(&source)?, canary, rolled_back, restricted_author, ..common })
+        Ok(Self { source: (kind.deserialize)(&source)?, canary, rolled_back, restricted_author, secrets, ..common })
     }
 }
 
@@ -77,7 +80,15 @@ fn convert_flat_row(body: &str) -> Result<StoredInput> {
         FlatSource::Stream(name) => ("stream", json!(name)),
     };
     let common = serde_json::from_str(&rename_fields(serde_json::from_str(body)?)?)?;
-    Ok(StoredInput { common, kind: kind.to_owned(), source, canary, rolled_back, restricted_author: None })
+    Ok(StoredInput {
+        common,
+        kind: kind.to_owned(),
+        source,
+        canary,
+        rolled_back,
+        restricted_author: None,
+        secrets: BTreeMap::new(),
+    })
 }
 
 /// Returns the text of an object of a flat row with the names of the API.

@@ -25,6 +25,8 @@ pub struct InputStatistics {
     pub dropped_on_fault: u64,
     /// Messages that were evicted.
     pub dropped_for_quota: u64,
+    /// Messages at the gateway's own broker that the disabled input did not read.
+    pub dropped_while_disabled: u64,
     /// Held messages that a user deleted.
     pub discarded: u64,
     /// Messages that the full input did not accept, and polled ones that could not be stored.

@@ -47,6 +47,7 @@ use self::unstored::UnstoredDecoder;
 use super::command::declarations::DeclarationRecorder;
 use super::command::served_devices::ServedDevices;
 use super::context::InputContext;
+use super::discovery::sessions::first_redefinition;
 use super::discovery::updater::CatalogUpdater;
 use super::queue::InputQueue;
 use super::queue::retries::{ReleasePass, RetrySchedule};
@@ -159,6 +160,9 @@ impl InputWorker {
             self.queue.identify_senders().await?;
             self.must_identify_senders = false;
         }
+        if !active.spec.enabled {
+            self.queue.failed_polls.give_up();
+        }
         if self.queue.failed_polls.is_report_due() && active.spec.source.is_polled() {
             self.report_failed_polls(active).await?;
         }
@@ -189,7 +193,7 @@ impl InputWorker {
     /// Alternates between waiting messages and the retained ones that discovery reads.
     async fn decode_next(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
         let next_batch_at = self.decode_waiting(active).await?;
-        let Some(catalog) = &mut self.catalog else { return Ok(next_batch_at) };
+        let Some(catalog) = self.catalog.as_mut().filter(|_| active.spec.enabled) else { return Ok(next_batch_at) };
         let states = &mut self.uncommitted.states;
         let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices, states)).await?;
         Ok(if has_read { Some(Instant::now()) } else { next_batch_at })
@@ -388,7 +392,11 @@ impl InputWorker {
         if let Some(catalog) = self.catalog.as_mut().filter(|catalog| catalog.has_changes(&decoded.outcomes)) {
             // The states in this batch may need the bindings and devices of its announcements.
             batch.truncate(decoded.dispositions.len());
-            let outcomes = decoded.outcomes;
+            let mut outcomes = decoded.outcomes;
+            if let Some(index) = queue.sessions().and_then(|_| first_redefinition(&outcomes)) {
+                batch.end_before(&outcomes[index].0);
+                outcomes.truncate(index);
+            }
             catalog.apply(active, &mut self.created_devices, &outcomes).await?;
             let decoder = BatchDecoder { app, queue, active, states, state_shares, batch: &batch, refusal };
             decoded = decoder.decode(&self.created_devices).await;

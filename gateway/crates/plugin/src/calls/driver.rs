@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 
 use crate::host::control_call::ControlCall;
+use crate::host::driver::state::DriverState;
 use crate::host::functions::truncate;
 use crate::sandbox::bindings::script::exports::tidegate::plugin::driving;
 pub use crate::sandbox::bindings::script::exports::tidegate::plugin::driving::{
@@ -86,10 +87,11 @@ pub(crate) fn handle(
     live.store.data_mut().control = ControlCall::default();
     let step = driver.call_handle(&mut live.store, event.to_guest(), elapsed_ms, &waiting);
     let step = step.map_err(|error| fault_from_error(&live.store, &error))?;
-    let mut step = step.map_err(|text| refusal_fault(&text))?;
+    let state = &live.store.data().driver;
+    let mut step = step.map_err(|text| refusal_fault(&state.redact(text)))?;
     check_sizes(&step, live.output_limits)?;
     check_contents(&step, commands).map_err(|what| PluginFault::Output(what.into()))?;
-    shorten_texts(&mut step);
+    redact_and_shorten_texts(&mut step, state);
     Ok(step)
 }
 
@@ -127,7 +129,7 @@ fn check_contents(step: &DriverStep, commands: &[WaitingCommand]) -> Result<(), 
 }
 
 /// Also frees the excess, because the input keeps these texts.
-fn shorten_texts(step: &mut DriverStep) {
+fn redact_and_shorten_texts(step: &mut DriverStep, state: &DriverState) {
     if let Some(problems) = &mut step.problems
         && problems.len() > MAX_PROBLEMS
     {
@@ -138,6 +140,7 @@ fn shorten_texts(step: &mut DriverStep) {
     let failures = step.results.iter_mut().filter_map(|result| result.failure.as_mut());
     let errors = step.answers.iter_mut().filter_map(|answer| answer.response.as_mut().err());
     for text in failures.chain(errors).chain(step.problems.iter_mut().flatten()).chain(&mut step.reopen) {
-        *text = truncate(text).to_owned();
+        let redacted = state.redact(std::mem::take(text));
+        *text = truncate(&redacted).to_owned();
     }
 }

@@ -7,6 +7,7 @@
 //! A driver chooses how often it is called, so the time limit of a call does not protect the other plugins on its
 //! thread. While it needs more than its share of the CPU, it runs on the isolation worker.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::caller::PluginCaller;
@@ -15,7 +16,7 @@ use super::driver::{DriverEvent, DriverStep, WaitingCommand};
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::LiveInstance;
 use crate::workers::thread::Worker;
-use crate::{LogLine, PluginFault, PluginInstance, Plugins};
+use crate::{DriverHost, LogLine, PluginFault, PluginInstance, Plugins};
 
 /// A driver may use one part in this many of a shared worker's time.
 const CPU_SHARE_DIVISOR: u32 = 10;
@@ -53,6 +54,15 @@ impl Plugins {
 }
 
 impl LiveDriver {
+    /// Gives the driver the address, the key and the secrets of an input.
+    #[must_use]
+    pub fn with_host(mut self, host: Arc<dyn DriverHost>) -> Self {
+        if let Some(live) = &mut self.live {
+            live.store.data_mut().driver.host = Some(host);
+        }
+        self
+    }
+
     /// Passes one event to the driver. See `handle` in `wit/plugin.wit`.
     ///
     /// # Errors
@@ -89,6 +99,12 @@ impl LiveDriver {
     #[must_use]
     pub fn is_unconfirmed(&self, id: u64) -> bool {
         self.live.as_ref().is_some_and(|live| live.store.data().control.unconfirmed.contains(&id))
+    }
+
+    /// Whether the driver asked during its last call for a second connection.
+    #[must_use]
+    pub fn wants_reconnect(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| live.store.data().driver.call.wants_reconnect)
     }
 
     fn record_usage(&mut self, cpu_time: Duration, memory_bytes: usize) {

@@ -112,6 +112,8 @@ pub struct StatefulOutcome {
     pub acknowledgements: Vec<CommandAcknowledgement>,
     /// What a decoded message announces.
     pub announcements: Vec<Announcement>,
+    /// The topic on which a device is asked to announce itself again, and whether that is needed.
+    pub announcement_need: Option<(String, bool)>,
     /// What a decoded message says for each binding of an availability topic.
     pub availability: Vec<(Binding, bool)>,
     /// Values that only this message reveals, each with the external id of its device.

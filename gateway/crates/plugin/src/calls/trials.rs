@@ -85,6 +85,12 @@ impl TrialRunner {
         &self.commands.topics
     }
 
+    /// See [`PluginInstance::secret_settings`].
+    #[must_use]
+    pub fn secret_settings(&self) -> &[String] {
+        &self.commands.secret_settings
+    }
+
     /// See [`PluginInstance::default_settables`].
     #[must_use]
     pub fn default_settables(&self) -> &[Settable] {

@@ -14,6 +14,7 @@ use tidegate_base::telemetry::LogThrottle;
 use wasmtime::Result;
 
 use super::control_call::ControlCall;
+use super::driver::state::DriverState;
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
 use crate::model::announcement::DiscoveryCall;
@@ -154,6 +155,7 @@ pub(crate) struct HostState {
     pub(crate) acknowledgements: Vec<CommandAcknowledgement>,
     pub(crate) discovery: DiscoveryCall,
     pub(crate) control: ControlCall,
+    pub(crate) driver: DriverState,
     /// The lines logged since the last call began, or during configuration.
     pub(crate) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -184,6 +186,7 @@ impl HostState {
             acknowledgements: Vec::new(),
             discovery: DiscoveryCall::default(),
             control: ControlCall::default(),
+            driver: DriverState::default(),
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),
@@ -234,6 +237,7 @@ impl source_access::Host for HostState {
 
 impl log::Host for HostState {
     fn write(&mut self, level: log::Level, text: String) -> Result<()> {
+        let text = self.driver.redact(text);
         let text = truncate(&text);
         if self.log_lines.len() < MAX_LOG_LINES {
             let level = match level {

@@ -4,6 +4,7 @@ pub(crate) mod command_declarations;
 pub(crate) mod control;
 pub(crate) mod control_call;
 pub(crate) mod discovery;
+pub(crate) mod driver;
 pub(crate) mod functions;
 pub(crate) mod json_pointer;
 pub(crate) mod notices;

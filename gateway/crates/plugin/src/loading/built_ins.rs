@@ -47,7 +47,7 @@ macro_rules! component {
 
 /// The names, worlds and compressed bytes of the embedded components: first those of [`BuiltInPlugin`] in the same
 /// order, then those that are loaded on first use.
-pub(crate) static COMPONENTS: [(&str, World, &[u8]); 16] = [
+pub(crate) static COMPONENTS: [(&str, World, &[u8]); 18] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
     component!("threshold", Filter),
@@ -61,13 +61,15 @@ pub(crate) static COMPONENTS: [(&str, World, &[u8]); 16] = [
     component!("senml", Decoder),
     component!("window", Processor),
     component!("discovery", Decoder),
+    component!("sparkplug", Decoder),
     component!("modbus", Driver),
     component!("sunspec", Driver),
     component!("p1", Driver),
+    component!("opcua", Driver),
 ];
 
 /// Many sites never use these components, so they are not compiled ahead of their first use.
-pub(crate) const COMPILED_ON_DEMAND: [&str; 4] = ["discovery", "modbus", "sunspec", "p1"];
+pub(crate) const COMPILED_ON_DEMAND: [&str; 6] = ["discovery", "sparkplug", "modbus", "sunspec", "p1", "opcua"];
 
 /// Whether an upload must not have this name. Later built-in plugins reserve no names, because users may have chosen
 /// them first. An uploaded plugin then hides the built-in one.

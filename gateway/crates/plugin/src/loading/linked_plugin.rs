@@ -21,6 +21,7 @@ use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
 use crate::host::functions::HostState;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
 use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
+use crate::sandbox::bindings::driver::tidegate::plugin::{connection, cryptography, secrets};
 use crate::sandbox::bindings::filter::{Filter, FilterPre};
 use crate::sandbox::bindings::metadata::{Metadata, MetadataPre};
 use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
@@ -163,8 +164,8 @@ impl World {
         Self::ALL.into_iter().find(|world| world.exported_interface() == interface)
     }
 
-    pub(crate) fn allowed_imports(self) -> &'static [&'static str] {
-        match self {
+    pub(crate) fn allowed_imports(self) -> Vec<&'static str> {
+        let imports: &[&str] = match self {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
@@ -183,7 +184,9 @@ impl World {
             ],
             Self::Processor => &["types", "source-access", "log", "time-zones"],
             Self::Rule => &["device-types", "log", "time-zones"],
-        }
+        };
+        let of_drivers: &[&str] = if self == Self::Driver { &["connection", "secrets", "cryptography"] } else { &[] };
+        [imports, of_drivers].concat()
     }
 }
 
@@ -290,6 +293,13 @@ impl Plugin {
     pub fn imports(&self) -> Vec<String> {
         let Ok(pre) = self.0.code.instance_pre() else { return Vec::new() };
         pre.component().component_type().imports(pre.engine()).map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// Whether the component imports this interface of `wit/plugin.wit`.
+    #[must_use]
+    pub fn imports_interface(&self, interface: &str) -> bool {
+        let prefix = format!("tidegate:plugin/{interface}@");
+        self.imports().iter().any(|name| name.starts_with(&prefix))
     }
 
     /// The fault of a placeholder, or `None` if the plugin can be called.
@@ -470,13 +480,16 @@ fn configure_rule(
     Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
 }
 
-/// Offers all imports of the script runner, `discovery` and `control`. The loader has refused a component that imports
+/// Offers all imports of the script runner, of codecs and of drivers. The loader has refused a component that imports
 /// more than its world allows.
 fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
     let mut linker = Linker::new(engine);
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     control::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    connection::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    secrets::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    cryptography::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     linker.instantiate_pre(component)
 }
 

@@ -102,6 +102,7 @@ pub(crate) struct CommandSupport {
     pub(crate) topics: Vec<String>,
     pub(crate) defaults: Vec<Settable>,
     pub(crate) announcement_filters: Vec<String>,
+    pub(crate) secret_settings: Vec<String>,
     /// Its topic and payload.
     pub(crate) birth_message: Option<(String, String)>,
 }

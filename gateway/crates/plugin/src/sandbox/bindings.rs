@@ -1,8 +1,8 @@
 //! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
 //! is lowered directly from the messages.
 //!
-//! The script runner has all interfaces of the worlds `codec`, `driver` and `rule` except `discovery` and `control`, so
-//! its bindings serve those worlds too.
+//! The script runner has most interfaces of the worlds `codec`, `driver` and `rule`, so its bindings serve those worlds
+//! too. The modules `discovery` and `driver` have the rest.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -100,5 +100,17 @@ pub(crate) mod discovery {
         with: {
             "tidegate:plugin/commands": super::script::tidegate::plugin::commands,
         },
+    });
+}
+
+pub(crate) mod driver {
+    wasmtime::component::bindgen!({
+        path: "wit",
+        interfaces: "
+            import tidegate:plugin/connection@1.4.0;
+            import tidegate:plugin/secrets@1.4.0;
+            import tidegate:plugin/cryptography@1.4.0;
+        ",
+        imports: { default: trappable },
     });
 }

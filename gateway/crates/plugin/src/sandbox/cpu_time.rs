@@ -92,6 +92,10 @@ impl CpuBudget {
         Self { stopwatch, limit: limit + MAX_READING_AGE }
     }
 
+    pub(crate) fn extend(&mut self, time: Duration) {
+        self.limit += time;
+    }
+
     /// Returns `None` once the budget is used up.
     pub(crate) fn remaining(&self) -> Option<Duration> {
         self.limit.checked_sub(self.stopwatch.elapsed()).filter(|left| !left.is_zero())

@@ -27,6 +27,7 @@ use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::wasm_engine::EpochTicker;
 use crate::calls::decoder::DecoderExports;
+use crate::host::driver::state::DriverCall;
 use crate::host::functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
 use crate::host::json_pointer as pointer;
 use crate::host::json_pointer::{PointerSet, PointerValue};
@@ -216,6 +217,7 @@ impl LiveInstance {
     pub(crate) fn begin_call(&mut self, stopwatch: CpuStopwatch, timeout: Duration) {
         set_deadline(&mut self.store, stopwatch, timeout);
         self.store.data_mut().log_lines.clear();
+        self.store.data_mut().driver.call = DriverCall::default();
     }
 
     /// Calls the guest with a batch. The call is interrupted when `stopwatch` reaches `timeout`.

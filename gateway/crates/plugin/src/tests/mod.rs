@@ -2,6 +2,7 @@
 
 mod built_in;
 mod commands;
+mod cryptography;
 mod discovery;
 mod drivers;
 mod expressions;

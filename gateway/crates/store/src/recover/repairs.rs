@@ -20,6 +20,7 @@ const SETTABLE_VALUE_MIGRATION: i64 = 36;
 const RULE_MIGRATION: i64 = 37;
 const BRIDGE_MIGRATION: i64 = 39;
 const DISCOVERY_MIGRATION: i64 = 40;
+const INPUT_IDENTITY_MIGRATION: i64 = 51;
 const DESCRIPTION_MIGRATION: i64 = 41;
 const OUTAGE_MIGRATION: i64 = 47;
 const INFLUX_MIGRATION: i64 = 50;
@@ -322,6 +323,7 @@ const REPAIRS: &[Repair] = &[
          WHERE input NOT IN (SELECT id FROM input) OR device NOT IN (SELECT id FROM managed_object)",
     ),
     repair(DISCOVERY_MIGRATION, "", "DELETE FROM announcement WHERE input NOT IN (SELECT id FROM input)"),
+    repair(INPUT_IDENTITY_MIGRATION, "", "DELETE FROM input_identity WHERE input NOT IN (SELECT id FROM input)"),
     // Otherwise a message would be held twice under one number, and the input could never commit again.
     repair(
         INPUT_MIGRATION,

@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 73] = [
+pub(super) const TABLES: [TableSpec; 74] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -257,6 +257,12 @@ pub(super) const TABLES: [TableSpec; 73] = [
         recognizes: |values| starts_with(&values[2], "{\"externalId\":"),
         advice: "Some devices may accept commands only after their next message.",
         ..table("input_device", "settable values of devices", JSON_BODY)
+    },
+    TableSpec {
+        // A withdrawn approval must not come back.
+        grants_access: true,
+        advice: "Such an input gets a new certificate. Trust it on the equipment, and run `tidegate input trust`.",
+        ..table("input_identity", "keys of inputs", ANY)
     },
     TableSpec {
         // A withdrawn announcement must not regain its approval.

@@ -15,7 +15,8 @@ use crate::api::plugins::plugin_use::PluginUse;
 use crate::api::support::read_only::visible_json;
 
 /// The fields of the definition that a request can omit, but a response always has.
-const FIELDS_WITH_DEFAULTS: [&str; 6] = ["topic", "onFault", "createDevices", "maxDevices", "quotaBytes", "onFull"];
+const FIELDS_WITH_DEFAULTS: [&str; 7] =
+    ["enabled", "topic", "onFault", "createDevices", "maxDevices", "quotaBytes", "onFull"];
 
 /// An input's definition and status. Secrets are left out, except for a webhook's secret in the response that generated
 /// it.

@@ -55,12 +55,12 @@ pub(crate) struct PortClaims(BTreeMap<PathBuf, String>);
 impl PortClaims {
     pub(crate) fn of(inputs: impl IntoIterator<Item = Arc<Input>>) -> Self {
         let claim = |input: Arc<Input>| Some((input.active().spec.source.serial_port()?, input.queue.name.to_string()));
-        Self(inputs.into_iter().filter_map(claim).collect())
+        Self(inputs.into_iter().filter(|input| input.active().spec.enabled).filter_map(claim).collect())
     }
 
     /// Assigns the port of `spec` to the input `name`, unless another input uses it.
     pub(crate) fn claim(&mut self, name: &str, spec: &InputSpec) -> Result<(), InvalidInput> {
-        let Some(port) = spec.source.serial_port() else { return Ok(()) };
+        let Some(port) = spec.source.serial_port().filter(|_| spec.enabled) else { return Ok(()) };
         let holder = self.0.entry(port).or_insert_with(|| name.to_owned());
         if holder == name {
             return Ok(());

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_input::{DiscoveryCounts, InputNotice, InputStatistics};
+use tidegate_input::{DiscoveryCounts, InputNotice, InputStatistics, PeerStatus};
 
 use super::raw_json::InputMessage;
 
@@ -77,6 +77,9 @@ pub struct DroppedMessages {
     pub quota: u64,
     /// Deleted by a user.
     pub discarded: u64,
+    /// Published to the gateway's own broker while the input was disabled. Absent if there were none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disabled: Option<u64>,
 }
 
 /// A message that could not be decoded.
@@ -129,6 +132,65 @@ pub struct DriverCounters {
     pub received_bytes: u64,
     /// How often a limit has slowed the driver down.
     pub throttled: u64,
+    /// Present if the driver uses certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<OwnCertificate>,
+    /// Present once the equipment has presented a certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<PeerCertificate>,
+}
+
+/// The certificate that an input presents to its equipment.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct OwnCertificate {
+    /// Its SHA-256 digest, as in `AB:CD:…`.
+    pub fingerprint: String,
+    /// Its SHA-1 digest, for comparing with tools that show only that.
+    pub thumbprint: String,
+    /// The application URI.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uri: Option<String>,
+}
+
+/// The last certificate that the equipment has presented.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct PeerCertificate {
+    /// Its SHA-256 digest, as in `AB:CD:…`.
+    pub fingerprint: String,
+    /// Its SHA-1 digest, for comparing with tools that show only that.
+    pub thumbprint: String,
+    /// The name that the equipment claims.
+    pub subject: String,
+    /// The application URI.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uri: Option<String>,
+    /// The start of its validity, which the gateway does not enforce.
+    pub valid_from: String,
+    /// The end of its validity.
+    pub valid_until: String,
+    /// Whether an operator or the driver's settings have approved it.
+    pub trusted: bool,
+    /// Whether they have approved only other certificates.
+    pub changed: bool,
+}
+
+impl PeerCertificate {
+    fn new(peer: &PeerStatus) -> Self {
+        let certificate = &peer.certificate;
+        Self {
+            fingerprint: certificate.fingerprint.to_string(),
+            thumbprint: certificate.thumbprint(),
+            subject: certificate.subject.clone(),
+            uri: certificate.uri.clone(),
+            valid_from: format_ms(certificate.valid_from_ms),
+            valid_until: format_ms(certificate.valid_until_ms),
+            trusted: peer.is_trusted(),
+            changed: peer.has_changed(),
+        }
+    }
 }
 
 impl InputStatus {
@@ -146,6 +208,12 @@ impl InputStatus {
             sent_bytes: driver.sent_bytes,
             received_bytes: driver.received_bytes,
             throttled: driver.throttled,
+            certificate: driver.key.as_ref().map(|key| OwnCertificate {
+                fingerprint: key.certificate.fingerprint.to_string(),
+                thumbprint: key.certificate.thumbprint(),
+                uri: key.certificate.uri.clone(),
+            }),
+            peer: driver.peer.as_ref().map(PeerCertificate::new),
         });
         Self {
             received: statistics.received,
@@ -156,6 +224,7 @@ impl InputStatus {
                 fault: statistics.dropped_on_fault,
                 quota: statistics.dropped_for_quota,
                 discarded: statistics.discarded,
+                disabled: Some(statistics.dropped_while_disabled).filter(|count| *count > 0),
             },
             refused: statistics.refused,
             waiting_messages: statistics.waiting_messages,

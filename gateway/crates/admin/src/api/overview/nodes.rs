@@ -44,7 +44,7 @@ struct OverviewInput {
     source: &'static str,
     topic: String,
     decoder: String,
-    /// `ok`, or the most severe problem as `tidegate status` names it.
+    /// `ok`, `disabled`, or the most severe problem as `tidegate status` names it.
     state: &'static str,
     received: u64,
     /// Of received messages.
@@ -170,7 +170,7 @@ pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> 
             source: spec.source.kind().name,
             topic: spec.topic.clone(),
             decoder: spec.decoder.plugin.clone(),
-            state: state.unwrap_or(OK),
+            state: state.unwrap_or(if spec.enabled { OK } else { "disabled" }),
             received: statistics.received,
             rate: round_to_hundredths(*rate),
             object_rate: round_to_hundredths(rates.of(CounterId::new(Series::Decoded, input.queue.id))),

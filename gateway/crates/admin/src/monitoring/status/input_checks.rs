@@ -42,6 +42,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;
         dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
+        dropped += statistics.dropped_while_disabled;
         refused += statistics.refused;
         set_aside += statistics.set_aside_messages;
     }
@@ -53,6 +54,11 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     );
     if set_aside > 0 {
         summary += &format!("; {} set aside", pluralize(set_aside, "message"));
+    }
+    let disabled = inputs.iter().filter(|input| !input.active().spec.enabled);
+    let names: Vec<_> = disabled.map(|input| input.queue.name.to_string()).collect();
+    if !names.is_empty() {
+        summary += &format!("; disabled: {}", abbreviate_list(&names));
     }
     let with_notices = inputs.iter().filter(|input| !input.notices().is_empty());
     let names: Vec<_> = with_notices.map(|input| input.queue.name.to_string()).collect();

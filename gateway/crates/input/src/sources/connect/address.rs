@@ -1,6 +1,6 @@
 //! Parses the field `connect`: a TCP address, or a serial port with its line settings.
 //!
-//! The port and the baud rate have no defaults, because they depend on the protocol, which only the driver knows.
+//! The port and the baud rate depend on the protocol. So they have no defaults, unless the scheme names the protocol.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -14,6 +14,8 @@ use tidegate_base::text::{join_with_or, suggestion};
 use url::Host;
 
 const TCP_EXAMPLE: &str = "tcp://192.168.1.20:502";
+const OPC_EXAMPLE: &str = "opc.tcp://192.168.1.40:4840";
+const OPC_PORT: u16 = 4840;
 const SERIAL_EXAMPLE: &str = "serial:///dev/ttyUSB0?baud=9600";
 const LINE_SETTINGS: [&str; 5] = ["baud", "parity", "dataBits", "stopBits", "rs485"];
 /// From the slowest rate of POSIX to the fastest of USB adapters.
@@ -54,10 +56,13 @@ impl ConnectAddress {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         match scheme.to_ascii_lowercase().as_str() {
             "tcp" => parse_tcp(rest),
+            "opc.tcp" => parse_opc_tcp(rest),
             "serial" => parse_serial(rest).map(Self::Serial),
             "http" | "https" => Err("cannot be an HTTP URL; use the field 'poll' with a decoder".to_owned()),
             "mqtt" | "mqtts" => Err("cannot be an MQTT URL; use the field 'broker' with a decoder".to_owned()),
-            _ => Err(format!("must begin with tcp:// or serial://, such as {TCP_EXAMPLE} or {SERIAL_EXAMPLE}")),
+            _ => Err(format!(
+                "must begin with tcp://, opc.tcp:// or serial://, such as {TCP_EXAMPLE} or {SERIAL_EXAMPLE}"
+            )),
         }
     }
 }
@@ -75,6 +80,20 @@ fn parse_tcp(text: &str) -> Result<ConnectAddress, String> {
         Ok(port @ 1..) => Ok(ConnectAddress::Tcp { host, port }),
         _ => Err("needs a port from 1 to 65535".to_owned()),
     }
+}
+
+/// The path is only for the driver.
+fn parse_opc_tcp(text: &str) -> Result<ConnectAddress, String> {
+    let host_and_port = text.split_once('/').map_or(text, |(before, _)| before);
+    if host_and_port.contains(['?', '#', '@']) || text.contains(char::is_control) {
+        return Err(format!(
+            "takes only a host, a port and a path, such as {OPC_EXAMPLE}; a login is a driver setting"
+        ));
+    }
+    if host_and_port.contains(':') && !host_and_port.ends_with(']') {
+        return parse_tcp(host_and_port);
+    }
+    Ok(ConnectAddress::Tcp { host: parse_host(host_and_port)?, port: OPC_PORT })
 }
 
 fn parse_host(text: &str) -> Result<String, String> {
@@ -152,6 +171,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_opc_address_has_a_default_port_and_any_path() {
+        for (text, host, port) in
+            [("opc.tcp://plc", "plc", 4840), ("OPC.TCP://plc:1/a:2", "plc", 1), ("opc.tcp://[::1]/a", "::1", 4840)]
+        {
+            assert_eq!(ConnectAddress::parse(text), Ok(ConnectAddress::Tcp { host: host.to_owned(), port }));
+        }
+        assert!(ConnectAddress::parse("opc.tcp://me:secret@plc").is_err_and(|reason| reason.contains("a login")));
+    }
+
+    #[test]
     fn tcp_addresses_have_a_host_and_a_port() {
         for (text, host, port) in [
             (TCP_EXAMPLE, "192.168.1.20", 502),
@@ -190,7 +219,7 @@ mod tests {
     #[test]
     fn errors_say_what_to_write() {
         for (text, advice) in [
-            ("", "must begin with tcp:// or serial://"),
+            ("", "must begin with tcp://, opc.tcp:// or serial://"),
             ("/dev/ttyUSB0", SERIAL_EXAMPLE),
             ("udp://meter:502", TCP_EXAMPLE),
             ("http://meter/status", "'poll'"),

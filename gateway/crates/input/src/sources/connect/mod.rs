@@ -21,9 +21,10 @@ pub(super) static KIND: SourceKind = SourceKind::new::<ConnectSpec>("connect", "
 
 const MAX_ADDRESS_CHARS: usize = 1_024;
 
-/// The equipment that the input's `driver` talks to: `tcp://HOST:PORT`, or a serial port such as
-/// `serial:///dev/ttyUSB0?baud=9600&parity=even`. A serial port needs `baud`, and also takes `parity` (`none`, `even`
-/// or `odd`), `dataBits`, `stopBits` and `rs485=true`; the default is 8N1. You need `ROLE_TIDEGATE_OPERATOR`.
+/// The equipment that the input's `driver` talks to: `tcp://HOST:PORT`, `opc.tcp://HOST[:PORT][/PATH]`, or a serial
+/// port such as `serial:///dev/ttyUSB0?baud=9600&parity=even`. A serial port needs `baud`, and also takes `parity`
+/// (`none`, `even` or `odd`), `dataBits`, `stopBits` and `rs485=true`; the default is 8N1. You need
+/// `ROLE_TIDEGATE_OPERATOR`.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 struct ConnectSpec(#[schemars(length(max = MAX_ADDRESS_CHARS))] String);
 

@@ -28,6 +28,8 @@ pub(super) enum SessionEnd {
     Closed(String),
     /// It could not be opened, or has ended without the expected messages.
     Outage(String),
+    /// The driver's handshake continues on a second connection.
+    Reconnect,
     /// The instance is unusable.
     Fault(PluginFault),
 }
@@ -65,12 +67,17 @@ impl<'a> RunningDriver<'a> {
         }
     }
 
-    /// Serves one connection until it ends. Also returns whether it has given any message.
+    /// Serves one connection until it ends, and a second if the driver asks for it. Also returns whether they have
+    /// given any message.
     pub(super) async fn connect_and_serve(&mut self, address: &ConnectAddress) -> (SessionEnd, bool) {
         self.usage.connections += 1;
         self.wait_for_limits().await;
         let mut has_messages = false;
-        let end = self.serve_connection(address, &mut has_messages).await;
+        let mut end = self.serve_connection(address, &mut has_messages).await;
+        if matches!(end, Ok(SessionEnd::Reconnect)) {
+            self.queue.driver.queries.repeat_started();
+            end = self.serve_connection(address, &mut has_messages).await;
+        }
         (end.unwrap_or_else(SessionEnd::Fault), has_messages)
     }
 
@@ -86,13 +93,17 @@ impl<'a> RunningDriver<'a> {
         let opened_at = Instant::now();
         let mut session = DriverSession::new(self, connection);
         let Err(end) = session.serve().await;
-        *has_messages = session.has_messages;
+        *has_messages |= session.has_messages;
         drop(session);
+        if matches!(end, SessionEnd::Reconnect) {
+            self.notify_closed().await?;
+        }
         let SessionEnd::Closed(reason) = end else { return Ok(end) };
         let is_idle = self.idle_until.is_some_and(|until| opened_at < until) && opened_at.elapsed() >= MIN_IDLE_TIME;
-        let idle_until = self.notify_closed().await?;
+        let step = self.notify_closed().await?;
+        let reason = step.reopen.unwrap_or(reason);
         if *has_messages {
-            self.idle_until = idle_until;
+            self.idle_until = self.wake_time(step.wake_at);
         } else if !is_idle || self.awaits_message {
             return self.start_outage(reason).await;
         }
@@ -100,17 +111,16 @@ impl<'a> RunningDriver<'a> {
     }
 
     /// The driver recognizes an outage by `closed` without an open connection.
-    async fn start_outage(&mut self, reason: String) -> Result<SessionEnd, PluginFault> {
+    pub(super) async fn start_outage(&mut self, reason: String) -> Result<SessionEnd, PluginFault> {
         self.idle_until = None;
         self.notify_closed().await?;
         Ok(SessionEnd::Outage(reason))
     }
 
-    /// Returns until when the driver is idle.
-    async fn notify_closed(&mut self) -> Result<Option<Instant>, PluginFault> {
+    async fn notify_closed(&mut self) -> Result<DriverStep, PluginFault> {
         let mut step = self.call(DriverEvent::Closed, Vec::new()).await?;
         self.append_messages(&mut step);
-        Ok(self.wake_time(step.wake_at))
+        Ok(step)
     }
 
     fn wake_time(&self, elapsed_ms: Option<u64>) -> Option<Instant> {
@@ -224,7 +234,7 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         }
         self.apply(step).await?;
         self.driver.wait_for_limits().await;
-        Ok(())
+        if self.driver.instance.wants_reconnect() { Err(SessionEnd::Reconnect) } else { Ok(()) }
     }
 
     async fn apply(&mut self, mut step: DriverStep) -> Result<(), String> {
