@@ -20,14 +20,14 @@ const MAX_TOTAL_ELEMENTS: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct NodeState {
-    /// Set while this session monitors or polls the node.
+    /// Set while the OPC UA session monitors or polls the node.
     pub(crate) id: Option<NodeId>,
     /// Whether the server has deleted it since.
     pub(crate) has_vanished: bool,
     pub(crate) data_type: DataType,
     pub(crate) is_array: bool,
     unit: String,
-    /// Null if it is unavailable, and `None` until this session has reported it.
+    /// Null if it is unavailable, and `None` until the current OPC UA session has reported it.
     value: Option<Value>,
     /// The length of the longest array so far.
     element_count: usize,
