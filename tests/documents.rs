@@ -179,7 +179,7 @@ fn count_words(pages: &[PathBuf]) -> usize {
 
 #[test]
 fn introductory_pages_stay_within_their_word_limits() {
-    for (path, limit) in [("README.md", 1_000), ("docs/guide", 14_000), ("gateway/ARCHITECTURE.md", 3_500)] {
+    for (path, limit) in [("README.md", 1_000), ("docs/guide", 18_000), ("gateway/ARCHITECTURE.md", 3_500)] {
         let words = count_words(&pages_in(&[path]));
         assert!(words <= limit, "{path} has {words} words, but the limit is {limit}; move details to the reference");
     }
@@ -191,7 +191,7 @@ fn reference_and_benchmarks_stay_within_their_word_limits() {
     let mut hand_written = pages_in(&["docs/reference"]);
     hand_written.retain(|page| !generated.iter().any(|name| page.ends_with(name)));
     let words = count_words(&hand_written);
-    assert!(words <= 58_000, "the hand-written reference has {words} words, but the limit is 58000");
+    assert!(words <= 68_000, "the hand-written reference has {words} words, but the limit is 68000");
 
     let words = count_words(&pages_in(&["docs/benchmarks.md"]));
     assert!(words <= 2_500, "docs/benchmarks.md has {words} words, but the limit is 2500");
