@@ -17,7 +17,7 @@ use crate::uplink::text;
 const FAN: &str = "/tidegate/v1/devices/fan";
 
 /// A Tasmota device named `fan`, with a persistent session. It answers only when a test says so.
-struct Fan(Mqtt5Client);
+pub(crate) struct Fan(pub(crate) Mqtt5Client);
 
 impl Fan {
     /// Creates the input and the device.
@@ -38,16 +38,16 @@ impl Fan {
         fan
     }
 
-    async fn connect(gateway: &Gateway) -> Self {
+    pub(crate) async fn connect(gateway: &Gateway) -> Self {
         Self(Mqtt5Login::new("plug").persistent(86_400).connect(gateway.listener_addr("mqtt")).await)
     }
 
-    async fn report(&mut self, values: Value) {
+    pub(crate) async fn report(&mut self, values: Value) {
         self.0.publish("stat/fan/RESULT", 1, values.to_string()).await;
     }
 
     /// The next command, as `NAME PAYLOAD`.
-    async fn receive(&mut self) -> String {
+    pub(crate) async fn receive(&mut self) -> String {
         let message = self.0.receive().await;
         assert!(!message.retain);
         format!("{} {}", message.topic_name.trim_start_matches("cmnd/fan/"), String::from_utf8_lossy(&message.payload))
@@ -66,7 +66,7 @@ impl Fan {
     }
 
     /// The different commands that arrive before a new press of a button, sorted.
-    async fn drain(&mut self, gateway: &Gateway) -> Vec<String> {
+    pub(crate) async fn drain(&mut self, gateway: &Gateway) -> Vec<String> {
         let marker = set(gateway, "Beep", json!(true)).await;
         let mut received = self.receive_until("Beep 1").await;
         expect_result(gateway, &marker, "sent").await;

@@ -23,7 +23,9 @@ use crate::AdminState;
 use crate::api::outputs::handlers::check_access;
 use crate::api::outputs::queues::changes;
 use crate::api::outputs::queues::changes::OutputDefinition;
-use crate::api::outputs::queues::spec::{ALWAYS_PERSISTENT, NOT_FOR_HOME_ASSISTANT, NOT_WITH_SUBSCRIPTION};
+use crate::api::outputs::queues::spec::{
+    ALWAYS_PERSISTENT, NOT_FOR_HOME_ASSISTANT, NOT_FOR_SITE_LINK, NOT_WITH_SUBSCRIPTION,
+};
 
 const KIND: ItemKind = ItemKind::Output;
 
@@ -71,6 +73,8 @@ pub(super) async fn plan(
                     .await?;
         } else if target.as_ref().is_some_and(|target| target.home_assistant().is_some()) {
             planner.errors.add(&path.join("subscription"), NOT_FOR_HOME_ASSISTANT);
+        } else if target.as_ref().is_some_and(PushTarget::is_site_link) {
+            planner.errors.add(&path.join("subscription"), NOT_FOR_SITE_LINK);
         } else if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
             let kind = if topic.non_persistent { "non-persistent" } else { "persistent" };
             let message = format!("there is no {kind} subscription '{0}'; add [subscriptions.{0}]", topic.name);

@@ -83,6 +83,11 @@ pub struct RequestOptions {
 #[derive(Clone, Copy)]
 pub struct SplittableRequest;
 
+/// The extension of a request that the endpoint may hold for this long. It does not count towards the limit on
+/// concurrent requests, because it would block the others.
+#[derive(Clone, Copy)]
+pub struct LongPoll(pub Duration);
+
 /// One consumer's client for its endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct EndpointClient(Arc<EndpointState>);
@@ -223,8 +228,10 @@ impl EndpointClient {
     ) -> BoxFuture<'_, Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure>> {
         Box::pin(async move {
             let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
-            let permit = permits.acquire().await.expect("invariant: the semaphore is never closed");
-            let mut time_limit = self.0.timeout;
+            let hold = request.extensions().get().map(|LongPoll(hold)| *hold);
+            let permit = permits.acquire_many(u32::from(hold.is_none())).await;
+            let permit = permit.expect("invariant: the semaphore is never closed");
+            let mut time_limit = self.0.timeout + hold.unwrap_or_default();
             if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
                 time_limit += transfer_allowance(request.body().len());
             }

@@ -51,7 +51,7 @@ pub struct NewAlarm {
     status: &'static str,
     severity: &'static str,
     /// Whether its text and severity replace those of an open alarm, so that a rule can escalate.
-    pub(crate) updates_open_alarm: bool,
+    pub updates_open_alarm: bool,
 }
 
 impl NewAlarm {

@@ -68,7 +68,7 @@ pub(crate) use quota_errors::FullTopics;
 pub use quota_errors::{MissedTopics, QuotaExceeded};
 pub(crate) use staged_batch::StagedBatch;
 pub use statistics::{ConsumerStatistics, TopicStatistics};
-pub(crate) use topic::Topic;
+pub use topic::Topic;
 pub use topic_key::{TopicKey, owning_output};
 pub use topic_registry::TopicRegistry;
 pub(crate) use topic_settings::SettingsScope;

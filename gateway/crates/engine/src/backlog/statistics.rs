@@ -104,6 +104,13 @@ impl TopicRegistry {
         Some(self.collect_statistics(&*self.get(key)?))
     }
 
+    /// How long a stored message has waited, to about a second, whatever the wall clock has done meanwhile.
+    #[must_use]
+    pub fn message_age_ms(&self, id: u64) -> u64 {
+        let created_ms = self.times().time_of(id);
+        created_ms.and_then(|ms| u64::try_from(self.now_ms() - ms).ok()).unwrap_or_default()
+    }
+
     /// Returns statistics of a subscription's held messages.
     #[must_use]
     pub fn held_statistics(&self, topic: &TopicKey, subscription: u64) -> HeldStatistics {

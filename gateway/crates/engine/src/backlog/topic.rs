@@ -180,6 +180,19 @@ impl Topic {
         self.log().bytes
     }
 
+    /// The id of the last message that was appended since the start, or 0.
+    #[must_use]
+    pub fn newest_id(&self) -> u64 {
+        *self.newest_id.borrow()
+    }
+
+    /// How many messages have expired or found no space since the start.
+    #[must_use]
+    pub fn dropped_count(&self) -> u64 {
+        let drops = self.log().drops;
+        drops.expired + drops.overflowed
+    }
+
     /// How long the topic keeps a message.
     #[must_use]
     pub(crate) fn time_to_live(&self) -> std::time::Duration {

@@ -29,6 +29,7 @@ use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
 use super::formats::cumulocity::UplinkFactory;
 use super::formats::influx::points::InfluxPoints;
+use super::formats::tidegate::LinkFactory;
 use super::kinds::home_assistant::GatewayIds;
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
@@ -40,6 +41,7 @@ use super::services::{OutputServices, TransportContext};
 use super::status::PushStatus;
 use super::target_options::PushTarget;
 use super::transport::{DeliveryOptions, PushNotifier, PushTransport, RefusalPolicy, Transport};
+use crate::audit;
 use crate::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use crate::consumer::ConsumerKind;
 use crate::writer::{AttachError, WriteError, Writer};
@@ -111,6 +113,7 @@ impl PushManager {
                 streams,
                 kafka,
                 uplinks: OnceLock::new(),
+                links: OnceLock::new(),
             },
             sources,
             dead_letters: DeadLetterStore {
@@ -138,6 +141,11 @@ impl PushManager {
     /// Sets what creates Cumulocity uplinks. Call this before any push consumer is resumed or created.
     pub fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
         self.0.services.uplinks.get_or_init(|| factory);
+    }
+
+    /// Like [`PushManager::set_uplink_factory`], for links to a central Tidegate.
+    pub fn set_link_factory(&self, factory: Arc<dyn LinkFactory>) {
+        self.0.services.links.get_or_init(|| factory);
     }
 
     /// Restarts the stored push consumers. Call this before clients can connect, so that no client attaches to one of
@@ -227,6 +235,10 @@ impl PushManager {
                 Value::Int(push.id.cast_signed()),
             ],
         };
+        let before = push.settings();
+        audit::change("output", &push.consumer, || {
+            (Some(before.target.audit_view(before.paused)), Some(target.audit_view(paused)))
+        });
         // A full store accepts this, because repairing a consumer is how its backlog drains.
         self.0.writer.commit_bookkeeping(vec![statement]).await?;
         if is_new_target {

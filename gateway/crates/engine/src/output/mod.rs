@@ -27,4 +27,5 @@ mod target_tests;
 pub mod transport;
 
 pub use self::consumer::{PushConsumer, PushSettings};
+pub use self::kinds::http::transport::compress;
 pub use self::manager::{CreatePushError, PushManager};

@@ -9,6 +9,7 @@ use tidegate_client::http::HttpPushClient;
 use tidegate_client::secret_filter::SecretFilter;
 
 use super::formats::cumulocity::UplinkFactory;
+use super::formats::tidegate::LinkFactory;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
 use super::kinds::stream::transport::StreamSink;
@@ -21,6 +22,7 @@ pub(super) struct OutputServices {
     pub(crate) streams: Arc<dyn StreamSink>,
     pub(crate) kafka: Arc<dyn KafkaSink>,
     pub(crate) uplinks: OnceLock<Arc<dyn UplinkFactory>>,
+    pub(crate) links: OnceLock<Arc<dyn LinkFactory>>,
 }
 
 /// The output for which a transport is created.

@@ -17,6 +17,7 @@ use super::formats::{self, Format};
 use super::kinds::home_assistant::HomeAssistantConfig;
 use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
+use crate::audit::View;
 
 /// Where a push consumer sends its messages, and in which form.
 #[derive(Clone)]
@@ -47,10 +48,22 @@ impl PushTarget {
         self.destination.needs_stream_role()
     }
 
-    /// Whether the target is a Cumulocity uplink.
+    /// Whether the target is an uplink, to Cumulocity or to a central Tidegate.
     #[must_use]
     pub fn is_uplink(&self) -> bool {
         self.format.is_uplink()
+    }
+
+    /// The target for the audit log.
+    pub fn audit_view(&self, paused: bool) -> View {
+        let complete = serde_json::from_str(&self.to_stored_json()).expect("invariant: a target is JSON");
+        View::connection(complete, self.to_redacted_json()).with_public("paused", paused)
+    }
+
+    /// Whether the target is a central Tidegate.
+    #[must_use]
+    pub fn is_site_link(&self) -> bool {
+        self.format.is_site_link()
     }
 
     /// Whether the format sends a measurement and the states that came with it as one message.

@@ -12,11 +12,11 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_server::access::{DEFAULT_TENANT, Role};
 use tidegate_server::http::caller::{Caller, client_connection};
+use tidegate_server::http::compressed_body::read_text;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
 
 use super::batch::{WriteTarget, write_lines};
-use super::body::read_text;
 use super::refusals::RefusedLines;
 use crate::catalog::Catalog;
 use crate::error::{InfluxError, excerpt};
@@ -83,7 +83,7 @@ async fn write_as(
 ) -> Result<RefusedLines, InfluxError> {
     let tenant = &caller.require(Role::MeasurementAdmin).map_err(Problem::from)?.tenant;
     // A client that is still sending would get a reset connection instead of an error about its parameters.
-    let (text, _reservation) = read_text(&app.core, &mut parts.headers, body).await?;
+    let (text, _reservation) = read_text(&app.core, &mut parts.headers, body, app.core.bulk_limit()).await?;
     let query = query(&parts.uri);
     let precision =
         Precision::parse(parameter(&query, "precision").unwrap_or("ns")).map_err(InfluxError::bad_request)?;

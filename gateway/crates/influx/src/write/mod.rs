@@ -9,7 +9,6 @@
 
 mod admission;
 mod batch;
-mod body;
 mod handlers;
 mod mappings;
 mod new_point;

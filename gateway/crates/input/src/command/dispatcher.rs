@@ -18,8 +18,10 @@ use tokio_util::sync::CancellationToken;
 use super::batch_queues::BatchQueues;
 use super::encoding::{EncodingJob, EncodingResult};
 use super::lifecycle::NextStep;
+use super::link::messages::{SiteCommand, SiteResult};
 use super::model::{Command, CommandAction, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
+use super::routes::SitePath;
 use super::{Commands, TENANT_DELETED};
 use crate::CommandMessage;
 use crate::driver::commands::DriverResult;
@@ -39,6 +41,8 @@ struct Dispatcher<'a> {
     settlements: FuturesUnordered<BoxFuture<'a, u64>>,
     /// Each yields `None` if its command has ended otherwise, or has to be offered again.
     driver_results: FuturesUnordered<BoxFuture<'a, Option<(u64, DriverResult)>>>,
+    /// Each yields `None` if its command has ended otherwise.
+    site_results: FuturesUnordered<BoxFuture<'a, Option<(u64, SiteResult)>>>,
     result_commits: FuturesUnordered<BoxFuture<'a, ()>>,
 }
 
@@ -52,6 +56,7 @@ impl Commands {
             encodings: FuturesUnordered::new(),
             settlements: FuturesUnordered::new(),
             driver_results: FuturesUnordered::new(),
+            site_results: FuturesUnordered::new(),
             result_commits: FuturesUnordered::new(),
         };
         while !stop.is_cancelled() {
@@ -74,6 +79,9 @@ impl Commands {
         let (device, _) = command.target()?;
         if !self.app.inventory.exists(&command.tenant, device) {
             return Some(CommandOutcome::new(CommandState::Cancelled, "the device was deleted"));
+        }
+        if command.body.policy.is_for_site {
+            return None;
         }
         let Some(input) = self.inputs.get(&command.tenant, command.body.input.as_deref()?) else {
             return Some(CommandOutcome::failed("its input was deleted"));
@@ -117,6 +125,11 @@ impl Dispatcher<'_> {
             Some(finished) = self.driver_results.next() => {
                 if let Some((id, result)) = finished {
                     shared.update_quietly(|outbox| outbox.finish(id, result.into()));
+                }
+            }
+            Some(finished) = self.site_results.next() => {
+                if let Some((id, result)) = finished {
+                    shared.update_quietly(|outbox| finish_at_site(outbox, id, &result));
                 }
             }
             Some(()) = self.result_commits.next() => {}
@@ -193,6 +206,7 @@ impl Dispatcher<'_> {
         let message = match &pending.encoding {
             Encoding::Done(CommandMessage::Mqtt(message)) => message,
             Encoding::Done(CommandMessage::Driver(command)) => return self.offer(command.clone(), pending, now),
+            Encoding::Done(CommandMessage::Site(path)) => return self.offer_to_site(&path.clone(), pending, now),
             Encoding::Needed | Encoding::InProgress => return,
         };
         let id = pending.command.id;
@@ -239,6 +253,21 @@ impl Dispatcher<'_> {
         pending.transmission = Some(transmission);
         pending.lifecycle.record_attempt(now, None);
     }
+
+    fn offer_to_site(&mut self, path: &SitePath, pending: &mut PendingCommand, now: Instant) {
+        let id = pending.command.id;
+        let command = SiteCommand::new(&pending.command, &path.address);
+        let (transmission, result) = path.queue.push(command, pending.lifecycle.deadline, &self.commands.app.clock);
+        self.site_results.push(result.map(move |result| Some((id, result.ok()?))).boxed());
+        pending.transmission = Some(transmission);
+        pending.lifecycle.record_attempt(now, None);
+    }
+}
+
+fn finish_at_site(outbox: &mut Outbox, id: u64, result: &SiteResult) {
+    let Some(pending) = outbox.get_mut(id) else { return };
+    pending.was_received_at_site = Some(result.was_received);
+    outbox.finish(id, result.outcome());
 }
 
 impl From<DriverResult> for CommandOutcome {

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::lifecycle::{DeviceState, LastReport};
 use super::model::Command;
+use super::routes::RoutePath;
 use super::{Commands, values};
 use crate::{CommandMessage, CommandRoute, CommandToEncode};
 
@@ -58,10 +59,23 @@ impl Commands {
             let deadline_ms = body.policy.deadline_ms;
             let (device, name) = target(command);
             match self.inputs.command_route(&command.tenant, device, name).await {
-                Ok(Some(route)) if still_fits(command, &route) => {
-                    let timer = timer.filter(|_| route.settable.has_timer);
-                    requests.push(CommandToEncode { route, id: *id, value: body.value.clone(), deadline_ms, timer });
-                }
+                Ok(Some(route)) if still_fits(command, &route) => match route.path {
+                    RoutePath::Input(path) => {
+                        let timer = timer.filter(|_| route.settable.has_timer);
+                        let name = route.settable.name;
+                        requests.push(CommandToEncode {
+                            path,
+                            id: *id,
+                            name,
+                            value: body.value.clone(),
+                            deadline_ms,
+                            timer,
+                        });
+                    }
+                    RoutePath::Site(path) => {
+                        results.insert(*id, Ok(CommandMessage::Site(path)));
+                    }
+                },
                 Ok(_) => {
                     results.insert(*id, Err("the commands of its input have changed".to_owned()));
                 }
@@ -74,13 +88,13 @@ impl Commands {
         results
     }
 
-    /// The current values of the commands' devices, as far as they can be read quickly. A driver needs none.
+    /// The current values of the commands' devices, as far as they can be read quickly. Drivers and sites need none.
     async fn read_values(&self, batch: &[EncodingJob]) -> BTreeMap<u64, Vec<CurrentValue>> {
         let mut devices = BTreeSet::new();
         let mut wanted = Vec::new();
         for EncodingJob { command, .. } in batch {
             let (device, name) = target(command);
-            if !command.body.policy.is_for_driver {
+            if !command.body.policy.is_for_driver && !command.body.policy.is_for_site {
                 devices.insert(device);
             }
             if !command.body.policy.is_sent_once() {

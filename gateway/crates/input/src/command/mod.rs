@@ -30,6 +30,7 @@ mod dispatcher;
 mod encoding;
 pub mod lifecycle;
 mod limits;
+pub mod link;
 mod model;
 mod operations;
 mod outbox;

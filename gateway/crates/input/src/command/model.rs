@@ -6,6 +6,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_plugin::{Confirmation, DeviceValue};
 use tidegate_store::{Statement, Value};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// A week, which is enough for a LoRaWAN device that listens once a day.
 pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
@@ -74,7 +76,7 @@ pub enum CommandAction {
 pub enum CommandIssuer {
     /// The name of a local user.
     User(String),
-    /// The name of the output that relayed a request from the cloud or from Home Assistant.
+    /// The name of the output that relayed a request from the cloud, a central gateway or Home Assistant.
     Uplink(String),
     /// The rule gets `tag` back with the result.
     Rule {
@@ -145,6 +147,19 @@ impl CommandOutcome {
         Self::new(CommandState::Replaced, "a newer command replaced it")
     }
 
+    /// The outcome for a command that a driver has started, and that the equipment may therefore carry out.
+    pub(super) fn after_start(self) -> Self {
+        match (self.state, &self.reason) {
+            (CommandState::Replaced, _) => {
+                Self::new(CommandState::Unknown, "it was sent, but a newer command came before its confirmation")
+            }
+            (CommandState::Cancelled, Some(reason)) => {
+                Self::new(self.state, &format!("{reason}, but it was already sent"))
+            }
+            _ => self,
+        }
+    }
+
     pub(super) fn overridden() -> Self {
         Self::new(CommandState::Replaced, CHANGED_AT_DEVICE)
     }
@@ -179,6 +194,9 @@ pub struct SendPolicy {
     /// A driver writes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_driver: bool,
+    /// A site of this central gateway carries it out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_site: bool,
     /// The time after which the device switches back by itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u32>,
@@ -199,6 +217,7 @@ impl SendPolicy {
             at_most_once: false,
             is_safe: false,
             is_for_driver: false,
+            is_for_site: false,
             lease_ms: None,
             confirmation,
             created_ms,
@@ -207,9 +226,10 @@ impl SendPolicy {
         }
     }
 
-    /// Whether this command is never sent again. A driver's value must be read back before it is written again.
+    /// Whether this command is never sent again. A driver's value must be read back before it is written again,
+    /// and a site does its own repeating.
     pub(super) fn is_sent_once(&self) -> bool {
-        self.at_most_once || self.is_for_driver
+        self.at_most_once || self.is_for_driver || self.is_for_site
     }
 }
 
@@ -232,6 +252,16 @@ pub(super) struct CommandBody {
     pub(super) step: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) enabled_by: Option<String>,
+    #[serde(skip)]
+    pub(super) relay: Option<Relay>,
+}
+
+/// What a command from a central gateway has in addition.
+#[derive(Debug)]
+pub(super) struct Relay {
+    pub(super) deadline: Instant,
+    /// Gets the outcome, and whether the command has reached the device.
+    pub(super) result: mpsc::Sender<(CommandOutcome, bool)>,
 }
 
 /// What a client has written into the operation with which it asked for a command.
@@ -307,6 +337,7 @@ impl Command {
             was_received,
             was_overridden: outcome.is_overridden(),
             needs_read_back,
+            has_lost_link: policy.is_for_site,
             step: self.body.step,
             enabled_by: self.body.enabled_by.clone(),
             state: outcome.state,
@@ -360,6 +391,8 @@ pub struct RuleResult {
     pub was_overridden: bool,
     /// Whether a driver has written it, or may have.
     pub needs_read_back: bool,
+    /// Whether it was for a site, and has ended without an answer from there.
+    pub has_lost_link: bool,
     /// The step of a number.
     pub step: Option<f64>,
     /// The on/off value that must be on for this value to have an effect.

@@ -39,6 +39,8 @@ pub(super) struct PendingCommand {
     pub(super) transmission: Option<Transmission>,
     /// Commands that were activated earlier have lower positions.
     pub(super) position: u64,
+    /// Whether it has reached the device, once its site has answered.
+    pub(super) was_received_at_site: Option<bool>,
     /// Its key in [`Outbox::schedule`].
     next_step: Instant,
     _permit: CommandPermit,
@@ -55,9 +57,21 @@ impl PendingCommand {
             }
         };
         let lifecycle = Lifecycle::new(command.body.policy, now, now_ms);
-        let lifecycle = lifecycle.with_value(command.body.value.clone()).with_step(command.body.step);
+        let mut lifecycle = lifecycle.with_value(command.body.value.clone()).with_step(command.body.step);
+        if let Some(relay) = &command.body.relay {
+            lifecycle.deadline = lifecycle.deadline.min(relay.deadline);
+        }
         let command = Arc::new(command);
-        Self { command, lifecycle, encoding, transmission: None, position: 0, next_step: now, _permit: permit }
+        Self {
+            command,
+            lifecycle,
+            encoding,
+            transmission: None,
+            position: 0,
+            was_received_at_site: None,
+            next_step: now,
+            _permit: permit,
+        }
     }
 
     /// Returns the lifecycle, after updating it with the progress of the transmission.
@@ -180,11 +194,22 @@ impl Outbox {
         self.schedule.remove(&(pending.next_step, id));
         self.remove_from_indexes(&pending.command);
         pending.withdraw();
-        let PendingCommand { command, lifecycle, .. } = *pending;
+        let PendingCommand { command, lifecycle, was_received_at_site, .. } = *pending;
         if let Some((device, name)) = command.replaceable_target().filter(|_| lifecycle.was_sent()) {
             self.memory.update_history(device, name, |history| history.record(&lifecycle, &outcome, Instant::now()));
         }
-        let rule_result = command.rule_result(&outcome, lifecycle.was_received(&outcome));
+        let was_received = was_received_at_site.unwrap_or_else(|| lifecycle.was_received(&outcome));
+        if let Some(relay) = &command.body.relay {
+            // The link may have stopped.
+            let _ = relay.result.try_send((outcome.clone(), was_received));
+        }
+        let mut rule_result = command.rule_result(&outcome, was_received);
+        if let Some(result) = &mut rule_result {
+            result.has_lost_link &= was_received_at_site.is_none();
+        }
+        // The rule still learns that its command was replaced, because it would take `unknown` for a failure.
+        let was_started = command.body.policy.is_for_driver && lifecycle.was_sent();
+        let outcome = if was_started { outcome.after_start() } else { outcome };
         let finished = FinishedCommand { command, outcome, rule_result };
         if finished.command.is_stored() {
             self.queue_for_commit(finished);

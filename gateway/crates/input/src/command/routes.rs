@@ -1,5 +1,6 @@
 //! The path of a command through an input: finds the input, has its decoder encode the command, and publishes the
-//! result where the input reads. A driver gets the command as it is; see `driver/commands.rs`.
+//! result where the input reads. A driver gets the command as it is; see `driver/commands.rs`. So does the site
+//! of a device at a central gateway; see `link/`.
 //!
 //! Nothing here locks an input's worker, because rules send commands while a batch is being committed. A canary only
 //! decodes: commands are encoded by the current version.
@@ -16,37 +17,71 @@ use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
 
 use super::declarations::is_still_named;
+use super::link::site_queue::{SiteDevice, SiteQueue};
 use super::served_devices::ServedDevice;
 use crate::handle::Input;
 use crate::registry::Inputs;
 
-/// A value that a device can set, and the input that sends its commands.
+/// A value that a device can set, and the input or site that sends its commands.
 #[derive(Clone)]
 pub struct CommandRoute {
     /// The value's type, and how its commands are confirmed.
     pub settable: Settable,
+    pub(super) path: RoutePath,
+}
+
+#[derive(Clone)]
+pub(super) enum RoutePath {
+    Input(InputPath),
+    Site(SitePath),
+}
+
+#[derive(Clone)]
+pub(crate) struct InputPath {
     input: Arc<Input>,
     device: Arc<ServedDevice>,
 }
 
+#[derive(Clone)]
+pub(crate) struct SitePath {
+    pub(super) queue: Arc<SiteQueue>,
+    pub(super) address: String,
+    has_driver: bool,
+}
+
 impl CommandRoute {
-    /// Identifies the input that encodes and sends the commands.
+    /// Identifies the input that encodes and sends the commands, or else the site.
     pub fn input_name(&self) -> &Arc<str> {
-        &self.input.queue.name
+        match &self.path {
+            RoutePath::Input(path) => &path.input.queue.name,
+            RoutePath::Site(path) => &path.queue.name,
+        }
     }
 
     pub(super) fn check_enabled(&self) -> Result<(), String> {
-        self.input.check_enabled()
+        match &self.path {
+            RoutePath::Input(path) => path.input.check_enabled(),
+            RoutePath::Site(_) => Ok(()),
+        }
     }
 
-    pub(super) fn has_driver(&self) -> bool {
-        self.input.active().spec.source.has_driver()
+    /// Whether a driver writes the value.
+    pub fn has_driver(&self) -> bool {
+        match &self.path {
+            RoutePath::Input(path) => path.input.active().spec.source.has_driver(),
+            RoutePath::Site(path) => path.has_driver,
+        }
+    }
+
+    pub(super) fn leads_to_site(&self) -> bool {
+        matches!(self.path, RoutePath::Site(_))
     }
 }
 
 pub(crate) struct CommandToEncode {
-    pub(crate) route: CommandRoute,
+    pub(crate) path: InputPath,
     pub(crate) id: u64,
+    pub(crate) name: String,
     /// `None` for a button.
     pub(crate) value: Option<DeviceValue>,
     /// In wall time.
@@ -55,15 +90,15 @@ pub(crate) struct CommandToEncode {
 }
 
 impl From<CommandToEncode> for EncodeRequest {
-    fn from(CommandToEncode { route, id, value, deadline_ms, timer }: CommandToEncode) -> Self {
+    fn from(CommandToEncode { path, id, name, value, deadline_ms, timer }: CommandToEncode) -> Self {
         Self {
             id,
-            external_id: route.device.external_id.clone(),
-            external_id_type: route.device.external_id_type.clone(),
-            name: route.settable.name,
+            external_id: path.device.external_id.clone(),
+            external_id_type: path.device.external_id_type.clone(),
+            name,
             value,
             deadline_ms,
-            context: route.device.context.clone(),
+            context: path.device.context.clone(),
             timer,
         }
     }
@@ -73,11 +108,12 @@ impl From<CommandToEncode> for EncodeRequest {
 pub(crate) enum CommandMessage {
     Mqtt(EncodedCommand),
     Driver(WaitingCommand),
+    Site(SitePath),
 }
 
 impl From<CommandToEncode> for WaitingCommand {
-    fn from(CommandToEncode { route, id, value, .. }: CommandToEncode) -> Self {
-        Self { id, external_id: route.device.external_id.clone(), name: route.settable.name, value }
+    fn from(CommandToEncode { path, id, name, value, .. }: CommandToEncode) -> Self {
+        Self { id, external_id: path.device.external_id.clone(), name, value }
     }
 }
 
@@ -105,6 +141,11 @@ impl Inputs {
         Ok(self.find_routes(tenant, device, Some(name)).await?.pop())
     }
 
+    pub(super) async fn site_device(&self, tenant: &Tenant, id: u64) -> Result<Option<SiteDevice>, StoreError> {
+        let Some(sites) = self.sites.get() else { return Ok(None) };
+        sites.find(tenant, id).await
+    }
+
     /// If several inputs offer a value, the oldest one sends its commands. Those with discovery come last.
     fn find_routes<'a>(
         &'a self,
@@ -113,6 +154,10 @@ impl Inputs {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<CommandRoute>, StoreError>> {
         Box::pin(async move {
+            // A local publisher must not get the commands of a site's device by using its id.
+            if let Some(device) = self.site_device(tenant, id).await? {
+                return Ok(site_routes(device, name));
+            }
             let mut routes = Vec::new();
             let mut stored_names = None;
             for input_name in self.served.inputs_of(id) {
@@ -138,11 +183,8 @@ impl Inputs {
                         }
                         self.served.record_value(input.queue.id, id, required);
                     }
-                    routes.push(CommandRoute {
-                        settable: settable.clone(),
-                        input: input.clone(),
-                        device: device.clone(),
-                    });
+                    let path = RoutePath::Input(InputPath { input: input.clone(), device: device.clone() });
+                    routes.push(CommandRoute { settable: settable.clone(), path });
                 }
             }
             for input in self.list(Some(tenant)) {
@@ -160,7 +202,7 @@ impl Inputs {
 
     /// Returns a result for each command, in order. The commands must belong to one input.
     pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<CommandMessage, String>> {
-        let Some(input) = commands.first().map(|command| command.route.input.clone()) else { return Vec::new() };
+        let Some(input) = commands.first().map(|command| command.path.input.clone()) else { return Vec::new() };
         let active = input.active();
         if active.spec.source.has_driver() {
             return commands.into_iter().map(|command| Ok(CommandMessage::Driver(command.into()))).collect();
@@ -196,6 +238,17 @@ impl Inputs {
     }
 }
 
+fn site_routes(SiteDevice { queue, address, settable }: SiteDevice, wanted: Option<&str>) -> Vec<CommandRoute> {
+    let mut routes = Vec::new();
+    for offered in settable.unwrap_or_default() {
+        if wanted.is_none_or(|wanted| wanted == offered.value.name) {
+            let path = SitePath { queue: queue.clone(), address: address.clone(), has_driver: offered.has_driver };
+            routes.push(CommandRoute { settable: offered.value, path: RoutePath::Site(path) });
+        }
+    }
+    routes
+}
+
 /// What an input with discovery can set on a device.
 fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<CommandRoute> {
     let Some(discovery) = &input.queue.discovery else { return Vec::new() };
@@ -213,7 +266,8 @@ fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<Co
             };
             let mut settable = Settable { name: name.to_owned(), ..command.settable.clone() };
             settable.has_timer &= command.timer_topics.iter().all(|topic| check_topic(input, topic).is_ok());
-            routes.push(CommandRoute { settable, input: input.clone(), device: Arc::new(device) });
+            let path = RoutePath::Input(InputPath { input: input.clone(), device: Arc::new(device) });
+            routes.push(CommandRoute { settable, path });
         }
     }
     routes

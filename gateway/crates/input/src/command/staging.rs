@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use serde_json::json;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_base::telemetry::commands_finished;
 use tidegate_base::text::{join_with_or, shorten, suggestion};
@@ -12,6 +13,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::operations::operation::Operation;
 use tidegate_core::operations::storage;
 use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_engine::audit;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::WriteError;
 use tidegate_plugin::{Confirmation, DeviceValue, Settable, SettableKind};
@@ -23,7 +25,7 @@ use tokio::time::Instant;
 use super::limits::CommandPermit;
 use super::model::{
     Command, CommandAction, CommandBody, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS,
-    SendPolicy,
+    Relay, SendPolicy,
 };
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
@@ -129,8 +131,20 @@ impl Commands {
     /// Commits and activates a command that sets a value, and returns its operation. It must run to completion. If the
     /// store fails or is full, a user's command that may be repeated is sent without being stored.
     pub async fn set(&self, tenant: &Tenant, request: CommandRequest) -> Result<Operation, ApiError> {
+        self.set_with(tenant, request, None).await
+    }
+
+    pub(super) async fn set_with(
+        &self,
+        tenant: &Tenant,
+        request: CommandRequest,
+        relay: Option<Relay>,
+    ) -> Result<Operation, ApiError> {
         let allocated = self.app.ids.allocate(1, &self.app.writer).await;
-        let command = self.prepare(tenant, allocated.clone().unwrap_or_default(), request).await?;
+        let mut command = self.prepare(tenant, allocated.clone().unwrap_or_default(), request).await?;
+        // The deadline of a relayed command must not depend on the wall clock, so a restart discards it.
+        command.body.policy.has_trusted_times &= relay.is_none();
+        command.body.relay = relay;
         let Err(cause) = allocated else { return self.commit_one(command, Vec::new()).await };
         let permit = self.admit(&command)?;
         self.send_unstored(command, permit, cause)
@@ -143,6 +157,7 @@ impl Commands {
         let mut commit = ProcessingOptions::skipping_full_topics().into_request();
         commit.change.statements = statements;
         self.add_to_commit(&command.tenant, &[&command], &mut commit);
+        self.audit(&command);
         if let Err(cause) = self.app.pipeline.submit(&command.tenant, commit).await {
             return self.send_unstored(command, permit, cause);
         }
@@ -151,8 +166,8 @@ impl Commands {
         Ok(operation)
     }
 
-    /// Gives a command that could not be stored a new id, and sends it. An uplink's is refused, because the cloud would
-    /// send it again.
+    /// Gives a command that could not be stored a new id, and sends it. One from the cloud is refused, because the
+    /// cloud would send it again.
     pub(super) fn send_unstored(
         &self,
         mut command: Command,
@@ -161,16 +176,23 @@ impl Commands {
     ) -> Result<Operation, ApiError> {
         let is_store_error =
             matches!(cause, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked | WriteError::Failed);
-        let is_of_user = matches!(command.body.origin, CommandIssuer::User(_));
-        if !is_store_error || !is_of_user || command.body.policy.at_most_once {
+        let is_asked_once = matches!(command.body.origin, CommandIssuer::User(_)) || command.body.relay.is_some();
+        if !is_store_error || !is_asked_once || command.body.policy.at_most_once {
             return Err(cause.into());
         }
         command.id = self.unstored_id();
+        self.audit(&command);
         let operation = pending_operation(&command);
         // The client's fields can be large, and no stored operation needs them.
         command.body.posted = None;
         self.activate_manual(command, permit, Instant::now());
         Ok(operation)
+    }
+
+    fn audit(&self, command: &Command) {
+        if let CommandAction::Set { device, name, value } = &command.body.action {
+            audit::action("command", "device", &self.app.inventory.audit_name(*device), || json!({name: value}));
+        }
     }
 
     /// The timeout runs from `start`.
@@ -208,7 +230,7 @@ impl Commands {
             _ => None,
         };
         let enabled_by = route.and_then(|route| route.settable.enabled_by);
-        let body = CommandBody { action, value, input, origin, policy, posted: None, step, enabled_by };
+        let body = CommandBody { action, value, input, origin, policy, posted: None, step, enabled_by, relay: None };
         Ok(Command { id, tenant: tenant.clone(), body })
     }
 
@@ -234,7 +256,10 @@ impl Commands {
         }
         let lease_ms = options.lease_ms.map(u32::try_from).transpose();
         let lease_ms = lease_ms.map_err(|_| refusal("cannot have such a long lease"))?;
+        let is_for_site = route.is_some_and(CommandRoute::leads_to_site);
         let confirmation = match settable {
+            // A report from a site may have waited in its queue since before the command.
+            _ if is_for_site => Confirmation::Acknowledgement,
             Some(settable) if !settable.is_optimistic => settable.confirmation,
             _ => Confirmation::Sending,
         };
@@ -246,6 +271,7 @@ impl Commands {
             at_most_once,
             is_safe: options.is_safe && !at_most_once,
             is_for_driver: route.is_some_and(CommandRoute::has_driver),
+            is_for_site,
             lease_ms,
             confirmation,
             created_ms,
@@ -261,7 +287,10 @@ impl Commands {
         let name = shorten(name, MAX_ECHO_CHARS);
         let routes = self.inputs.settables(tenant, device).await?;
         let names = || routes.iter().map(|route| route.settable.name.as_str());
-        let advice = if routes.is_empty() {
+        let site_refusal = self.inputs.site_device(tenant, device).await?.and_then(|device| device.settable.err());
+        let advice = if let Some(reason) = site_refusal {
+            reason
+        } else if routes.is_empty() {
             "the device offers no commands; it must have reported the value through an input that has `commands`, or \
              whose driver has it as `writable`"
                 .to_owned()

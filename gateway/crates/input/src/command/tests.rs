@@ -18,7 +18,17 @@ const ON: DeviceValue = DeviceValue::OnOff(true);
 fn command(id: u64, tenant: &str, action: CommandAction, value: Option<DeviceValue>) -> Command {
     let policy = SendPolicy::new(Confirmation::Report, 0, 1);
     let origin = CommandIssuer::Rule { name: "heating".into(), tag: String::new() };
-    let body = CommandBody { action, value, input: None, origin, policy, posted: None, step: None, enabled_by: None };
+    let body = CommandBody {
+        action,
+        value,
+        input: None,
+        origin,
+        policy,
+        posted: None,
+        step: None,
+        enabled_by: None,
+        relay: None,
+    };
     Command { id, tenant: tenant.into(), body }
 }
 

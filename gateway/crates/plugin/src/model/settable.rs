@@ -194,7 +194,8 @@ impl Settable {
         Ok(())
     }
 
-    pub(crate) fn check(&self, max_choices: usize) -> Result<(), String> {
+    /// Validates one value. The error continues a sentence that names it.
+    pub fn check(&self, max_choices: usize) -> Result<(), String> {
         if self.name.is_empty() {
             return Err("needs a name".to_owned());
         }

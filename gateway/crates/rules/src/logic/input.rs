@@ -60,6 +60,8 @@ pub(crate) enum CommandResult {
         is_repeatable: bool,
     },
     Failed(CommandFailure),
+    /// Like `Failed`, because the device's site has not answered.
+    LinkLost(CommandFailure),
     /// The request has not become a command.
     Refused(CommandFailure),
     /// Like `Refused`, because the target's device does not exist.

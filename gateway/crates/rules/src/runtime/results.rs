@@ -41,12 +41,15 @@ pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
         CommandState::Confirmed | CommandState::Sent => CommandResult::Confirmed { is_repeatable },
         CommandState::Cancelled => CommandResult::Cancelled,
         CommandState::Discarded => CommandResult::Discarded,
-        CommandState::Failed | CommandState::Unknown => CommandResult::Failed(CommandFailure {
-            reason: finished.reason.clone().unwrap_or_default(),
-            is_repeatable,
-            was_received: finished.was_received,
-            needs_read_back: finished.needs_read_back,
-        }),
+        CommandState::Failed | CommandState::Unknown => {
+            let failure = CommandFailure {
+                reason: finished.reason.clone().unwrap_or_default(),
+                is_repeatable,
+                was_received: finished.was_received,
+                needs_read_back: finished.needs_read_back,
+            };
+            if finished.has_lost_link { CommandResult::LinkLost(failure) } else { CommandResult::Failed(failure) }
+        }
     };
     // Version 0.3.0 gave no tag to publications and to the last commands of a deleted rule.
     let tag: Vec<String> = serde_json::from_str(&finished.tag).unwrap_or_default();

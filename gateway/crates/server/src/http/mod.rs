@@ -4,6 +4,7 @@
 pub mod accept;
 pub mod body_budget;
 pub mod caller;
+pub mod compressed_body;
 pub mod consumer_websocket;
 pub mod cors;
 pub(crate) mod dead_and_slow_peers;

@@ -76,7 +76,7 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     let mut problems = Vec::new();
     if let Some(error) = &output.operations_error {
         let cause = if sees_errors { format!(": {error}") } else { String::new() };
-        problems.push(("failing", format!("cannot exchange operations with the cloud, and keeps trying{cause}")));
+        problems.push(("failing", format!("cannot exchange operations with its endpoint, and keeps trying{cause}")));
     }
     if output.needs_dead_letters {
         let text = "its oldest message keeps failing, and blocks the others until it expires; if that message is the \

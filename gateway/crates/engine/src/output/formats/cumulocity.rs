@@ -33,8 +33,7 @@ pub(super) struct CumulocityConfig {
     /// How often to ask Cumulocity for new operations. Only for the format `cumulocity`. Default: 5.
     #[schemars(range(min = 1, max = 86_400))]
     operation_poll_seconds: Option<u64>,
-    /// Lets operations from Cumulocity set the values of devices. Enabling it needs `ROLE_TIDEGATE_VALUE_SET`. Only for
-    /// the format `cumulocity`. Default: false.
+    /// The reference takes the description of this field from the format `tidegate`.
     set_values: Option<bool>,
 }
 

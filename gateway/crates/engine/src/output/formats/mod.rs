@@ -7,7 +7,9 @@ pub mod cumulocity;
 mod default;
 pub mod influx;
 mod raw;
+mod tags;
 mod template;
+pub mod tidegate;
 mod values;
 
 use std::sync::{Arc, LazyLock};
@@ -26,6 +28,7 @@ use tidegate_client::http::uri::parse_uri;
 
 use self::cumulocity::UplinkFactory;
 use self::influx::points::InfluxPoints;
+use self::tidegate::LinkFactory;
 use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
@@ -37,9 +40,10 @@ static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![
         RegisteredFormat::new::<default::DefaultFormat>(),
         RegisteredFormat::new::<raw::RawFormat>(),
-        RegisteredFormat::new::<values::ValuesFormat>(),
+        RegisteredFormat::new::<values::ValuesConfig>(),
         RegisteredFormat::new::<influx::InfluxConfig>(),
         RegisteredFormat::new::<cumulocity::CumulocityConfig>(),
+        RegisteredFormat::new::<tidegate::TidegateConfig>(),
         RegisteredFormat::new::<template::TemplateConfig>(),
     ]
 });
@@ -78,6 +82,11 @@ pub(super) trait Format: Send + Sync {
 
     /// Whether the output also takes operations from its endpoint, which needs further roles.
     fn is_uplink(&self) -> bool {
+        false
+    }
+
+    /// Whether the endpoint is a central Tidegate.
+    fn is_site_link(&self) -> bool {
         false
     }
 
@@ -125,6 +134,7 @@ pub(super) struct HttpContext<'a> {
     pub(crate) tenant: &'a Tenant,
     pub(crate) client: &'a EndpointClient,
     pub(crate) uplinks: Option<&'a Arc<dyn UplinkFactory>>,
+    pub(crate) links: Option<&'a Arc<dyn LinkFactory>>,
 }
 
 type FormatParser = fn(&str, &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput>;
@@ -180,7 +190,8 @@ pub(super) fn parse(object: &str, fields: &JsonFields<'_>, is_http: bool) -> Res
     let mut given = fields.iter().filter(|field| !json::is_null(field.raw)).map(|field| &*field.name);
     if let Some(field) = given.find(|field| has_field(field) && !format.has_field(field)) {
         let owners = FORMATS.iter().filter(|other| other.has_field(field)).filter_map(|other| other.name);
-        return Err(InvalidInput::new(field, format!("is for the format {} only", join_with_or(owners))));
+        let advice = if field == "tags" { "; put a constant into uri, headers, body or gatewayId instead" } else { "" };
+        return Err(InvalidInput::new(field, format!("is for the format {} only{advice}", join_with_or(owners))));
     }
     (format.parse)(object, fields)
 }

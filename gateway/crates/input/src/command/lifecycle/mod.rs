@@ -264,7 +264,7 @@ impl Lifecycle {
 
     /// Whether a command with this outcome has reached the device, or a driver has written it.
     pub fn was_received(&self, outcome: &CommandOutcome) -> bool {
-        if self.policy.is_for_driver {
+        if self.policy.is_for_driver || self.policy.is_for_site {
             return self.was_sent();
         }
         // What is not repeated ends without waiting for the acknowledgement.
@@ -352,6 +352,12 @@ impl Lifecycle {
 
     /// Why the command is still pending.
     pub(super) fn waiting_reason(&self) -> &str {
+        if self.policy.is_for_site && self.was_sent() {
+            return "it was sent to the site, which has not reported a result";
+        }
+        if self.policy.is_for_site {
+            return "the site has not fetched it; see `tidegate site list`";
+        }
         if self.was_sent() {
             return match self.policy.confirmation {
                 Confirmation::Report => "it was sent, but the device has not reported the value",

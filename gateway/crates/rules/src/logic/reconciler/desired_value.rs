@@ -445,6 +445,17 @@ impl DesiredValue {
         self.plan_retry(now_ms);
     }
 
+    /// The readings that would have ended the rule's state may wait at the site, so the device's return is no reason
+    /// to send the value again.
+    pub(super) fn on_link_lost(&mut self, failure: &CommandFailure, now_ms: i64) {
+        self.on_failed(failure, true, now_ms);
+        let rests_on_readings = self.lifetime == Lifetime::State && !self.is_safe();
+        if self.phase == Phase::Failed && rests_on_readings && !failure.needs_read_back {
+            self.phase = Phase::AwaitsReading;
+            self.progress.resend_ms = None;
+        }
+    }
+
     /// A device that is online may send nothing for hours, so a value that must not lapse does not wait for it.
     fn plan_retry(&mut self, now_ms: i64) {
         let must_not_lapse = self.is_safe() || self.options().upkeep.interval_ms().is_some();

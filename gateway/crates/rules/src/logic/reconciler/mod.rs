@@ -196,6 +196,7 @@ impl Reconciler {
                     desired.on_failed(failure, false, now_ms);
                 }
                 CommandResult::Failed(failure) => desired.on_failed(failure, true, now_ms),
+                CommandResult::LinkLost(failure) => desired.on_link_lost(failure, now_ms),
                 CommandResult::Overridden => desired.on_overridden(now_ms),
                 CommandResult::Replaced => {}
                 CommandResult::Cancelled => desired.end(),
@@ -206,7 +207,8 @@ impl Reconciler {
 
     /// Tracks an undelivered "off" whose rule was removed before the command's result arrived.
     fn adopt(&mut self, target: &Target, finished: &FinishedCommand, now_ms: i64) {
-        let is_lost = matches!(finished.result, CommandResult::Failed(_) | CommandResult::Discarded);
+        let is_lost =
+            matches!(finished.result, CommandResult::Failed(_) | CommandResult::LinkLost(_) | CommandResult::Discarded);
         if is_lost && finished.command.options().is_safe {
             let FinishedCommand { command, owner, .. } = finished.clone();
             self.replace(

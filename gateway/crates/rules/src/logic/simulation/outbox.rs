@@ -97,6 +97,7 @@ fn rule_result(command: &Command, outcome: &CommandOutcome, was_received: bool) 
         was_received,
         was_overridden: outcome.is_overridden(),
         needs_read_back: policy.is_for_driver && (was_received || outcome.state == CommandState::Unknown),
+        has_lost_link: false,
         step: None,
         enabled_by: policy.is_for_driver.then(|| ENABLED.to_owned()),
         state: outcome.state,

@@ -56,6 +56,18 @@ fn a_failed_set_raises_one_alarm_and_is_repeated_when_the_device_returns() {
 }
 
 #[test]
+fn a_set_that_a_site_has_missed_waits_for_a_live_reading_of_its_rule() {
+    let mut site = Site::from_guide(&["heat"]);
+    site.read("inside/temperature", &[(0, 18)]);
+    let CommandResult::Failed(unanswered) = failure(true) else { unreachable!() };
+    site.finish(1, "heat", "heater", true, CommandResult::LinkLost(unanswered));
+    site.read("heater/uptime", &[(4, 1)]);
+    site.deliver(6, report(2, "inside/temperature", 18, Freshness::Live));
+    site.read("inside/temperature", &[(8, 18)]);
+    site.expect(9, &["0 heater on", "1 heater failed", "8 heater on"]);
+}
+
+#[test]
 fn a_failed_set_is_not_repeated_once_it_is_obsolete() {
     for (trigger, is_repeatable, next) in [("when", true, 0), ("when", false, 1), ("on = 'x'; when", true, 0)] {
         let mut site =

@@ -11,6 +11,7 @@ use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_changes::SubscriptionError;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_engine::output::PushConsumer;
 use tidegate_engine::output::target_options::PushTarget;
@@ -18,7 +19,7 @@ use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::access::AuthError;
 
 use super::limits::check_counts;
-use super::spec::{NOT_FOR_HOME_ASSISTANT, OutputQueueSpec};
+use super::spec::{NOT_FOR_HOME_ASSISTANT, NOT_FOR_SITE_LINK, OutputQueueSpec};
 use crate::AdminState;
 use crate::api::topics::store_settings;
 
@@ -44,6 +45,7 @@ pub(crate) async fn create(
 ) -> Result<Arc<PushConsumer>, ApiError> {
     let tenant = &topic.tenant;
     app.push_manager.check_target(tenant, &target)?;
+    check_site_link(&target, &topic)?;
     // An output to Home Assistant reads current values, so no subscription feeds its queue.
     let takes_messages = target.home_assistant().is_none();
     if !takes_messages && own_queue.is_none() {
@@ -55,16 +57,16 @@ pub(crate) async fn create(
             return Err(ApiError::new(StatusCode::CONFLICT, "output/Duplicate", message));
         }
         // A failed write may have interrupted the deletion of an earlier output of this name.
-        remove_subscription(app, &topic).await?;
+        audit::suspended(remove_subscription(app, &topic)).await?;
         check_counts(app, tenant)?;
     }
     let id = app.ids.allocate(1, &app.writer).await?;
     let create_parts = async {
         if let Some(queue) = &own_queue {
             if takes_messages {
-                store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
+                audit::suspended(store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse)).await?;
             }
-            store_settings(app, &topic, |_| Ok(queue.settings)).await?;
+            audit::suspended(store_settings(app, &topic, |_| Ok(queue.settings))).await?;
             fault_points::point("output-queue-created");
         }
         let _subscription_guard = app.subscription_lock.lock().await;
@@ -72,15 +74,23 @@ pub(crate) async fn create(
         if !app.auth.has_tenant(tenant) {
             return Err(ApiError::from(AuthError::BadCredentials));
         }
+        audit::change("output", name, || (None, Some(audit_view(app, id, &topic, target.audit_view(paused)))));
         Ok(app.push_manager.create(id, topic.clone(), name.into(), target, paused).await?)
     };
     let created = create_parts.await;
     if created.is_err() {
-        remove_unfinished(app, &topic).await;
+        audit::suspended(remove_unfinished(app, &topic)).await;
     } else if own_queue.is_some_and(|queue| queue.spec.include_states) {
         app.subscription_index.resend_states(tenant);
     }
     created
+}
+
+fn check_site_link(target: &PushTarget, topic: &TopicKey) -> Result<(), InvalidInput> {
+    if target.is_site_link() && topic.owning_output().is_none() {
+        return Err(InvalidInput::new("subscription", NOT_FOR_SITE_LINK));
+    }
+    Ok(())
 }
 
 /// The steps that can refuse the request come first, so that only a crash or a failed write leaves it partly applied.
@@ -92,6 +102,7 @@ pub(crate) async fn update(
     orphaned_state: OrphanedState,
 ) -> Result<(), ApiError> {
     let PushConsumer { id, topic, .. } = &**output;
+    check_site_link(&target, topic)?;
     if let Some(OwnQueue { spec, settings }) = own_queue {
         if target.to_stored_json() != output.settings().target.to_stored_json() {
             app.push_manager.check_target(&topic.tenant, &target)?;
@@ -113,10 +124,15 @@ pub(crate) async fn update(
 
 /// Removes a consumer of any kind, and the queue if the consumer owns it. Returns whether the consumer existed.
 pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
+    let outputs = app.push_manager.list(&topic.tenant);
+    if let Some(output) = outputs.iter().find(|output| output.topic == *topic && *output.consumer == *consumer) {
+        let target = output.settings().target.audit_view(output.settings().paused);
+        audit::change("output", consumer, || (Some(audit_view(app, output.id, topic, target)), None));
+    }
     let existed = app.writer.unsubscribe(topic.clone(), consumer).await?;
     if topic.owning_output() == Some(consumer) {
         fault_points::point("output-unsubscribed");
-        remove_subscription(app, topic).await?;
+        audit::suspended(remove_subscription(app, topic)).await?;
     }
     Ok(existed)
 }
@@ -176,4 +192,11 @@ async fn store_subscription(
         invalid.reason = invalid.reason.replace("subscriptionFilter.", "");
     }
     Ok(stored?)
+}
+
+fn audit_view(app: &AdminState, id: u64, topic: &TopicKey, target: View) -> View {
+    match subscription_changes::active_view(app, &topic.tenant, id) {
+        Some(selection) => target.and(&selection),
+        None => target.with_public("subscription", topic.owning_output().is_none().then_some(&*topic.name)),
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_audit::check_output_access;
 use tidegate_base::config::allowed_range;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
 use tidegate_base::spec;
@@ -12,11 +13,13 @@ use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::subscriptions::device_selector::DeviceSelector;
 use tidegate_core::subscriptions::subscription::{Subscription, SubscriptionContext, check_quotes};
+use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::PushConsumer;
 use tidegate_engine::output::target_options::PushTarget;
 use tidegate_engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
 use tidegate_plugin::BuiltInPlugin;
+use tidegate_server::access::{AuthError, Principal, Role};
 
 /// The error for one of these fields in an output that reads a subscription's topic.
 pub(crate) const NOT_WITH_SUBSCRIPTION: &str =
@@ -28,18 +31,23 @@ pub(crate) const ALWAYS_PERSISTENT: &str = "is not for an output with its own qu
 pub(crate) const NOT_FOR_HOME_ASSISTANT: &str =
     "is not for the format homeassistant, which publishes current values; choose its devices with 'devices'";
 
+/// The error for `subscription`, whose topic would lack states and current values.
+pub(crate) const NOT_FOR_SITE_LINK: &str = "is not for the format tidegate, which needs an output with its own queue";
+
 /// What an output sends, and how much its queue on disk keeps. A full queue drops its oldest messages.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct OutputQueueSpec {
     /// The kinds of data to send. `managedobjects` means new, changed and deleted devices. Default: `measurements`, and
     /// with the format `cumulocity` also `events`, `alarms` and `managedobjects`.
+    /// The format `tidegate` adds `events` and `alarms`.
+    /// `audit` is the audit log, and needs `ROLE_TIDEGATE_AUDIT_READ`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = Api::ALL.len()))]
-    #[schemars(extend("items" = {"type": "string", "enum": Api::ALL.map(Api::as_str)}))]
+    #[schemars(length(min = 1, max = Api::ALL.len() + 1))]
+    #[schemars(extend("items" = {"type": "string", "enum": ([&Api::ALL.map(Api::as_str)[..], &[AUDIT]].concat())}))]
     pub(crate) apis: Vec<String>,
     /// Whether to also send on/off values, texts and availability when they change. `typeFilter` and the built-in
-    /// filters let them pass. Default: `false`.
+    /// filters let them pass. Default: `false`. Always `true` for the format `tidegate`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) include_states: bool,
     /// Follows from the format; see [`PushTarget::joins_states`].
@@ -154,14 +162,37 @@ impl OutputQueueSpec {
             let field = selection.as_object().and_then(|fields| fields.keys().next());
             return field.map_or(Ok(self), |field| Err(InvalidInput::new(field, NOT_FOR_HOME_ASSISTANT)));
         }
+        self.include_states |= target.is_site_link();
+        if self.sends_audit_log() && (target.is_uplink() || self.device.is_some()) {
+            return Err(InvalidInput::new("apis", "cannot have 'audit' in an uplink or with 'device'; add an output"));
+        }
         self.joins_states = self.include_states && target.joins_states();
         if self.apis.is_empty() {
             self.apis.push(Api::Measurements.as_str().to_owned());
-            if target.is_uplink() {
+            if target.is_site_link() {
+                self.apis.extend([Api::Events, Api::Alarms].map(|api| api.as_str().to_owned()));
+            } else if target.is_uplink() {
                 self.apis.extend([Api::Events, Api::Alarms, Api::ManagedObjects].map(|api| api.as_str().to_owned()));
             }
         }
         Ok(self)
+    }
+
+    fn sends_audit_log(&self) -> bool {
+        self.apis.iter().any(|api| api == AUDIT)
+    }
+
+    /// Checks that a user may create an output with these fields, or give them to `current`.
+    pub(crate) fn check_access(
+        &self,
+        app: &App,
+        user: &Principal,
+        current: Option<&PushConsumer>,
+    ) -> Result<(), AuthError> {
+        if self.sends_audit_log() {
+            user.require(Role::TidegateAuditRead)?;
+        }
+        current.map_or(Ok(()), |output| check_output_access(app, user, output.id))
     }
 
     /// The subscription that feeds the queue of the output `id`.

@@ -48,11 +48,11 @@ pub(super) struct HttpConfig {
     /// The password of `user`. Responses show it as `***`.
     #[schemars(extend("writeOnly" = true))]
     password: Option<String>,
-    /// Sends several messages per request; `{}` uses the defaults. The formats `influx` and `cumulocity` always send
-    /// batches. If the URL has placeholders, a batch ends where the URL changes.
+    /// Sends several messages per request; `{}` uses the defaults. The formats `influx`, `cumulocity` and `tidegate`
+    /// always send batches. If the URL has placeholders, a batch ends where the URL changes.
     batch: Option<BatchFields>,
-    /// Whether each request is compressed, with or without batches. Not available for the format `cumulocity`. Default:
-    /// `true` for the format `influx`, otherwise `false`.
+    /// Whether each request is compressed, with or without batches. Not available for the formats `cumulocity` and
+    /// `tidegate`. Default: `true` for the format `influx`, otherwise `false`.
     gzip: Option<bool>,
     #[serde(flatten)]
     connection: ConnectionFields,
@@ -140,8 +140,13 @@ impl Destination for HttpDestination {
             blames_message_for_client_errors: false,
         };
         let Some((limits, encoding)) = self.batch else { return Transport::Single(Arc::new(http)) };
-        let uplinks = context.services.uplinks.get();
-        let context = HttpContext { push_id: context.push_id, tenant: context.tenant, client: &http.client, uplinks };
+        let context = HttpContext {
+            push_id: context.push_id,
+            tenant: context.tenant,
+            client: &http.client,
+            uplinks: context.services.uplinks.get(),
+            links: context.services.links.get(),
+        };
         if let Some(transport) = self.format.batch_transport(&context) {
             return Transport::Batched(transport, limits);
         }

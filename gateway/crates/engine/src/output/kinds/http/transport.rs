@@ -88,7 +88,8 @@ impl PushTransport for HttpTransport {
     }
 }
 
-async fn compress(body: Bytes) -> Bytes {
+/// Compresses with gzip, on another thread if the body is large.
+pub async fn compress(body: Bytes) -> Bytes {
     let is_small = body.len() <= MAX_INLINE_GZIP_BYTES;
     let gzip = move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());

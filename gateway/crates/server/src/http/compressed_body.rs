@@ -7,18 +7,20 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use hyper::HeaderMap;
 use hyper::header::CONTENT_ENCODING;
-use tidegate_server::http::body_budget::BodyReservation;
-use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::request::{read_with_reservation, too_large};
-use tidegate_server::http::shared_state::SharedState;
+
+use super::body_budget::BodyReservation;
+use super::problem::{Problem, ProblemKind};
+use super::request::{BodyLimit, read_with_reservation, too_large};
+use super::shared_state::SharedState;
 
 const STEP_BYTES: u64 = 64 << 10;
 
-/// Returns the text, and its share of the memory for bodies. `limits.bulk_bytes` applies after decompression too.
-pub(crate) async fn read_text(
+/// Returns the text, and its share of the memory for bodies. `limit` applies after decompression too.
+pub async fn read_text(
     app: &SharedState,
     headers: &mut HeaderMap,
     body: Body,
+    limit: BodyLimit,
 ) -> Result<(Bytes, BodyReservation), Problem> {
     let encoding = headers.remove(CONTENT_ENCODING).map(|name| name.as_bytes().to_ascii_lowercase());
     let is_gzip = match encoding.as_deref() {
@@ -28,7 +30,6 @@ pub(crate) async fn read_text(
             return Err(Problem::new(ProblemKind::UnsupportedMediaType, "Content-Encoding must be gzip or identity"));
         }
     };
-    let limit = app.bulk_limit();
     let (received, mut reservation) = read_with_reservation(app, headers, body, limit).await?;
     if !is_gzip || received.is_empty() {
         return Ok((received, reservation));

@@ -1,0 +1,96 @@
+//! Recognizes the messages that a site sends again, after a lost response or a crash.
+//!
+//! The highest id would not do: dead letters and held messages arrive out of order, and a site with a new database
+//! counts from the start. So the centre keeps the exact ids of recent batches with the times that they span, and
+//! commits them with the data. Beyond the limits, a message is stored twice rather than not at all.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+/// A crash makes a site repeat the batches of about one second, and each of them has waited for a flush.
+const MAX_BATCHES: usize = 32;
+const MAX_IDS: usize = 8000;
+
+#[derive(Clone, Copy)]
+pub(super) struct MessageKey {
+    pub(super) id: u64,
+    pub(super) time_ms: i64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DeliveredBatch {
+    output: u64,
+    /// The earliest and the latest.
+    times: (i64, i64),
+    /// The differences between the sorted ids, starting from 0. They are short, and each request writes all of them.
+    steps: Vec<u64>,
+}
+
+/// The column `site.delivered`, oldest first.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct DeliveredBatches(VecDeque<DeliveredBatch>);
+
+impl DeliveredBatches {
+    /// For each of the messages, whether it is stored already.
+    pub(super) fn find_repeats(&self, output: u64, keys: &[MessageKey]) -> Vec<bool> {
+        let mut repeats = vec![false; keys.len()];
+        for DeliveredBatch { times: (earliest_ms, latest_ms), steps, .. } in
+            self.0.iter().filter(|it| it.output == output)
+        {
+            let mut ids = steps.clone();
+            for index in 1..ids.len() {
+                ids[index] = ids[index].saturating_add(ids[index - 1]);
+            }
+            for (key, is_repeat) in keys.iter().zip(&mut repeats) {
+                *is_repeat |= (earliest_ms..=latest_ms).contains(&&key.time_ms) && ids.binary_search(&key.id).is_ok();
+            }
+        }
+        repeats
+    }
+
+    pub(super) fn add(&mut self, output: u64, keys: &[MessageKey]) {
+        let times = || keys.iter().map(|key| key.time_ms);
+        let Some(times) = times().min().zip(times().max()) else { return };
+        let mut steps: Vec<u64> = keys.iter().map(|key| key.id).collect();
+        steps.sort_unstable();
+        for index in (1..steps.len()).rev() {
+            steps[index] -= steps[index - 1];
+        }
+        self.0.push_back(DeliveredBatch { output, times, steps });
+        while self.0.len() > MAX_BATCHES || self.0.iter().map(|batch| batch.steps.len()).sum::<usize>() > MAX_IDS {
+            self.0.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(id: u64, time_ms: i64) -> MessageKey {
+        MessageKey { id, time_ms }
+    }
+
+    #[test]
+    fn only_a_message_that_was_stored_is_a_repeat() {
+        let mut delivered = DeliveredBatches::default();
+        let batch = [key(14, 110), key(10, 105), key(12, 100)];
+        delivered.add(1, &batch);
+        assert_eq!(delivered.find_repeats(1, &batch), [true; 3]);
+        assert_eq!(delivered.find_repeats(1, &[key(11, 105)]), [false], "a dead letter or a held message");
+        assert_eq!(delivered.find_repeats(1, &[key(12, 900)]), [false], "a new database");
+        assert_eq!(delivered.find_repeats(2, &[key(12, 100)]), [false], "another output");
+    }
+
+    #[test]
+    fn the_oldest_batch_is_forgotten_at_either_limit() {
+        for (size, kept) in [(1, MAX_BATCHES), (1000, MAX_IDS / 1000)] {
+            let mut delivered = DeliveredBatches::default();
+            for batch in 0..=kept as u64 {
+                delivered.add(1, &Vec::from_iter((0..size).map(|index| key(batch * size + index, 0))));
+            }
+            assert_eq!(delivered.find_repeats(1, &[key(size - 1, 0), key(size, 0)]), [false, true]);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Answers the requests of sites.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
+use hyper::StatusCode;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::shorten;
+use tidegate_core::error::ApiError;
+use tidegate_engine::output::formats::tidegate::MAX_HEARTBEAT_SECONDS;
+use tidegate_engine::writer::WriteError;
+use tidegate_input::command::link::{MAX_OPEN_COMMANDS, SiteOffer};
+use tidegate_server::http::compressed_body::read_text;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::problem::Problem;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::state::{Centre, LinkState};
+use crate::link::wire::{LinkRequest, MAX_ITEMS, Poll, STAMP_HEADER, Stamp};
+use crate::sites::SiteRequest;
+
+const MAX_ECHO_CHARS: usize = 200;
+
+/// Answers a request of a site. The caller may drop the future when the site disconnects, and should.
+pub fn handle_request(centre: Arc<Centre>, request: Request) -> BoxFuture<'static, Result<Response, ApiError>> {
+    Box::pin(receive(centre, request))
+}
+
+async fn receive(centre: Arc<Centre>, request: Request) -> Result<Response, ApiError> {
+    let received = Instant::now();
+    let app = &centre.sites.app;
+    let (mut parts, body) = request.into_parts();
+    let sender = centre.sites.authenticate(&parts).await?;
+    let (text, reservation) = read_text(app, &mut parts.headers, body, app.body_limit()).await?;
+    let request = parse(&text)?;
+    drop(text);
+    let is_poll = matches!(request, LinkRequest::Poll(_));
+    // A poll is held for long, and keeps little of its body.
+    let reservation = (!is_poll).then_some(reservation);
+    let respond = async move {
+        let _reservation = reservation;
+        let link = centre.link(&sender.site);
+        let now = centre.stamp(&sender.site, &link);
+        let response = match Stamp::from_headers(&parts.headers).filter(|sent| sent.epoch == now.epoch) {
+            Some(sent) => centre.execute(&sender, &link, request, sent.ms.min(now.ms), received).await?,
+            None => StatusCode::PRECONDITION_FAILED.into_response(),
+        };
+        Ok(([(STAMP_HEADER, centre.stamp(&sender.site, &link).to_string())], response).into_response())
+    };
+    // A poll must end with its connection, or it would take commands for a site that is gone. The other requests
+    // must run to completion.
+    if is_poll {
+        return respond.await;
+    }
+    tokio::spawn(respond).await.map_err(|_| Problem::internal("the request failed"))?
+}
+
+fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {
+    let request = serde_json::from_slice(text).map_err(|error| {
+        let message = format!(
+            "This is no request of a site: {}. If the site has a newer version, upgrade the central gateway.",
+            shorten(&error.to_string(), MAX_ECHO_CHARS)
+        );
+        ApiError::new(StatusCode::BAD_REQUEST, "link/Bad Request", message)
+    })?;
+    let (field, count, limit) = match &request {
+        LinkRequest::Data { items, .. } => ("items", items.len(), MAX_ITEMS),
+        LinkRequest::Devices(profiles) => ("devices", profiles.len(), MAX_ITEMS),
+        LinkRequest::Poll(poll) => ("open", poll.open.len(), MAX_OPEN_COMMANDS),
+        LinkRequest::Results(results) => ("results", results.len(), MAX_OPEN_COMMANDS),
+        LinkRequest::Existing(_) | LinkRequest::Report { .. } => return Ok(request),
+    };
+    if count > limit {
+        return Err(InvalidInput::new(field, format!("may have at most {limit} entries")).into());
+    }
+    Ok(request)
+}
+
+fn check_heartbeat(seconds: u32) -> Result<u32, InvalidInput> {
+    if !(1..=MAX_HEARTBEAT_SECONDS).contains(&seconds) {
+        return Err(InvalidInput::new("heartbeatSeconds", format!("must be from 1 to {MAX_HEARTBEAT_SECONDS}")));
+    }
+    Ok(seconds)
+}
+
+impl Centre {
+    async fn execute(
+        &self,
+        sender: &SiteRequest,
+        link: &LinkState,
+        request: LinkRequest,
+        sent_ms: u64,
+        received: Instant,
+    ) -> Result<Response, ApiError> {
+        match request {
+            LinkRequest::Data { output, items } => {
+                let mut progress = link.data.lock().await;
+                // The site has given this request up, and its messages may be too old to be recognized.
+                if sent_ms < progress.sent_ms {
+                    return Ok(StatusCode::PRECONDITION_FAILED.into_response());
+                }
+                progress.sent_ms = sent_ms;
+                self.store_data(sender, &mut progress.delivered, output, &items, link.now_ms() - sent_ms).await?;
+            }
+            LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
+            LinkRequest::Existing(addresses) => self.withdraw_others(&sender.site, &addresses).await?,
+            LinkRequest::Report { heartbeat_seconds, report } => {
+                self.sites.record_heartbeat(sender, check_heartbeat(heartbeat_seconds)?, Some(*report));
+            }
+            LinkRequest::Poll(poll) => return Ok(ok(&self.hold_poll(sender, link, &poll, received).await?)),
+            LinkRequest::Results(results) => {
+                for (id, result) in results {
+                    link.commands.finish(id, result);
+                }
+            }
+        }
+        Ok(StatusCode::NO_CONTENT.into_response())
+    }
+
+    async fn hold_poll(
+        &self,
+        sender: &SiteRequest,
+        link: &LinkState,
+        poll: &Poll,
+        received: Instant,
+    ) -> Result<SiteOffer, ApiError> {
+        self.sites.record_heartbeat(sender, check_heartbeat(poll.heartbeat_seconds)?, None);
+        let superseded = CancellationToken::new();
+        std::mem::replace(&mut *link.poll.lock(), superseded.clone()).cancel();
+        let hold_seconds = if poll.wait { poll.heartbeat_seconds } else { 0 };
+        tokio::select! {
+            biased;
+            // Usually its connection is dead. Otherwise the error keeps two boxes from polling in a tight loop.
+            () = superseded.cancelled() => {
+                let message = "Another output uses this site's key. Enrol each box under its own name.";
+                Err(ApiError::new(StatusCode::CONFLICT, "link/Conflict", message))
+            }
+            () = sender.revoked.cancelled() => Ok(SiteOffer::default()),
+            () = self.closing.cancelled() => Err(WriteError::Stopping.into()),
+            offer = link.commands.next_offer(poll.session, &poll.open, received) => Ok(offer),
+            () = sleep(Duration::from_secs(hold_seconds.into())) => Ok(SiteOffer::default()),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The central end of the link. A request touches only the state of its own site.
+
+mod data;
+mod delivered;
+mod handler;
+mod profiles;
+mod state;
+
+pub use self::handler::handle_request;
+pub use self::state::Centre;

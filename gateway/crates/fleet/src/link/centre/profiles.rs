@@ -1,0 +1,162 @@
+//! Stores what sites say about their devices, and routes commands by it.
+//!
+//! Settable values are read from the store for each command, so that a large fleet needs no memory for them.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
+use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
+use tidegate_core::error::ApiError;
+use tidegate_core::mixed_batch::{ParsedObject, store_posted};
+use tidegate_engine::writer::Change;
+use tidegate_input::command::link::{SiteDevice, SiteDirectory, SiteSettable};
+use tidegate_server::http::json_response::to_json;
+use tidegate_store::{Statement, StoreError, Value};
+
+use super::state::{Centre, LinkState};
+use crate::link::wire::{DeviceProfile, Refusals};
+use crate::sites::{Site, SiteRequest};
+
+/// The limit on a device's profile is the first number, plus the second for each value. So the quotas on devices and
+/// values also bound the disk space of profiles.
+const PROFILE_BYTES: usize = 16 << 10;
+const PROFILE_BYTES_PER_VALUE: usize = 512;
+const MAX_SHOWN_CHARS: usize = 64;
+
+/// The column `site_device.body`. It is empty for a device that the site has not described, or no longer has.
+#[derive(Serialize, Deserialize)]
+struct StoredProfile {
+    /// The last update of the device. It is not repeated, so that a change at the centre stands.
+    patch: String,
+    settable: Option<Vec<SiteSettable>>,
+}
+
+/// Returns the names of the values.
+fn check_profile(profile: &DeviceProfile) -> Result<Vec<&str>, String> {
+    let mut names = BTreeSet::new();
+    for SiteSettable { value, .. } in profile.settable.iter().flatten() {
+        let invalid = |reason| format!("The settable value {:?} {reason}.", shorten(&value.name, MAX_SHOWN_CHARS));
+        value.check(PROFILE_BYTES).map_err(invalid)?;
+        if !names.insert(value.name.as_str()) {
+            return Err(invalid("is listed twice".to_owned()));
+        }
+    }
+    names.extend(profile.descriptions.keys().map(String::as_str));
+    let max_bytes = PROFILE_BYTES + PROFILE_BYTES_PER_VALUE * names.len().min(MAX_DESCRIBED_VALUES);
+    if to_json(profile).len() > max_bytes {
+        return Err(format!("Its labels and choices may have {max_bytes} bytes. Shorten them."));
+    }
+    Ok(names.into_iter().collect())
+}
+
+fn patch_for(site: &Site, profile: &DeviceProfile) -> String {
+    let mut patch = json!({"name": site.device_name(profile.name.as_ref().unwrap_or(&profile.address))});
+    if profile.model.is_some() || profile.manufacturer.is_some() {
+        patch["c8y_Hardware"] = json!({"model": profile.model, "manufacturer": profile.manufacturer});
+    }
+    patch.to_string()
+}
+
+fn profile_statements(device: u64, profile: DeviceProfile, patch: String) -> Vec<Statement> {
+    let with_text = |sql, text| Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(text)] };
+    let body = json!(StoredProfile { patch, settable: profile.settable }).to_string();
+    let names = json!(Vec::from_iter(profile.descriptions.keys())).to_string();
+    let mut statements = vec![
+        with_text("UPDATE site_device SET body = ?2 WHERE device = ?1 AND body != ?2", body),
+        with_text(
+            "DELETE FROM value_description WHERE device = ? AND name NOT IN (SELECT value FROM json_each(?))",
+            names,
+        ),
+    ];
+    statements.extend(profile.descriptions.iter().map(|(name, described)| describe_statement(device, name, described)));
+    statements
+}
+
+impl Centre {
+    /// A device that is refused does not hold up the others.
+    pub(super) async fn store_profiles(
+        &self,
+        sender: &SiteRequest,
+        link: &LinkState,
+        profiles: Vec<DeviceProfile>,
+    ) -> Result<Refusals, ApiError> {
+        let wanted: Vec<_> = profiles.iter().map(|it| (it.address.as_str(), it.name.as_deref())).collect();
+        let devices = self.sites.devices(sender, &wanted).await?;
+        let mut refusals = Refusals::new();
+        let mut updates = Vec::new();
+        let mut statements = Vec::new();
+        for (profile, device) in profiles.into_iter().zip(devices) {
+            let device = match self.admit_profile(sender, device, &profile).await {
+                Ok(device) => device,
+                Err(error) if error.is_temporary() => return Err(error),
+                Err(error) => {
+                    refusals.insert(profile.address, error.to_string());
+                    continue;
+                }
+            };
+            link.record_described(device);
+            let patch = patch_for(&sender.site, &profile);
+            if self.load_profile(device).await?.is_none_or(|stored| stored.patch != patch) {
+                updates.push((device, ParsedObject::Update(patch.clone())));
+            }
+            statements.extend(profile_statements(device, profile, patch));
+        }
+        if !statements.is_empty() {
+            store_posted(&self.sites.app, &self.sites.caller, updates, &[], Change::writing_rows(statements)).await?;
+        }
+        Ok(refusals)
+    }
+
+    async fn admit_profile(
+        &self,
+        sender: &SiteRequest,
+        device: Result<u64, ApiError>,
+        profile: &DeviceProfile,
+    ) -> Result<u64, ApiError> {
+        let device = device?;
+        let names = check_profile(profile).map_err(ApiError::unprocessable)?;
+        self.sites.admit_values(sender, device, &names).await?;
+        Ok(device)
+    }
+
+    /// Takes the settable values from the devices that the site no longer has. Their history stays.
+    pub(super) async fn withdraw_others(&self, site: &Site, addresses: &[String]) -> Result<(), ApiError> {
+        let existing: BTreeSet<u64> = addresses.iter().filter_map(|it| self.sites.find_device(site, it)).collect();
+        let mut others = self.sites.devices_of(site);
+        others.retain(|device| !existing.contains(device));
+        if !others.is_empty() {
+            let sql =
+                "UPDATE site_device SET body = '' WHERE body != '' AND device IN (SELECT value FROM json_each(?))";
+            let values = vec![Value::Text(json!(others).to_string())];
+            self.sites.app.writer.commit_bookkeeping(vec![Statement { sql, values }]).await?;
+        }
+        Ok(())
+    }
+
+    async fn load_profile(&self, device: u64) -> sqlx::Result<Option<StoredProfile>> {
+        let query = sqlx::query_scalar("SELECT body FROM site_device WHERE device = ?").bind(device.cast_signed());
+        let body: Option<String> = query.fetch_optional(&self.sites.app.store).await?;
+        Ok(body.and_then(|body| serde_json::from_str(&body).ok()))
+    }
+}
+
+impl SiteDirectory for Centre {
+    fn find<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Option<SiteDevice>, StoreError>> {
+        Box::pin(async move {
+            let Some(site) = self.sites.site_of(device).filter(|site| site.tenant == *tenant) else { return Ok(None) };
+            let Some(address) = self.sites.local_id(&site, device) else { return Ok(None) };
+            let name = &site.name;
+            let settable = match self.load_profile(device).await? {
+                None => Err(format!("the site '{name}' no longer has this device, or has not described it yet")),
+                Some(profile) => profile.settable.ok_or_else(|| {
+                    format!("the site '{name}' does not allow that; add `setValues = true` to its output")
+                }),
+            };
+            Ok(Some(SiteDevice { queue: self.link(&site).commands.clone(), address, settable }))
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Puts the current values of devices into the output's queue, because a state may not change for months.
+//!
+//! They are state messages, so the output's own plugins apply to them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::json;
+use serde_json::value::RawValue;
+use tidegate_base::message::{Action, Message};
+use tidegate_base::reading::{DiscreteValue, Quality};
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::api::Api;
+use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::devices::status::{DeviceStatus, current_values};
+use tidegate_core::discrete::ONLINE;
+use tidegate_core::error::ApiError;
+use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
+use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::state_message::STATES;
+use tidegate_server::http::json_response::to_json;
+
+use super::data::with_units;
+use super::state::SiteLink;
+use crate::link::wire::{Replay, StatesBody};
+
+/// Keeps a message about as small as other state messages.
+const VALUES_PER_MESSAGE: usize = 16;
+
+/// The availability of a device, unless it follows from the device's own value `online`.
+pub(super) fn derived_online(device: &DeviceStatus) -> Option<bool> {
+    let mut values = device.values.iter().flat_map(|found| &found.values);
+    let reported = values.find(|value| value.name().is_displayed_as(ONLINE)).map(|value| &value.data);
+    device.online.filter(|is_online| reported != Some(&ValueData::Discrete(DiscreteValue::OnOff(*is_online))))
+}
+
+impl SiteLink {
+    pub(super) async fn queue_current_values(&self, devices: &[&DeviceStatus]) -> Result<(), ApiError> {
+        let app = &self.app;
+        let sends_numbers = self.sends_all_numbers();
+        let mut replies = Vec::new();
+        for device in devices {
+            // A change of state holds this lock until it is in the queue, so the older state cannot follow it.
+            let _lock = app.object_locks.lock(device.id).await;
+            let mut values = current_values(app, &[device.id]).await?.swap_remove(0).values;
+            values.retain(|value| sends_numbers || matches!(value.data, ValueData::Discrete(_)));
+            if let Some(is_online) = derived_online(device) {
+                values.retain(|value| !value.name().is_displayed_as(ONLINE));
+                values.push(CurrentValue::from_discrete(ONLINE, DiscreteValue::OnOff(is_online), app.clock.now_ms()));
+            }
+            let settings = app.device_settings.of_device(&self.tenant, device.id).unwrap_or_default();
+            let requests = to_bodies(&values, &settings).iter().map(|body| self.to_request(device.id, body)).collect();
+            replies.push(app.pipeline.queue_all(&self.tenant, requests).await);
+        }
+        for reply in replies {
+            reply.outcomes().await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    /// Current numbers would pass whatever selects or changes measurements.
+    fn sends_all_numbers(&self) -> bool {
+        let subscription = self.app.subscription_index.get(&self.tenant, self.output);
+        subscription.zip(self.app.routes.get(&self.tenant, self.output)).is_some_and(|(subscription, route)| {
+            subscription.apis.iter().flatten().any(|api| api == Api::Measurements.as_str())
+                && subscription.type_filter.is_none()
+                && route.extension.filters.is_empty()
+                && route.extension.transforms.is_empty()
+        })
+    }
+
+    /// Each message needs its own request, or the pipeline would join them.
+    fn to_request(&self, device: u64, body: &StatesBody) -> PipelineRequest {
+        let source = device.to_string();
+        let mut fields = json!(body);
+        fields["source"] = json!({"id": source});
+        fields["type"] = STATES.into();
+        fields["text"] = "current values".into();
+        let message = Message {
+            tenant: self.tenant.clone(),
+            api: Api::States.into(),
+            action: Action::Create,
+            source: source.as_str().into(),
+            kind: Some(STATES.into()),
+            time: body.time.clone().into(),
+            body: to_json(&fields).into(),
+        };
+        let notifications = vec![(self.output, Arc::new(message))];
+        PipelineRequest { notifications, ..ProcessingOptions::skipping_full_topics().into_request() }
+    }
+}
+
+/// An unavailable value is sent as its last good reading, and then as `null` with the same time. Any newer reading
+/// ends that outage.
+fn to_bodies(values: &[CurrentValue], settings: &DeviceSettings) -> Vec<StatesBody> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for value in values {
+        let replay = if value.is_retained { Replay::Retained } else { Replay::Reported };
+        groups.entry((value.time_ms, replay)).or_default().push(value);
+    }
+    let mut bodies = Vec::new();
+    for ((time_ms, replay), group) in groups {
+        let body =
+            |replay, values, numbers| StatesBody { time: format_ms(time_ms), values, replay: Some(replay), numbers };
+        for chunk in group.chunks(VALUES_PER_MESSAGE) {
+            let mut states = BTreeMap::new();
+            let mut outages = BTreeMap::new();
+            for value in chunk {
+                if let ValueData::Discrete(state) = &value.data {
+                    states.insert(value.name().to_string(), state.clone());
+                }
+                if value.quality == Quality::Unavailable {
+                    outages.insert(value.name().to_string(), DiscreteValue::Unavailable);
+                }
+            }
+            bodies.push(body(replay, states, to_measurement(chunk, settings)));
+            if !outages.is_empty() {
+                bodies.push(body(Replay::Reported, outages, None));
+            }
+        }
+    }
+    bodies
+}
+
+/// Returns `None` without numbers.
+fn to_measurement(values: &[&CurrentValue], settings: &DeviceSettings) -> Option<Box<RawValue>> {
+    let mut measurement = json!(null);
+    for value in values {
+        let ValueData::Number(number) = &value.data else { continue };
+        // A retained number has its whole name in both parts.
+        let split = value.series.split_once('.').filter(|_| value.is_retained);
+        let (fragment, series) = split.unwrap_or((&value.fragment, &value.series));
+        measurement[fragment][series]["value"] = json!(number);
+        if !value.unit.is_empty() {
+            measurement[fragment][series]["unit"] = json!(value.unit);
+        }
+    }
+    measurement.as_object_mut()?.insert("type".to_owned(), "current".into());
+    RawValue::from_string(with_units(&measurement.to_string(), settings)).ok()
+}

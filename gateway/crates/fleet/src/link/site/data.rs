@@ -1,0 +1,167 @@
+//! Sends the messages of the output's queue.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use serde_json::value::RawValue;
+use tidegate_base::json::{self, JsonFields, JsonLimits};
+use tidegate_base::reading::for_each_value;
+use tidegate_client::failure::{PushFailure, Suspicion};
+use tidegate_core::api::Api;
+use tidegate_core::device_data::object::with_braces;
+use tidegate_core::devices::address::address_of;
+use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_engine::output::transport::OutgoingMessage;
+
+use super::client::{MAX_ATTEMPTS, local_failure, unstable_epoch};
+use super::state::SiteLink;
+use crate::link::wire::{DataItem, LinkRequest, SPLIT_BYTES};
+
+/// Bodies were limited when they entered the gateway, or left a plugin.
+const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: usize::MAX, elements: usize::MAX };
+/// The fields that each gateway sets for itself. Attachments stay at the site.
+const LOCAL_FIELDS: [&str; 6] = ["id", "self", "source", "creationTime", "lastUpdated", "c8y_IsBinary"];
+
+/// Acknowledging an alarm, editing an event and deleting anything concern only the gateway where they happen.
+pub(super) fn accepts(message: &OutgoingMessage) -> bool {
+    match (api_of(message), message.action()) {
+        (Some(_), "CREATE") => true,
+        (Some(Api::Alarms), "UPDATE") => {
+            let fields = JsonFields::parse(&message.body, &BODY_LIMITS);
+            !fields.is_ok_and(|fields| fields.get("status") == Some("\"ACKNOWLEDGED\""))
+        }
+        _ => message.is_test(),
+    }
+}
+
+fn api_of(message: &OutgoingMessage) -> Option<Api> {
+    let name = message.notification_path().api;
+    [Api::Measurements, Api::States, Api::Events, Api::Alarms].into_iter().find(|api| api.as_str() == name)
+}
+
+pub(super) fn select_batch(waiting: &[OutgoingMessage]) -> Vec<usize> {
+    let mut selected = Vec::new();
+    let mut bytes = 0;
+    for (index, message) in waiting.iter().enumerate() {
+        bytes += message.body.len();
+        if index > 0 && bytes > SPLIT_BYTES {
+            break;
+        }
+        selected.push(index);
+    }
+    selected
+}
+
+impl SiteLink {
+    pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), PushFailure> {
+        // A test only logs in.
+        batch.retain(|message| !message.is_test());
+        for _ in 0..MAX_ATTEMPTS {
+            let items = self.to_items(&batch).await?;
+            let last_id = items.last().map_or(0, |item| item.id);
+            match self.client.try_send(&LinkRequest::Data { output: self.output, items }).await {
+                Ok(None) => {}
+                Ok(Some(_)) => {
+                    self.delivered.send_modify(|id| *id = last_id.max(*id));
+                    self.set_epoch(self.client.epoch());
+                    return Ok(());
+                }
+                // The centre says what it refuses. So a bad link may shrink a batch, but must not get a message blamed.
+                Err(failure) if batch.len() == 1 => return Err(failure.with_suspicion(Suspicion::None)),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Err(unstable_epoch())
+    }
+
+    async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, PushFailure> {
+        let invalid = || PushFailure::message_refused("the message is not a JSON object of a device");
+        let mut addresses = HashMap::new();
+        let mut items = Vec::with_capacity(batch.len());
+        for message in batch {
+            let id = message.message_id().parse().map_err(|_| invalid())?;
+            let device = message.notification_path().source.parse().map_err(|_| invalid())?;
+            let api = api_of(message).ok_or_else(invalid)?;
+            let address = match addresses.entry(device) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.address_of(device).await.map_err(local_failure)?),
+            };
+            let mut body = portable_body(api, &message.body).ok_or_else(invalid)?;
+            if api == Api::Measurements
+                && let Some(settings) = self.app.device_settings.of_device(&self.tenant, device)
+            {
+                body = with_units(&body, &settings);
+            }
+            items.push(DataItem {
+                id,
+                device: address.clone(),
+                api: api.as_str().to_owned(),
+                waited_seconds: (self.app.topics.message_age_ms(id) / 1000).try_into().unwrap_or(u32::MAX),
+                body: RawValue::from_string(body).map_err(|_| invalid())?,
+            });
+        }
+        Ok(items)
+    }
+
+    async fn address_of(&self, device: u64) -> sqlx::Result<String> {
+        if !self.app.inventory.exists(&self.tenant, device)
+            && let Some(address) = self.addresses.lock().get(&device)
+        {
+            return Ok(address.clone());
+        }
+        address_of(&self.app, &self.tenant, device).await
+    }
+}
+
+fn portable_body(api: Api, body: &[u8]) -> Option<String> {
+    let mut fields = JsonFields::parse(body, &BODY_LIMITS).ok()?.without(&LOCAL_FIELDS);
+    if api == Api::States {
+        fields = fields.without(&["type", "text"]);
+    }
+    let mut portable = Vec::with_capacity(body.len());
+    for field in &fields {
+        json::write_field(&field.name, field.raw, &mut portable);
+    }
+    String::from_utf8(with_braces(&portable)).ok()
+}
+
+/// Gives the numbers without a unit the one that the user has set. No number is converted, so rules at both ends see
+/// the same ones.
+pub(super) fn with_units(measurement: &str, settings: &DeviceSettings) -> String {
+    let mut result = String::new();
+    let mut copied = 0;
+    // The centre explains what is wrong with an invalid measurement.
+    let _ = for_each_value(measurement, |number| {
+        let unit = settings.values.get(&*number.name.displayed()).and_then(|value| value.unit.as_ref());
+        if let Some(unit) = unit.filter(|_| number.unit.is_empty()) {
+            let closing_brace = number.raw.as_ptr().addr() - measurement.as_ptr().addr() + number.raw.len() - 1;
+            result.push_str(&measurement[copied..closing_brace]);
+            result.push_str(&format!(",\"unit\":{}", serde_json::json!(unit)));
+            copied = closing_brace;
+        }
+        Ok(())
+    });
+    result + &measurement[copied..]
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn only_missing_units_are_added_and_digits_are_kept() {
+        let settings = DeviceSettings::parse(r#"{"values":{"m.gas":{"unit":"m³"},"m.e":{"unit":"kWh"}}}"#).unwrap();
+        let sent = with_units(r#"{"m":{"gas": {"value":1.50 } ,"e":{"value":2,"unit":"Wh"}}}"#, &settings);
+        assert_eq!(sent, r#"{"m":{"gas": {"value":1.50 ,"unit":"m³"} ,"e":{"value":2,"unit":"Wh"}}}"#);
+    }
+
+    #[test]
+    fn a_batch_ends_at_its_size_but_is_never_empty() {
+        let message = |bytes| OutgoingMessage { body: vec![0; bytes].into(), ..OutgoingMessage::default() };
+        let waiting = [1, SPLIT_BYTES - 1, SPLIT_BYTES + 1, 0].map(message);
+        assert_eq!(select_batch(&waiting), [0, 1]);
+        assert_eq!(select_batch(&waiting[2..]), [0]);
+    }
+}

@@ -1,0 +1,227 @@
+//! Keeps the centre's descriptions of the devices up to date.
+//!
+//! Many things change a description: decoders, announcements, settings, the passing of time. So the link reads what
+//! the console would show every few seconds, and sends what differs from its last request.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
+
+use tidegate_base::reading::{DiscreteValue, Quality};
+use tidegate_base::text::shorten;
+use tidegate_client::failure::PushFailure;
+use tidegate_core::devices::descriptions::ValueDescription;
+use tidegate_core::devices::listing::{self, DeviceFilter};
+use tidegate_core::devices::status::{self, DeviceStatus};
+use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
+use tidegate_core::paging::PageRequest;
+use tidegate_input::command::link::SiteSettable;
+use tidegate_server::access::{Role, Roles};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::to_json;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::client::{local_failure, parse_response};
+use super::current_values::derived_online;
+use super::state::SiteLink;
+use crate::link::wire::{DeviceProfile, LinkRequest, Refusals};
+
+const MAX_DEVICES: u32 = 10_000;
+/// Few enough for the limit on the values of one read.
+const DEVICES_PER_READ: usize = 16;
+/// How often to look for a reason to scan, such as a new device.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// After a scan, the link rests this long for each device and value, which bounds its CPU time.
+const REST_PER_ITEM: Duration = Duration::from_millis(4);
+/// After this many heartbeats, refused devices are offered again, in case a quota was raised, and the states that the
+/// queue has dropped are made up for.
+const HEARTBEATS_PER_REPAIR: u32 = 5;
+const MAX_REASON_CHARS: usize = 300;
+
+/// What the centre has got in one epoch.
+#[derive(Default)]
+struct SentDevices {
+    epoch: u64,
+    /// By address.
+    fingerprints: HashMap<String, u64>,
+    refusals: Refusals,
+    /// Whether the centre knows that no other devices exist.
+    has_sent_list: bool,
+}
+
+impl SiteLink {
+    pub(super) async fn describe_devices(&self) {
+        let mut epochs = self.epoch.subscribe();
+        let mut sent = SentDevices::default();
+        let mut scanned = None;
+        let mut next_scan = Instant::now();
+        let mut next_repair = Instant::now();
+        let mut dropped = 0;
+        loop {
+            let _ = timeout(CHECK_INTERVAL, epochs.changed()).await;
+            let Some(epoch) = *epochs.borrow_and_update() else { continue };
+            let situation = Some((epoch, self.app.inventory.revision()));
+            if situation == scanned && Instant::now() < next_scan {
+                continue;
+            }
+            let dropped_before = dropped;
+            if Instant::now() >= next_repair {
+                next_repair = Instant::now() + self.heartbeat() * HEARTBEATS_PER_REPAIR;
+                sent.fingerprints.retain(|address, _| !sent.refusals.contains_key(address));
+                dropped = self.queue().map_or(0, |queue| queue.dropped_count());
+            }
+            if sent.epoch != epoch || dropped != dropped_before {
+                sent = SentDevices { epoch, ..SentDevices::default() };
+            }
+            let (rest, error) = match self.scan(&mut sent).await {
+                Ok(items) => (REST_PER_ITEM * items, describe_refusals(&sent.refusals)),
+                Err(failure) => (self.heartbeat() / 2, Some(failure.reason)),
+            };
+            *self.device_error.lock() = error;
+            scanned = situation;
+            next_scan = Instant::now() + self.heartbeat().min(MAX_SCAN_INTERVAL);
+            sleep(rest).await;
+        }
+    }
+
+    /// Returns the number of devices and values.
+    async fn scan(&self, sent: &mut SentDevices) -> Result<u32, PushFailure> {
+        let filter = DeviceFilter { search: "", ids: None, excluded: &[], announced_areas: &BTreeMap::new() };
+        let page = PageRequest { current: 1, size: MAX_DEVICES, with_total_pages: false, with_total_elements: false };
+        let mut entries = listing::list(&self.app, &self.tenant, &filter, page).await.map_err(local_failure)?.objects;
+        let mut caller = Caller::internal(&self.tenant, "");
+        caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
+        let mut existing = BTreeSet::new();
+        let mut items = 0;
+        while !entries.is_empty() {
+            let page = entries.drain(..entries.len().min(DEVICES_PER_READ)).collect();
+            let mut devices = status::load(&self.app, &caller, page).await.map_err(local_failure)?;
+            items += devices.iter().map(|device| 1 + values_of(device).len()).sum::<usize>();
+            devices.retain(|device| self.includes(device.id, &device.address));
+            existing.extend(devices.iter().map(|device| device.address.clone()));
+            self.addresses.lock().extend(devices.iter().map(|device| (device.id, device.address.clone())));
+            devices.retain(is_ready);
+            self.send_changes(&devices, sent).await?;
+        }
+        if !sent.has_sent_list || !sent.fingerprints.keys().all(|address| existing.contains(address)) {
+            sent.has_sent_list = false;
+            sent.fingerprints.retain(|address, _| existing.contains(address));
+            self.client.send(&LinkRequest::Existing(existing.iter().cloned().collect())).await?;
+            sent.has_sent_list = true;
+        }
+        sent.refusals.retain(|address, _| existing.contains(address));
+        let is_queue_empty = self.queue().is_none_or(|queue| queue.bytes() == 0);
+        let mut addresses = self.addresses.lock();
+        if is_queue_empty || addresses.len() > 2 * MAX_DEVICES as usize {
+            addresses.retain(|device, _| self.app.inventory.exists(&self.tenant, *device));
+        }
+        Ok(items.try_into().unwrap_or(u32::MAX))
+    }
+
+    async fn send_changes(&self, devices: &[DeviceStatus], sent: &mut SentDevices) -> Result<(), PushFailure> {
+        let mut changed = Vec::new();
+        let mut profiles = Vec::new();
+        for device in devices {
+            let profile = self.profile_of(device).await?;
+            let fingerprint = fingerprint(&profile, device);
+            if sent.fingerprints.get(&device.address) != Some(&fingerprint) {
+                changed.push((device, fingerprint));
+                profiles.push(profile);
+            }
+        }
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let mut refusals = self.send_profiles(profiles).await?;
+        let mut accepted: Vec<_> = changed.iter().map(|(device, _)| *device).collect();
+        accepted.retain(|device| !refusals.contains_key(&device.address));
+        self.queue_current_values(&accepted).await.map_err(local_failure)?;
+        for (DeviceStatus { address, .. }, fingerprint) in changed {
+            sent.fingerprints.insert(address.clone(), fingerprint);
+            sent.refusals.remove(address);
+            if let Some(reason) = refusals.remove(address) {
+                sent.refusals.insert(address.clone(), shorten(&reason, MAX_REASON_CHARS).into_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// If the centre refuses the whole request, as for its size, each device gets its own.
+    async fn send_profiles(&self, profiles: Vec<DeviceProfile>) -> Result<Refusals, PushFailure> {
+        let mut refusals = Refusals::new();
+        let mut waiting = vec![profiles];
+        while let Some(mut profiles) = waiting.pop() {
+            match self.client.send(&LinkRequest::Devices(profiles.clone())).await {
+                Ok(body) => refusals.append(&mut parse_response(&body)?),
+                Err(failure) if !failure.is_message_specific => return Err(failure),
+                Err(_) if profiles.len() > 1 => waiting.extend(profiles.into_iter().map(|profile| vec![profile])),
+                Err(failure) => {
+                    refusals.insert(profiles.swap_remove(0).address, failure.reason);
+                }
+            }
+        }
+        Ok(refusals)
+    }
+
+    async fn profile_of(&self, device: &DeviceStatus) -> Result<DeviceProfile, PushFailure> {
+        let mut settable = None;
+        if self.options.sets_values {
+            let routes = self.inputs.settables(&self.tenant, device.id).await.map_err(local_failure)?;
+            let offered = routes.into_iter().map(|it| SiteSettable { has_driver: it.has_driver(), value: it.settable });
+            settable = Some(offered.collect());
+        }
+        Ok(DeviceProfile {
+            address: device.address.clone(),
+            name: device.name.clone(),
+            model: device.description.model.clone(),
+            manufacturer: device.description.manufacturer.clone(),
+            descriptions: descriptions_of(device),
+            settable,
+        })
+    }
+}
+
+fn values_of(device: &DeviceStatus) -> &[CurrentValue] {
+    device.values.as_ref().map_or(&[], |found| &found.values)
+}
+
+/// Many clients create a device and give it its external id in a second request, which changes its address.
+fn is_ready(device: &DeviceStatus) -> bool {
+    !values_of(device).is_empty() || device.address != format!("id:{}", device.id)
+}
+
+/// Makes up for the repetitions of states, which the centre does not get.
+fn descriptions_of(device: &DeviceStatus) -> BTreeMap<String, ValueDescription> {
+    let mut descriptions = device.description.values.clone();
+    for value in values_of(device) {
+        let ValueData::Discrete(state) = &value.data else { continue };
+        let name = value.name().to_string();
+        if let Some(described) = descriptions.get_mut(&name) {
+            // At the centre, a state is as old as its last change.
+            described.max_age_seconds.take_if(|_| value.quality != Quality::Stale);
+        } else if matches!(state, DiscreteValue::OnOff(_)) {
+            // Only a described on/off value keeps its type when its copy as a number is newer.
+            descriptions.insert(name, ValueDescription { is_unannounced: true, ..ValueDescription::default() });
+        }
+    }
+    descriptions
+}
+
+/// Covers everything about a device that can change without a message in the queue.
+fn fingerprint(profile: &DeviceProfile, device: &DeviceStatus) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    to_json(profile).hash(&mut hasher);
+    derived_online(device).hash(&mut hasher);
+    device.values.as_ref().map(|found| found.is_complete).hash(&mut hasher);
+    for value in values_of(device).iter().filter(|value| value.is_retained) {
+        (value.name(), to_json(&value.data)).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+fn describe_refusals(refusals: &Refusals) -> Option<String> {
+    let (address, reason) = refusals.first_key_value()?;
+    let others = if refusals.len() > 1 { format!(" and {} more", refusals.len() - 1) } else { String::new() };
+    Some(format!("the central gateway refuses the device '{}'{others}: {reason}", address.escape_debug()))
+}

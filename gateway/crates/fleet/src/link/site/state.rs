@@ -1,0 +1,81 @@
+//! What the tasks of one link share.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_engine::backlog::Topic;
+use tidegate_engine::output::formats::tidegate::{LinkOptions, LinkSpec};
+use tidegate_input::Inputs;
+use tidegate_input::command::Commands;
+use tokio::sync::watch;
+
+use super::client::LinkClient;
+use crate::sites::Sites;
+
+/// Lasts until its output is edited, paused or deleted.
+pub(super) struct SiteLink {
+    pub(super) app: Arc<App>,
+    pub(super) sites: Arc<Sites>,
+    pub(super) inputs: Arc<Inputs>,
+    pub(super) commands: Arc<Commands>,
+    pub(super) tenant: Tenant,
+    /// The id of the output, and of the subscription that feeds its queue.
+    pub(super) output: u64,
+    pub(super) options: LinkOptions,
+    pub(super) client: LinkClient,
+    /// The centre's epoch, or `None` while it does not answer.
+    pub(super) epoch: watch::Sender<Option<u64>>,
+    /// The highest id among the messages that the centre has confirmed.
+    pub(super) delivered: watch::Sender<u64>,
+    /// The last known addresses, for devices that are deleted while their messages wait.
+    pub(super) addresses: Mutex<HashMap<u64, String>>,
+    pub(super) poll_error: Mutex<Option<String>>,
+    pub(super) device_error: Mutex<Option<String>>,
+}
+
+impl SiteLink {
+    pub(super) fn new(sites: Arc<Sites>, inputs: Arc<Inputs>, commands: Arc<Commands>, spec: LinkSpec) -> Self {
+        Self {
+            app: sites.app.clone(),
+            sites,
+            inputs,
+            commands,
+            tenant: spec.tenant,
+            output: spec.push_id,
+            client: LinkClient::new(spec.client, &spec.options.base_url),
+            options: spec.options,
+            epoch: watch::Sender::default(),
+            delivered: watch::Sender::default(),
+            addresses: Mutex::default(),
+            poll_error: Mutex::default(),
+            device_error: Mutex::default(),
+        }
+    }
+
+    pub(super) fn heartbeat(&self) -> Duration {
+        Duration::from_secs(self.options.heartbeat_seconds.into())
+    }
+
+    /// Wakes the tasks that wait for the centre, if this is news.
+    pub(super) fn set_epoch(&self, epoch: Option<u64>) {
+        self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
+    }
+
+    pub(super) fn queue(&self) -> Option<Arc<Topic>> {
+        self.app.topics.get(&self.app.routes.get(&self.tenant, self.output)?.topic)
+    }
+
+    /// Whether the output's field `device` lets the centre see and set this device.
+    pub(super) fn includes(&self, device: u64, address: &str) -> bool {
+        let Some(subscription) = self.app.subscription_index.get(&self.tenant, self.output) else { return false };
+        let Some(selector) = &subscription.device else { return true };
+        match selector.find(&self.app.inventory, &self.tenant) {
+            Some(selected) => selected == device,
+            None => selector.id_type.is_none() && selector.address == address,
+        }
+    }
+}
