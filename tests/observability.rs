@@ -14,6 +14,7 @@ use crate::harness::{
 use crate::inputs::{create_input, json_input};
 use crate::ngsi::PUSH_CONFIG;
 use crate::plugin_registry::upload;
+use crate::sites::MockSite;
 
 const KAFKA_PREFIX: &str = "tidegate_kafka_";
 
@@ -126,6 +127,7 @@ async fn reference_lists_exactly_the_exported_metrics() {
     create_input(&gateway, "cellar", &json!({"connect": meter.url(), "driver": {"plugin": "modbus"}})).await;
     let broker = MockBroker::start().await;
     put_bridge(&gateway, "office", &json!({"uri": format!("mqtt://{}", broker.addr), "out": ["a"]})).await.expect(201);
+    MockSite::enrol(&gateway, "north").await.report(&gateway, &json!({"diskPercent": 1})).await.expect(204);
     let documented = documented_families();
     let exported = eventually("retention has run once", async || {
         let exported = parse_families(&gateway.get("/metrics").await.expect(200).text());

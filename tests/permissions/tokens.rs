@@ -47,6 +47,8 @@ async fn a_token_creates_no_user_guest_password_or_key_by_any_route() {
             gateway.call("POST", &format!("{API_CLIENT}/key")),
             gateway.put(API_CLIENT, &key),
             gateway.post("/tidegate/v1/sessions", &json!({"name": "phone"})),
+            gateway.post("/tidegate/v1/sites", &json!({"name": "north"})),
+            gateway.post("/tidegate/v1/sites/north/key", &json!({})),
         ]
     };
     let users = gateway.get(USERS).await.expect(200).json();

@@ -4,5 +4,6 @@ pub(crate) mod endpoint_health;
 pub(crate) mod health;
 pub(crate) mod metrics;
 pub mod restore_check;
+pub mod site_report;
 pub mod status;
 pub(crate) mod store_forecast;

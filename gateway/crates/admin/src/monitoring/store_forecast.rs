@@ -71,11 +71,16 @@ impl StoreUsage {
 
     /// Reads the usage and the forecast. Returns `None` if the size cannot be read in time.
     pub(crate) async fn read(app: &App) -> Option<Self> {
-        let size = tokio::time::timeout(READ_TIMEOUT, DatabaseSize::measure(&app.store)).await.ok()?.ok()?;
-        let mut usage = Self::new(size, &app.config);
+        let mut usage = Self::read_size(app).await?;
         // If it fails, the usage has no forecast.
         let _ = tokio::time::timeout(READ_TIMEOUT, usage.add_forecast(app)).await;
         Some(usage)
+    }
+
+    /// Like [`Self::read`], without the costly forecast.
+    pub(crate) async fn read_size(app: &App) -> Option<Self> {
+        let size = tokio::time::timeout(READ_TIMEOUT, DatabaseSize::measure(&app.store)).await.ok()?.ok()?;
+        Some(Self::new(size, &app.config))
     }
 
     async fn add_forecast(&mut self, app: &App) -> Result<(), StoreError> {

@@ -134,6 +134,9 @@ async fn reported_online(app: &App, devices: &[u64]) -> sqlx::Result<BTreeMap<u6
 }
 
 fn is_online(app: &App, id: u64, reported: Option<bool>) -> Option<bool> {
+    if app.device_connections.is_unreachable(id) {
+        return Some(false);
+    }
     if app.device_connections.is_connected(id) {
         return Some(true);
     }

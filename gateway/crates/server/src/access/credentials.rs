@@ -47,7 +47,7 @@ fn decode_basic_bytes(header: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the login and the password in the value of an `Authorization: Basic` header.
-pub(crate) fn decode_basic(header: &[u8]) -> Option<(String, String)> {
+pub fn decode_basic(header: &[u8]) -> Option<(String, String)> {
     let decoded = decode_basic_bytes(header)?;
     // Python's `requests`, and thus c8y_api, sends Latin-1, while curl sends UTF-8. RFC 7617, section 2, allows both.
     let text =

@@ -1,5 +1,5 @@
 //! Turns offline devices, unavailable or stale values, and the problems of the status into alarms, in the tenants whose
-//! site has `problemAlarms`.
+//! site has `problemAlarms`. A central gateway reports its silent and refused sites even without that setting.
 //!
 //! ```text
 //! observation ─▶ debounce ─▶ planner ─▶ storage
@@ -28,7 +28,7 @@ use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::refresh_damaged_chunks;
 
-use self::observation::observe;
+use self::observation::{observe, observe_sites};
 use self::planner::{AlarmChange, AlarmPlanner, OpenAlarms};
 use crate::AdminState;
 use crate::monitoring::status::SharedChecks;
@@ -93,7 +93,10 @@ impl TenantMonitor {
 impl ProblemJob {
     async fn poll(&self, tenants: &mut HashMap<Tenant, TenantMonitor>) {
         let clock = &self.app.clock;
-        let enabled = self.app.rules.tenants_with_problem_alarms();
+        let mut enabled = self.app.rules.tenants_with_problem_alarms();
+        if !self.app.sites.is_empty() {
+            enabled.push(DEFAULT_TENANT.into());
+        }
         for tenant in &enabled {
             let new_monitor = || TenantMonitor::new(OpenAlarms::default(), clock.monotonic_ms());
             tenants.entry(tenant.clone()).or_insert_with(new_monitor);
@@ -124,9 +127,14 @@ impl ProblemJob {
     async fn check(&self, tenant: &Tenant, monitor: &mut TenantMonitor, now_ms: i64) -> Result<(), ApiError> {
         // The operators are users of the default tenant.
         let is_default = tenant.as_str() == DEFAULT_TENANT;
-        let shared = if is_default { Some(self.shared_checks(monitor, now_ms).await) } else { None };
+        let has_setting = self.app.rules.tenants_with_problem_alarms().contains(tenant);
+        let shared = if is_default && has_setting { Some(self.shared_checks(monitor, now_ms).await) } else { None };
         let started = std::time::Instant::now();
-        let observation = observe(&self.app, tenant, shared, monitor.planner.open_alarms()).await?;
+        let observation = if has_setting {
+            observe(&self.app, tenant, shared, monitor.planner.open_alarms()).await?
+        } else {
+            observe_sites(&self.app, tenant)
+        };
         let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
         let interval_ms = elapsed_ms.saturating_mul(CHECK_INTERVAL_FACTOR);
         monitor.next_check_ms = now_ms + interval_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS);

@@ -15,6 +15,7 @@ use tidegate_core::devices::status::{current_values, offline_ids};
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
 use super::planner::OpenAlarms;
@@ -23,7 +24,9 @@ use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::jobs::full_topic_alarms::topics_with_alarms;
 use crate::monitoring::endpoint_health::EndpointHealth;
-use crate::monitoring::status::{SharedChecks, TOPIC_FULL_SUBJECT, consumer_subject, tenant_problems, topic_subject};
+use crate::monitoring::status::{
+    SharedChecks, TOPIC_FULL_SUBJECT, consumer_subject, site_subject, tenant_problems, topic_subject,
+};
 
 /// An alarm stores the names of its values.
 const MAX_VALUES_PER_DEVICE: usize = 20;
@@ -50,7 +53,26 @@ pub(super) async fn observe(
     let mut observation = check.await.map_err(|_| Problem::internal("failed to collect the status"))?;
     observation.problems.extend(device_problems(app, tenant).await?);
     observation.problems.extend(still_stale(app, tenant, open).await?);
+    // A silent site has one alarm. Nothing is known about its devices, so their alarms neither begin nor end.
+    let is_unreachable =
+        |subject: &Subject| matches!(subject, Subject::Device(id) if app.device_connections.is_unreachable(*id));
+    observation.problems.retain(|problem| !is_unreachable(&problem.subject) || open.reports(problem));
+    for (subject, causes) in open.causes.iter().filter(|(subject, _)| is_unreachable(subject)) {
+        let kept = causes.iter().map(|cause| SiteProblem { subject: subject.clone(), cause: cause.clone() });
+        observation.problems.extend(kept);
+    }
     Ok(observation)
+}
+
+/// Like [`observe`], for a central gateway without the setting.
+pub(super) fn observe_sites(app: &AdminState, tenant: &Tenant) -> Observation {
+    let problems = app.sites.statuses().into_iter().filter_map(|site| {
+        Some(SiteProblem { subject: part(&site_subject(&site)), cause: Cause::Status(site.problem()?.to_owned()) })
+    });
+    let problems = problems.filter(|_| tenant.as_str() == DEFAULT_TENANT).collect();
+    let topics = monitored_statistics(app, Some(tenant));
+    let endpoints = EndpointHealth::collect(app, &topics);
+    Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
 }
 
 fn part(subject: &str) -> Subject {

@@ -28,7 +28,7 @@ pub(super) struct OpenAlarms {
 }
 
 impl OpenAlarms {
-    fn reports(&self, problem: &SiteProblem) -> bool {
+    pub(super) fn reports(&self, problem: &SiteProblem) -> bool {
         self.causes.get(&problem.subject).is_some_and(|causes| causes.contains(&problem.cause))
             || self.summary.as_ref().is_some_and(|summary| summary.contains(problem))
     }

@@ -72,6 +72,27 @@ const BY_TIME: ItemQueries = &[
     ),
 ];
 
+/// These also take a list of devices and a time range. Unsealed measurements are left for sealing to shrink. The sizes
+/// include `?5` of overhead, because the caller does not measure again between batches.
+const BY_DEVICE: ItemQueries = &[
+    (
+        EvictedTable::Event,
+        "SELECT id, time, length(body) + ?5, 1 FROM event
+         WHERE source IN (SELECT value FROM json_each(?2)) AND time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1",
+    ),
+    (
+        EvictedTable::Chunk,
+        "SELECT id, last_time, length(summary) + length(data) + ?5, count FROM measurement_chunk
+         WHERE source IN (SELECT value FROM json_each(?2)) AND first_time >= ?3 AND last_time < ?4
+         ORDER BY last_time LIMIT ?1",
+    ),
+    (
+        EvictedTable::ValueChange,
+        "SELECT id, time, length(name) + length(json) + ?5, 1 FROM value_change
+         WHERE source IN (SELECT value FROM json_each(?2)) AND time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1",
+    ),
+];
+
 /// Estimates what deleting all measurements, value changes and events would free. Stops counting at `enough_bytes`.
 pub(crate) fn evictable_bytes(database: &Connection, enough_bytes: u64) -> Result<u64, StoreError> {
     let sql = "SELECT length(summary) + length(data) FROM measurement_chunk
@@ -119,6 +140,29 @@ impl EvictionBatch {
     ) -> Result<Self, StoreError> {
         for range in ranges {
             let batch = Self::select(database, BY_TIME, params![MAX_ITEMS, tenant, range.start, range.end], bytes)?;
+            if !batch.is_empty() {
+                return Ok(batch);
+            }
+        }
+        Ok(Self::default())
+    }
+
+    /// Just enough of the oldest history of some devices to free `bytes`. With `old_ranges`, it takes only what the
+    /// default retention gives up: measurements and value changes within those times, and no events.
+    pub(super) fn by_device(
+        database: &Connection,
+        devices: &[u64],
+        old_ranges: Option<&[Range<i64>]>,
+        bytes: u64,
+    ) -> Result<Self, StoreError> {
+        let select = |queries, Range { start, end }: &Range<i64>| {
+            let values = params![MAX_ITEMS, id_list(devices), start, end, ITEM_OVERHEAD_BYTES.cast_signed()];
+            Self::select(database, queries, values, bytes)
+        };
+        let Some(old_ranges) = old_ranges else { return select(BY_DEVICE, &(i64::MIN..i64::MAX)) };
+        let without_events = &BY_DEVICE[1..];
+        for range in old_ranges {
+            let batch = select(without_events, range)?;
             if !batch.is_empty() {
                 return Ok(batch);
             }

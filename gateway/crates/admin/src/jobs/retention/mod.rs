@@ -6,4 +6,5 @@ pub(crate) mod eviction_batch;
 pub mod expiry;
 pub(crate) mod history_size;
 pub(crate) mod old_history;
+pub mod site_shares;
 pub(crate) mod watermark;

@@ -29,14 +29,16 @@ pub enum ConnectionOwner {
     Consumers(Tenant, Arc<str>),
     /// The clients with a token of this API client of the Messaging API.
     ApiClient(Arc<str>),
+    /// The link of this site to its central gateway.
+    Site(Arc<str>),
 }
 
 impl ConnectionOwner {
-    /// `None` for addresses and API clients, which belong to no tenant.
+    /// `None` for addresses, API clients and sites, which concern the whole gateway.
     pub fn tenant(&self) -> Option<&Tenant> {
         match self {
             Self::User(tenant, _) | Self::Consumers(tenant, _) => Some(tenant),
-            Self::Address(_) | Self::ApiClient(_) => None,
+            Self::Address(_) | Self::ApiClient(_) | Self::Site(_) => None,
         }
     }
 }
@@ -48,6 +50,7 @@ impl fmt::Display for ConnectionOwner {
             Self::User(tenant, user) => write!(f, "user {tenant}/{user}"),
             Self::Consumers(tenant, topic) => write!(f, "the consumers of {tenant}/{topic}"),
             Self::ApiClient(id) => write!(f, "API client {id}"),
+            Self::Site(name) => write!(f, "site {name}"),
         }
     }
 }

@@ -1,0 +1,202 @@
+//! `/tidegate/v1/sites`: enrols, lists and revokes the sites of a central gateway.
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use hyper::StatusCode;
+use hyper::header::CACHE_CONTROL;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::config::ListenAddr;
+use tidegate_base::spec;
+use tidegate_core::error::ApiError;
+use tidegate_fleet::sites::{SiteLimitsPatch, SiteStatus};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::{created_at, ok};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::routes::HttpRoute;
+
+use super::support::request_body::read_object;
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+/// The path of the list of sites.
+pub const SITES_PATH: &str = "/tidegate/v1/sites";
+const TAG: &str = "Operation of the gateway";
+
+/// A site to enrol.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSite {
+    /// Up to 48 ASCII letters, digits and `. _ -`. It cannot be changed.
+    pub name: String,
+    /// What it may use.
+    #[serde(default)]
+    pub limits: SiteLimitsPatch,
+}
+
+/// What a site needs to connect.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteEnrolment {
+    /// The `user` of the site's output.
+    pub name: String,
+    /// Its `password`. It appears in this response only.
+    pub key: String,
+    /// Its `uri`: `http.public_url`, else the first name in the local CA's certificate, else the URL of this request.
+    pub central: String,
+    /// Its `tls.ca`, if this gateway has a local CA.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// The names and addresses that this CA is valid for.
+    pub ca_hosts: Vec<String>,
+}
+
+/// All sites.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct SiteList {
+    /// Sorted by name.
+    pub sites: Vec<SiteStatus>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    let of_site = |rest: &str| {
+        HttpRoute::new(format!("{SITES_PATH}/{{name}}{rest}")).parameter(|| Parameter::path("name", "The site's name."))
+    };
+    vec![
+        HttpRoute::new(SITES_PATH).get(list, describe_list).post(enrol, describe_enrol),
+        of_site("").get(get, describe_get).delete(remove, describe_remove),
+        of_site("/limits").put(set_limits, describe_set_limits),
+        of_site("/key").post(replace_key, describe_replace_key).delete(revoke, describe_revoke),
+    ]
+}
+
+fn operation(summary: &str) -> Operation {
+    Operation::new(TAG, summary).role(Role::TidegateOperator)
+}
+
+fn require_reader(caller: &Caller) -> Result<(), ApiError> {
+    caller.require(Role::TidegateOperator).or_else(|_| caller.require(Role::TidegateMetricsRead))?;
+    Ok(())
+}
+
+fn describe_list() -> Operation {
+    operation("List the sites").role(Role::TidegateMetricsRead).response(200, "The sites.", schema::<SiteList>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    require_reader(&caller)?;
+    Ok(ok(&SiteList { sites: app.sites.statuses() }))
+}
+
+fn describe_get() -> Operation {
+    let operation = operation("Get a site").role(Role::TidegateMetricsRead);
+    operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
+}
+
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    require_reader(&caller)?;
+    Ok(ok(&app.sites.status(&*app.sites.require(&name)?)))
+}
+
+fn describe_enrol() -> Operation {
+    operation("Enrol a site")
+        .description("Creates a key that works only on `/tidegate/v1/link`. A request with a token gets 403.")
+        .body(schema::<NewSite>())
+        .response(201, "The site is enrolled.", schema::<SiteEnrolment>())
+        .location_header()
+        .errors(&[409, 507])
+}
+
+async fn enrol(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    caller.require(Role::TidegateOperator)?.require_password_login()?;
+    let NewSite { name, limits } = spec::parse(&read_object(&app, request, &[]).await?)?;
+    let key = app.sites.enrol(&name, limits).await?;
+    Ok(enrolment(&app, &caller, name, key))
+}
+
+fn describe_replace_key() -> Operation {
+    operation("Give a site a new key")
+        .description("The old key stops working. The site keeps its devices. A request with a token gets 403.")
+        .response(201, "The site has a new key.", schema::<SiteEnrolment>())
+        .location_header()
+        .errors(&[404])
+}
+
+async fn replace_key(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    caller.require(Role::TidegateOperator)?.require_password_login()?;
+    let key = app.sites.replace_key(&name).await?;
+    Ok(enrolment(&app, &caller, name, key))
+}
+
+fn enrolment(app: &AdminState, caller: &Caller, name: String, key: String) -> Response {
+    let location = format!("{}{SITES_PATH}/{name}", caller.base_url);
+    let ca = app.local_ca.as_ref().and_then(|local_ca| local_ca.current());
+    let ca_hosts = ca.as_ref().map(|ca| ca.hosts.clone()).unwrap_or_default();
+    let central = match (&app.config.http.public_url, ca_hosts.first(), app.config.http.https_addr) {
+        (None, Some(host), ListenAddr::At(addr)) if host.contains(':') => format!("https://[{host}]:{}", addr.port()),
+        (None, Some(host), ListenAddr::At(addr)) => format!("https://{host}:{}", addr.port()),
+        _ => caller.base_url.clone(),
+    };
+    let body = SiteEnrolment { name, key, central, ca: ca.map(|ca| ca.pem.clone()), ca_hosts };
+    ([(CACHE_CONTROL, "no-store")], created_at(&location, &body)).into_response()
+}
+
+fn describe_set_limits() -> Operation {
+    let operation = operation("Change a site's limits").body(schema::<SiteLimitsPatch>());
+    operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
+}
+
+async fn set_limits(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    caller.require(Role::TidegateOperator)?;
+    let patch = spec::parse(&read_object(&app, request, &[]).await?)?;
+    app.sites.set_limits(&name, patch).await?;
+    get(State(app), caller, PathParams(name)).await
+}
+
+fn describe_revoke() -> Operation {
+    operation("Revoke a site's key")
+        .description("Takes effect at once. The site's devices go offline, and keep their history.")
+        .empty_response(204, "The key is revoked.")
+        .errors(&[404])
+}
+
+async fn revoke(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, ApiError> {
+    caller.require(Role::TidegateOperator)?;
+    app.sites.revoke(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn describe_remove() -> Operation {
+    operation("Remove a site")
+        .description("Its devices and their history stay, as the central gateway's own.")
+        .empty_response(204, "The site is removed.")
+        .errors(&[404])
+}
+
+async fn remove(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, ApiError> {
+    caller.require(Role::TidegateOperator)?;
+    app.sites.remove(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

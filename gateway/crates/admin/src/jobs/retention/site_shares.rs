@@ -1,0 +1,56 @@
+//! Treats each site's share of a central gateway's store as a small store: when it is nearly full, the site loses the
+//! history that the retention settings give up for space. No other site loses any.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidegate_base::config::FullStorePolicy;
+use tidegate_core::retention_period::{GUARANTEED_DAYS, days_to_ms};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_fleet::sites::{Site, Sites};
+
+use super::eviction_batch::EvictionBatch;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the gateway stops.
+pub fn run(sites: Arc<Sites>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let polls = async {
+            loop {
+                for site in sites.list() {
+                    if let Err(error) = trim(&sites, &site).await {
+                        tracing::warn!(site = &*site.name, %error, "failed to check the disk space of a site");
+                    }
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        sites.app.stopping.run_until_cancelled(polls).await;
+    })
+}
+
+async fn trim(sites: &Sites, site: &Site) -> Result<(), BackgroundJobError> {
+    let app = &sites.app;
+    let mut excess = sites.check_disk(site).await?;
+    while excess > 0 {
+        let old_ranges = match app.config.retention.when_full {
+            FullStorePolicy::DeleteOldest => None,
+            _ if app.retention.get().yields_space() => Some(app.clock.expired_ranges(days_to_ms(GUARANTEED_DAYS))),
+            _ => break,
+        };
+        let devices = sites.devices_of(site);
+        let lock = app.history.lock().await;
+        let batch = app
+            .long_reads
+            .read_step(move |snapshot| EvictionBatch::by_device(snapshot, &devices, old_ranges.as_deref(), excess))
+            .await?;
+        if batch.is_empty() {
+            break;
+        }
+        batch.delete(&lock).await?;
+        excess = excess.saturating_sub(batch.bytes());
+    }
+    Ok(())
+}

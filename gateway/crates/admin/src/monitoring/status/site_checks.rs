@@ -1,0 +1,38 @@
+//! The `sites` lines of a central gateway's status. A site's own problems are only counted: it raises their alarms.
+
+use tidegate_fleet::sites::{SiteState, SiteStatus};
+
+use super::{StatusProblem, format_bytes, pluralize};
+
+pub(crate) fn site_subject(site: &SiteStatus) -> String {
+    format!("site {}", site.name)
+}
+
+pub(super) fn check_sites(sites: &[SiteStatus]) -> (String, Vec<StatusProblem>) {
+    if sites.is_empty() {
+        return Default::default();
+    }
+    let connected = sites.iter().filter(|site| site.state == SiteState::Connected);
+    let mut summary = format!("{} of {} connected", connected.clone().count(), pluralize(sites.len(), "site"));
+    let troubled = connected.filter_map(|site| site.report.as_ref()).filter(|report| report.problem_count > 0).count();
+    if troubled > 0 {
+        summary += &format!(", {troubled} with problems; see `tidegate site list`");
+    }
+    (summary, sites.iter().filter_map(check_site).collect())
+}
+
+fn check_site(site: &SiteStatus) -> Option<StatusProblem> {
+    let state = site.problem()?;
+    let description = match (site.state, &site.refusal) {
+        (SiteState::Silent, _) => format!("{} since {}", site.name, site.last_seen.as_deref()?),
+        (_, Some(reason)) => format!("{}: {reason}", site.name),
+        (_, None) => format!(
+            "{} uses {} of its {} here, and its data will have to wait: raise store.max_bytes, or set \
+             retention.when_full = \"delete-oldest\"",
+            site.name,
+            format_bytes(site.stored_bytes),
+            format_bytes(site.max_bytes)
+        ),
+    };
+    Some(StatusProblem::about(site_subject(site), "", state, description))
+}

@@ -1,0 +1,131 @@
+//! Decides whether a site is connected or silent. It uses only monotonic time, so a clock jump changes nothing.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::clock::Clock;
+
+/// Applies until the site has named its own interval.
+const DEFAULT_HEARTBEAT_SECONDS: u32 = 60;
+/// A site must not be able to turn its alarm off.
+const MAX_HEARTBEAT_SECONDS: u32 = 300;
+/// One lost heartbeat is not an outage.
+const SILENT_MS_PER_HEARTBEAT_SECOND: i64 = 2_500;
+const SLOW_LINK_MS: i64 = 5_000;
+/// While the centre was down, its sites have increased the delay between their attempts.
+const RECONNECT_MS: i64 = 90_000;
+
+/// The state of a site's link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum SiteState {
+    /// It is enrolled, and has not connected yet.
+    #[default]
+    Waiting,
+    /// Its heartbeats arrive.
+    Connected,
+    /// It was connected when the central gateway stopped, and still has time to come back.
+    Reconnecting,
+    /// It has missed its heartbeats.
+    Silent,
+    /// Its key is no longer accepted.
+    Revoked,
+}
+
+impl SiteState {
+    /// Whether the site's values can be taken as current.
+    pub(super) fn is_reachable(self) -> bool {
+        matches!(self, Self::Connected | Self::Reconnecting)
+    }
+}
+
+impl fmt::Display for SiteState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Waiting => "waiting",
+            Self::Connected => "connected",
+            Self::Reconnecting => "reconnecting",
+            Self::Silent => "silent",
+            Self::Revoked => "revoked",
+        })
+    }
+}
+
+/// The state of a site, and its last contact. The serialized fields outlast a restart.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Presence {
+    pub(super) state: SiteState,
+    pub(super) heartbeat_seconds: Option<u32>,
+    /// The wall-clock time of the last contact, which is only shown.
+    pub(super) last_seen_ms: Option<i64>,
+    /// The monotonic time from which silence counts. `None` until the listeners serve.
+    #[serde(skip)]
+    quiet_since_ms: Option<i64>,
+}
+
+impl Presence {
+    /// Corrects the stored state after a start. The snapshot can be older than a change of the key.
+    pub(super) fn resume(&mut self, is_revoked: bool) {
+        self.state = match self.state {
+            _ if is_revoked => SiteState::Revoked,
+            SiteState::Revoked => SiteState::Waiting,
+            SiteState::Connected => SiteState::Reconnecting,
+            other => other,
+        };
+    }
+
+    pub(super) fn record_contact(&mut self, clock: &Clock) {
+        self.last_seen_ms = Some(clock.now_ms());
+        self.quiet_since_ms = Some(clock.monotonic_ms());
+    }
+
+    /// Whether the site must become silent. The first call starts the time of a site that has to reconnect.
+    pub(super) fn check_overdue(&mut self, clock: &Clock) -> bool {
+        let now_ms = clock.monotonic_ms();
+        let quiet_ms = now_ms - *self.quiet_since_ms.get_or_insert(now_ms + RECONNECT_MS);
+        let seconds = self.heartbeat_seconds.unwrap_or(DEFAULT_HEARTBEAT_SECONDS).min(MAX_HEARTBEAT_SECONDS);
+        self.state.is_reachable() && quiet_ms > i64::from(seconds) * SILENT_MS_PER_HEARTBEAT_SECOND + SLOW_LINK_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connected(heartbeat_seconds: u32) -> Presence {
+        Presence { state: SiteState::Connected, heartbeat_seconds: Some(heartbeat_seconds), ..Presence::default() }
+    }
+
+    fn seconds_until_overdue(presence: &mut Presence, clock: &Clock) -> Option<u32> {
+        (0..10_000).find(|_| {
+            let is_overdue = presence.check_overdue(clock);
+            clock.advance(1000);
+            is_overdue
+        })
+    }
+
+    #[test]
+    fn silence_depends_on_the_heartbeat_and_not_on_the_wall_clock() {
+        for (heartbeat, jump_ms, expected) in [(60, 1 << 40, 156), (60, -1 << 30, 156), (2, 0, 11), (u32::MAX, 0, 756)]
+        {
+            let clock = Clock::manual(1 << 40);
+            let mut presence = connected(heartbeat);
+            presence.record_contact(&clock);
+            clock.jump(jump_ms);
+            assert_eq!(seconds_until_overdue(&mut presence, &clock), Some(expected));
+        }
+    }
+
+    #[test]
+    fn after_a_slow_start_a_site_still_has_time_to_reconnect() {
+        let clock = Clock::manual(0);
+        let mut presence = connected(60);
+        presence.resume(false);
+        clock.advance(600_000);
+        assert_eq!(seconds_until_overdue(&mut presence, &clock), Some(156 + 90));
+        presence.resume(true);
+        assert_eq!(seconds_until_overdue(&mut presence, &clock), None);
+    }
+}

@@ -1,0 +1,132 @@
+//! Loads the sites, and finds them by name and by device.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::StoreError;
+use tokio::sync::{Mutex, SetOnce};
+
+use super::quota::limits::pool_bytes;
+use super::site::{Site, SiteRecord, SiteSnapshot};
+use crate::report::{SiteReport, SiteReporter};
+
+/// The sites of this gateway. Most gateways have none.
+pub struct Sites {
+    /// The devices and their data.
+    pub app: Arc<App>,
+    /// The gateway itself, which owns the sites' devices.
+    pub caller: Caller,
+    /// For a gateway that is itself a site. Set once the site file has been applied.
+    pub reporter: SetOnce<Box<dyn SiteReporter>>,
+    pub(super) by_name: RwLock<BTreeMap<Arc<str>, Arc<Site>>>,
+    /// Take a site's `record` before this lock.
+    pub(super) by_device: RwLock<HashMap<u64, Arc<Site>>>,
+    /// Held while a site is added, changed or removed.
+    pub(super) change_lock: Mutex<()>,
+    pub(super) total_disk_shares: AtomicU64,
+    /// The part of the store for all sites.
+    pub(super) pool_bytes: u64,
+}
+
+impl Sites {
+    /// `base_url` is the prefix of links in the messages about the sites' devices.
+    pub fn load<'a>(app: &'a Arc<App>, base_url: &str) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
+        let sites = Arc::new(Self {
+            app: app.clone(),
+            caller: Caller::internal(&DEFAULT_TENANT.into(), base_url),
+            reporter: SetOnce::new(),
+            by_name: RwLock::default(),
+            by_device: RwLock::default(),
+            change_lock: Mutex::default(),
+            total_disk_shares: AtomicU64::new(0),
+            pool_bytes: pool_bytes(app),
+        });
+        Box::pin(async move {
+            sites.load_rows().await?;
+            sites.update_disk_shares();
+            Ok(sites)
+        })
+    }
+
+    async fn load_rows(&self) -> sqlx::Result<()> {
+        let query = sqlx::query_as("SELECT id, name, key_hash, revoked, limits, snapshot FROM site");
+        let rows: Vec<(u64, String, Vec<u8>, bool, String, String)> = query.fetch_all(&self.app.store).await?;
+        let mut by_id = HashMap::new();
+        for (id, name, key_hash, is_revoked, limits, snapshot) in rows {
+            // A new site has no snapshot, and a damaged row must not keep the centre from starting.
+            let mut snapshot: SiteSnapshot = serde_json::from_str(&snapshot).unwrap_or_default();
+            snapshot.presence.resume(is_revoked);
+            let limits = serde_json::from_str(&limits).unwrap_or_default();
+            let site = Site::new(id, &name, SiteRecord { key_hash, limits, snapshot, ..SiteRecord::default() });
+            self.by_name.write().insert(site.name.clone(), site.clone());
+            by_id.insert(id, site);
+        }
+        let query = sqlx::query_as("SELECT device, site FROM site_device");
+        let devices: Vec<(u64, u64)> = query.fetch_all(&self.app.store).await?;
+        for (device, site) in devices {
+            if let Some(site) = by_id.get(&site) {
+                self.index_device(site, device);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds a site by its name.
+    pub fn get(&self, name: &str) -> Option<Arc<Site>> {
+        self.by_name.read().get(name).cloned()
+    }
+
+    /// All sites, sorted by name.
+    pub fn list(&self) -> Vec<Arc<Site>> {
+        self.by_name.read().values().cloned().collect()
+    }
+
+    /// Whether no site is enrolled.
+    pub fn is_empty(&self) -> bool {
+        self.by_name.read().is_empty()
+    }
+
+    /// The site that a device belongs to. `None` for the centre's own devices.
+    pub fn site_of(&self, device: u64) -> Option<Arc<Site>> {
+        self.by_device.read().get(&device).cloned()
+    }
+
+    /// The central ids of a site's devices. Forgets those that users have deleted.
+    pub fn devices_of(&self, site: &Site) -> Vec<u64> {
+        let mut record = site.record.lock();
+        let is_deleted = |device: &u64| !self.app.inventory.exists(&site.tenant, *device);
+        for device in record.devices.extract_if(.., is_deleted) {
+            self.forget_device(device);
+        }
+        record.devices.iter().copied().collect()
+    }
+
+    /// This gateway's own report, for the output with this id.
+    pub async fn own_report(&self, tenant: &Tenant, output: u64) -> Option<SiteReport> {
+        self.reporter.wait().await.report(tenant, output).await
+    }
+
+    pub(super) fn update_disk_shares(&self) {
+        let total = self.list().iter().map(|site| u64::from(site.record.lock().limits.disk_shares)).sum();
+        self.total_disk_shares.store(total, Ordering::Relaxed);
+    }
+
+    pub(super) fn index_device(&self, site: &Arc<Site>, device: u64) {
+        let mut record = site.record.lock();
+        record.devices.insert(device);
+        self.by_device.write().insert(device, site.clone());
+        self.app.device_connections.set_reachable([device], record.state().is_reachable());
+    }
+
+    pub(super) fn forget_device(&self, device: u64) {
+        self.by_device.write().remove(&device);
+        self.app.device_connections.set_reachable([device], true);
+    }
+}

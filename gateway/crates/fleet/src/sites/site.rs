@@ -1,0 +1,111 @@
+//! What the centre keeps in memory about one site.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
+use tidegate_core::App;
+use tidegate_server::access::DEFAULT_TENANT;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::presence::{Presence, SiteState};
+use super::quota::disk_usage::DiskUsage;
+use super::quota::limits::SiteLimits;
+use super::quota::values::KnownValues;
+use crate::report::SiteReport;
+
+/// A link has up to five requests at once, and some can be left over from a broken connection.
+pub(super) const MAX_REQUESTS: usize = 8;
+const MAX_DEVICE_NAME_CHARS: usize = 200;
+
+/// An enrolled site.
+pub struct Site {
+    /// Stays the same when the site gets a new key.
+    pub id: u64,
+    /// Unique, and without a colon.
+    pub name: Arc<str>,
+    /// The tenant of its devices.
+    pub tenant: Tenant,
+    pub(super) requests: Arc<Semaphore>,
+    /// Held while devices are added, and while the site is removed.
+    pub(super) device_lock: tokio::sync::Mutex<()>,
+    pub(super) values: tokio::sync::Mutex<KnownValues>,
+    pub(super) record: Mutex<SiteRecord>,
+}
+
+#[derive(Default)]
+pub(super) struct SiteRecord {
+    pub(super) key_hash: Vec<u8>,
+    /// Cancelled when the key stops being valid.
+    pub(super) revoked: CancellationToken,
+    pub(super) limits: SiteLimits,
+    /// Can include devices that users have deleted.
+    pub(super) devices: BTreeSet<u64>,
+    pub(super) snapshot: SiteSnapshot,
+    /// Whether the snapshot has a change that should not wait for the hourly save.
+    pub(super) needs_save: bool,
+    /// Why data was last refused, and the monotonic time.
+    pub(super) refusal: Option<(String, i64)>,
+    /// `None` until the disk space has been measured in this run.
+    pub(super) disk_check: Option<DiskCheck>,
+    pub(super) disk_usage: DiskUsage,
+}
+
+/// The column `site.snapshot`.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SiteSnapshot {
+    pub(super) presence: Presence,
+    pub(super) report: Option<SiteReport>,
+    /// The last measurement of its disk space, plus the data that has arrived since.
+    pub(super) stored_bytes: u64,
+}
+
+/// When a site's disk space was last measured, by the monotonic clock, and how long that took.
+#[derive(Clone, Copy)]
+pub(super) struct DiskCheck {
+    pub(super) ended_ms: i64,
+    pub(super) duration_ms: i64,
+}
+
+impl Site {
+    pub(super) fn new(id: u64, name: &str, record: SiteRecord) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            name: name.into(),
+            tenant: DEFAULT_TENANT.into(),
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+            device_lock: tokio::sync::Mutex::default(),
+            values: tokio::sync::Mutex::default(),
+            record: Mutex::new(record),
+        })
+    }
+
+    /// False if the site is silent or revoked, or has not connected yet.
+    pub fn is_reachable(&self) -> bool {
+        self.record.lock().state().is_reachable()
+    }
+
+    /// The central name of one of its devices. The prefix keeps it from looking like another site's.
+    pub fn device_name(&self, local_name: &str) -> String {
+        format!("{}: {}", self.name, shorten(local_name, MAX_DEVICE_NAME_CHARS))
+    }
+}
+
+impl SiteRecord {
+    pub(super) fn state(&self) -> SiteState {
+        self.snapshot.presence.state
+    }
+
+    /// Also makes the values of the site's devices stale, or current again.
+    pub(super) fn set_state(&mut self, state: SiteState, app: &App) {
+        if self.state() != state {
+            self.snapshot.presence.state = state;
+            self.needs_save = true;
+            app.device_connections.set_reachable(self.devices.iter().copied(), state.is_reachable());
+        }
+    }
+}
