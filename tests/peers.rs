@@ -22,6 +22,7 @@ mod disk;
 mod influx_clients;
 mod influxdb;
 mod listeners;
+mod local_ca;
 mod manual;
 mod messaging;
 mod modbus;

@@ -1,5 +1,7 @@
 //! HTTPS and secure WebSockets alongside the plain listener, with a private CA.
 
+pub(crate) mod local_ca;
+
 use std::fs;
 use std::time::Duration;
 

@@ -113,7 +113,17 @@ tidegate status
 systemctl stop other-broker.socket
 tidegate-lan on
 TIDEGATE_URL=http://192.168.7.2:8080 tidegate status
+is_open() { (: <"/dev/tcp/192.168.7.2/$1") 2>/dev/null; }
+tidegate-lan on --tls
+tidegate ca >/ca.pem
+if is_open 8080 || is_open 1883; then exit 1; fi
+is_open 8883
+tidegate-lan on --tls --plain-mqtt
+if is_open 8080; then exit 1; fi
+is_open 1883
+TIDEGATE_URL=https://192.168.7.2:8443 TIDEGATE_CA=/ca.pem tidegate status
 tidegate-lan off
+if is_open 8443; then exit 1; fi
 if TIDEGATE_URL=http://192.168.7.2:8080 tidegate status; then exit 1; fi
 wait_for() { until tidegate input "$1" "$2" | grep --quiet "$3"; do sleep 0.2; done; }
 tidegate input create box --host --seconds 1
@@ -141,7 +151,7 @@ END
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"
   grep --quiet 'accepting requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "tidegate status does not show the expected listeners"
-  for said in 'disable --now mosquitto' mqtt://192.168.7.2:1883 'NOT ENCRYPTED'; do
+  for said in 'disable --now mosquitto' mqtt://192.168.7.2:1883 'NOT ENCRYPTED' 'https://[^ ]*\.local:8443'; do
     grep --quiet "$said" "$root/said" || fail "tidegate-lan did not print '$said'"
   done
   step "done"

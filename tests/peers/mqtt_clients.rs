@@ -16,7 +16,8 @@ use tokio_rustls::TlsConnector;
 
 use super::client_script::{ClientScript, ScriptTarget};
 use super::mosquitto::spawn_shell;
-use crate::harness::{Gateway, MqttClient, PASSWORD, TIME, TestCa, eventually, tenant_subscription};
+use crate::harness::{Gateway, MqttClient, PASSWORD, TIME, binary, eventually, tenant_subscription};
+use crate::tls::local_ca;
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 
@@ -93,7 +94,6 @@ async fn mosquitto_bridge_carries_messages_both_ways() {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn documented_certificate_commands_work() {
-    let test_ca = TestCa::new();
     let directory = tempfile::tempdir().unwrap();
     let page = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/mqtt.md"));
     let section = page.split("\n## Log in with a certificate\n").nth(1).unwrap().split("\n## ").next().unwrap();
@@ -103,11 +103,13 @@ async fn documented_certificate_commands_work() {
     assert!(output.status.success(), "{output:?}");
 
     let file = |name: &str| directory.path().join(name).display().to_string();
-    let mqtt = format!("[mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{}'", file("devices.pem"));
-    let gateway = Gateway::with_config(&format!("{}\n{mqtt}", test_ca.config())).await;
-    let (addr, ca) = (gateway.listener_addr("mqtts"), test_ca.file("ca.pem").display().to_string());
+    let builder = Gateway::builder().config(local_ca::CONFIG).env("TIDEGATE_MQTT__CLIENT_CA", &file("devices.pem"));
+    let gateway = builder.start().await;
+    let addr = gateway.listener_addr("mqtts");
+    let ca = file("ca.pem");
     let publish = publish
-        .replace("-h localhost -p 8883 --cafile cert.pem", &format!("-h 127.0.0.1 -p {} --cafile {ca}", addr.port()));
+        .replace("-p 8883", &format!("-p {}", addr.port()))
+        .replace("tidegate ca", &format!("'{}' ca --url http://{}", binary(), gateway.addr));
     let published = Command::new("sh").args(["-ec", &publish]).current_dir(directory.path()).output().unwrap();
     assert!(published.status.success(), "{published:?}");
     let found = gateway.get("/identity/externalIds/c8y_Serial/pump17").await.expect(200).json();
@@ -149,28 +151,22 @@ fn openssl_commands(page: &str) -> Vec<String> {
 #[ignore = "needs programs that .ci/run installs"]
 async fn documented_certificates_work_with_rustls() {
     let directory = tempfile::tempdir().unwrap();
-    let pages = ["reference/access.md", "compatibility/cumulocity/mqtt.md"];
-    let commands: Vec<_> = pages.into_iter().flat_map(openssl_commands).collect();
+    let commands = openssl_commands("compatibility/cumulocity/mqtt.md");
     // A substitute for `tedge cert create-csr`.
     let request = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout edge1-key.pem \
                    -subj /CN=edge1 -out edge1.csr";
     let script = format!("{request}\n{}", commands.join("\n"));
     let output = Command::new("sh").args(["-ec", &script]).current_dir(directory.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(script.matches(" -days ").count(), 4, "each certificate is used below:\n{script}");
+    assert_eq!(script.matches(" -days ").count(), 3, "each certificate is used below:\n{script}");
 
     let file = |name: &str| directory.path().join(name).display().to_string();
-    let gateway = Gateway::with_config(&format!(
-        "[http]\nhttps_addr = '127.0.0.1:0'\ntls_cert = '{}'\ntls_key = '{}'\n\
-         [mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{}'",
-        file("cert.pem"),
-        file("key.pem"),
-        file("devices.pem")
-    ))
-    .await;
+    let builder = Gateway::builder().config(local_ca::CONFIG).env("TIDEGATE_MQTT__CLIENT_CA", &file("devices.pem"));
+    let gateway = builder.start().await;
+    local_ca::save_ca(&gateway);
     for (device, host) in [("pump17", "localhost"), ("edge1", "127.0.0.1")] {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(file("cert.pem")).unwrap()).unwrap();
+        roots.add(CertificateDer::from_pem_file(gateway.path("ca.pem")).unwrap()).unwrap();
         let certificate = CertificateDer::from_pem_file(file(&format!("{device}.pem"))).unwrap();
         let key = PrivateKeyDer::from_pem_file(file(&format!("{device}-key.pem"))).unwrap();
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))

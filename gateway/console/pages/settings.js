@@ -79,6 +79,15 @@ async function destinationsCard({ signal, reload }) {
 }
 
 /** @param {Page} page */
+async function tlsCard({ signal }) {
+  const { parts } = await get("/tidegate/v1/status", {}, signal);
+  const tls = parts.find((/** @type {{part: string}} */ { part }) => part === "tls");
+  return tls && card({ title: "TLS" },
+    muted(`Local CA: ${tls.about}`),
+    row(h("a", { href: "../ca.pem", download: "ca.pem" }, "Download the CA certificate")));
+}
+
+/** @param {Page} page */
 export async function render(page) {
   fill(page.root, pageHeader("Settings"), h("div", { class: "stack narrow" },
     await historyCard(page),
@@ -87,5 +96,6 @@ export async function render(page) {
       muted("A copy of the database, with all data, users and secrets. Keep it in a safe place, together with the ",
         "configuration file and the folder ", code("keys"), ", which it does not contain."),
       row(button("Download a backup", downloadBackup, { icon: "download" }))),
+    await tlsCard(page),
     await destinationsCard(page)));
 }

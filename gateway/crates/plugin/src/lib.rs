@@ -35,6 +35,8 @@ mod settings_error;
 mod tests;
 mod workers;
 
+pub use tidegate_base::tls::fingerprint::Fingerprint;
+
 pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
 pub use self::calls::encoder::{EncodeRequest, EncodedCommand, TimerRequest};
 pub use self::calls::live_driver::LiveDriver;
@@ -49,7 +51,6 @@ pub use self::calls::verdict_cache::CachedVerdicts;
 pub use self::configured_plugin::PluginInstance;
 pub use self::cryptography::certificate::Certificate;
 pub use self::cryptography::driver_key::DriverKey;
-pub use self::cryptography::fingerprint::Fingerprint;
 pub use self::expressions::{Expression, ExpressionBatch};
 use self::faults::quarantine::Quarantine;
 pub use self::faults::quarantine::{QuarantineChange, QuarantineEntry};

@@ -29,6 +29,7 @@ use thiserror::Error;
 use tidegate_base::net::connection_errors::{Misconfiguration, is_caused_by, root_cause};
 use tidegate_base::net::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use tidegate_base::tls;
+use tidegate_base::tls::fingerprint::Fingerprint;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_server::access::DEFAULT_TENANT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -186,7 +187,7 @@ pub(crate) struct GatewayClient {
     remote: RemoteHost,
     /// The path of the base URL, without a trailing slash.
     prefix: String,
-    authorization: HeaderValue,
+    authorization: Option<HeaderValue>,
     /// Sent with every HTTP request.
     extra_header: Option<Arc<(HeaderName, HeaderValue)>>,
     /// User and password, for MQTT.
@@ -207,14 +208,23 @@ impl GatewayClient {
         let mut authorization =
             HeaderValue::try_from(format!("Basic {credentials}")).map_err(|_| Error::InvalidCredentials)?;
         authorization.set_sensitive(true);
+        let login = Arc::new((user.to_owned(), password.to_owned()));
+        Ok(Self { authorization: Some(authorization), login, ..Self::anonymous(args, None)? })
+    }
+
+    /// Creates a client that does not log in. `ca_fingerprint` replaces `--ca` and the system's CAs.
+    pub(crate) fn anonymous(args: &ClientArgs, ca_fingerprint: Option<Fingerprint>) -> Result<Self, Error> {
         let uri = parse_base_url(&args.url)?;
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let (tls, default_port) = if uri.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.clone())
                 .map_err(|_| Error::InvalidUrl("the URL's host is not a valid server name"))?;
-            let connector =
-                tls::connector("--ca", args.ca.as_deref()).map_err(|error| Error::TrustStore(format!("{error:#}")))?;
+            let connector = match ca_fingerprint {
+                Some(fingerprint) => tls::pinned_ca::connector(fingerprint),
+                None => tls::connector("--ca", args.ca.as_deref())
+                    .map_err(|error| Error::TrustStore(format!("{error:#}")))?,
+            };
             (Some((connector, name)), 443)
         } else {
             (None, 80)
@@ -223,9 +233,9 @@ impl GatewayClient {
             authority,
             remote: RemoteHost { host, port: uri.port_u16().unwrap_or(default_port), tls },
             prefix: uri.path().trim_end_matches('/').to_owned(),
-            authorization,
+            authorization: None,
             extra_header: None,
-            login: Arc::new((user.to_owned(), password.to_owned())),
+            login: Arc::default(),
             ca: args.ca.clone(),
         })
     }
@@ -270,7 +280,10 @@ impl GatewayClient {
                 (Some(Misconfiguration::SelfSigned | Misconfiguration::UnknownIssuer), ca) => {
                     Error::Untrusted(match ca {
                         Some(file) => format!("{cause}; {} does not contain its CA certificate", file.display()),
-                        None => format!("{cause}; pass the CA certificate with --ca FILE or TIDEGATE_CA"),
+                        None => format!(
+                            "{cause}; pass the CA certificate with --ca FILE or TIDEGATE_CA; 'tidegate ca \
+                             --fingerprint FINGERPRINT' fetches that of a local CA"
+                        ),
                     })
                 }
                 _ => Error::Untrusted(cause),
@@ -497,11 +510,11 @@ impl HttpConnection {
             .method(method)
             .uri(format!("{}{path}", client.prefix))
             .header(HOST, &client.authority)
-            .header(AUTHORIZATION, client.authorization.clone())
             .header(ACCEPT, JSON)
             .header(CONTENT_TYPE, media_type)
             .body(Full::new(body))
             .map_err(|_| Error::InvalidUrl("the path contains characters that are not allowed in a URL"))?;
+        request.headers_mut().extend(client.authorization.clone().map(|value| (AUTHORIZATION, value)));
         request.headers_mut().extend(client.extra_header.as_deref().cloned());
         self.sender.ready().await.map_err(transport_error)?;
         Ok((request_line, self.sender.send_request(request).await.map_err(transport_error)?))

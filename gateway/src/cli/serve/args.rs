@@ -14,22 +14,29 @@ pub(crate) struct ServeArgs {
     /// Site file (TOML) to apply at startup, as `tidegate apply` does (default: the value of TIDEGATE_SITE)
     #[arg(long, value_name = "FILE")]
     pub(crate) site: Option<PathBuf>,
+    /// File (TOML) with this site's values for the site file's variables (default: the value of TIDEGATE_VARIABLES)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) variables: Option<PathBuf>,
     /// Directory for the database, keys and compiled plugins; created if missing
     #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT_DATA_DIR)]
     pub(crate) data: PathBuf,
-    /// Open MQTT (port 1883), the console and the API (port 8080) to the network, without encryption
+    /// Open MQTT (port 1883), the console and the API (port 8080) to the network; unencrypted without --tls
     #[arg(long)]
     pub(crate) lan: bool,
+    /// Serve HTTPS (port 8443) and MQTT over TLS (port 8883), with a local CA unless http.tls_cert is set, and close
+    /// plain HTTP to the network
+    #[arg(long)]
+    pub(crate) tls: bool,
     /// Address of the HTTP listener, or off (default: 127.0.0.1:8080); port 0 picks a free port
     #[arg(long, value_name = "ADDR")]
     pub(crate) http: Option<ListenAddr>,
-    /// Address of the HTTPS listener, or off (default); requires http.tls_cert and http.tls_key
+    /// Address of the HTTPS listener, or off; requires --tls or http.tls_cert
     #[arg(long, value_name = "ADDR")]
     pub(crate) https: Option<ListenAddr>,
     /// Address of the MQTT listener, or off (default: 127.0.0.1:1883, if that port is free)
     #[arg(long, value_name = "ADDR")]
     pub(crate) mqtt: Option<ListenAddr>,
-    /// Address of the MQTT over TLS listener, or off (default); requires http.tls_cert and http.tls_key
+    /// Address of the MQTT over TLS listener, or off; requires --tls or http.tls_cert
     #[arg(long, value_name = "ADDR")]
     pub(crate) mqtts: Option<ListenAddr>,
     /// Write the listening addresses to this file as JSON once the gateway is ready
@@ -46,8 +53,10 @@ impl Default for ServeArgs {
         Self {
             config: None,
             site: None,
+            variables: None,
             data: data_dir::DEFAULT_DATA_DIR.into(),
             lan: false,
+            tls: false,
             http: None,
             https: None,
             mqtt: None,

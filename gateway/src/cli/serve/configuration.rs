@@ -12,21 +12,23 @@ use tidegate_base::tls;
 
 use super::args::ServeArgs;
 use super::errors::StartErrors;
-use super::listeners::{ListenerTls, check_addresses};
-use super::site_file;
-use crate::cli::site::reader::SiteFile;
+use super::listener_tls::ListenerTls;
+use super::listeners::{check_addresses, close_plain_http};
+use super::site_file::{self, SitePaths, StartupSite};
 
 /// A configuration without errors, and the files that it names.
 pub(super) struct CheckedConfig {
     pub(super) config: Config,
     pub(super) tls: ListenerTls,
-    pub(super) site: Option<SiteFile>,
+    pub(super) site: Option<StartupSite>,
 }
 
-pub(super) fn load(args: &ServeArgs, site_path: Option<&Path>) -> anyhow::Result<CheckedConfig> {
-    // The option changes defaults, so it cannot be applied afterwards like the others.
+pub(super) fn load(args: &ServeArgs, site_paths: &SitePaths) -> anyhow::Result<CheckedConfig> {
+    // These options change defaults, so they cannot be applied afterwards like the others.
     let lan = args.lan.then(|| ("TIDEGATE_NETWORK__LAN".to_owned(), "true".to_owned()));
-    let (mut config, invalid_keys) = Config::load_valid_keys(args.config.as_deref(), environment().chain(lan))?;
+    let tls = args.tls.then(|| ("TIDEGATE_NETWORK__TLS".to_owned(), "true".to_owned()));
+    let variables = environment().chain(lan).chain(tls);
+    let (mut config, invalid_keys) = Config::load_valid_keys(args.config.as_deref(), variables)?;
     config.http.addr = args.http.unwrap_or(config.http.addr);
     config.http.https_addr = args.https.unwrap_or(config.http.https_addr);
     config.mqtt.addr = args.mqtt.or(config.mqtt.addr);
@@ -36,8 +38,11 @@ pub(super) fn load(args: &ServeArgs, site_path: Option<&Path>) -> anyhow::Result
     for error in invalid_keys {
         errors.add(error.into());
     }
+    if config.network.tls {
+        close_plain_http(&mut config, &mut errors);
+    }
     check_addresses(&config, &mut errors);
-    let tls = ListenerTls::load(&config.http, &config.mqtt, &mut errors);
+    let tls = ListenerTls::load(&config, &mut errors);
     errors.check(check_unauthenticated_ngsi(&config));
     errors.check(config.kafka.check().map_err(|reason| anyhow!(reason)));
     if let Some(ca) = &config.push.ca {
@@ -45,7 +50,7 @@ pub(super) fn load(args: &ServeArgs, site_path: Option<&Path>) -> anyhow::Result
     }
     errors.check(check_directory("plugins.builtin_dir", config.plugins.builtin_dir.as_deref()));
     errors.check(check_directory("ngsi.contexts", config.ngsi.contexts.as_deref()));
-    let site = errors.check(site_file::read(site_path)).flatten();
+    let site = errors.check(site_file::read(site_paths, config.startup.on_site_error)).flatten();
     errors.into_result()?;
     Ok(CheckedConfig { config, tls, site })
 }

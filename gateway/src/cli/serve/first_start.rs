@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use tidegate_admin::AdminState;
 use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_engine::audit::{self, Actor};
 use tidegate_server::access::accounts::Account;
 use tidegate_server::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 
@@ -32,7 +33,11 @@ pub(super) async fn create_first_admin() -> anyhow::Result<FirstAdmin> {
 }
 
 pub(super) async fn store_admin(app: &AdminState, admin: Account) -> anyhow::Result<()> {
-    app.writer.commit_rows(vec![admin.insert_statement()]).await?;
+    let creation = async {
+        audit::change("user", &admin.row.name, || (None, Some(admin.audit_view())));
+        app.writer.commit_rows(vec![admin.insert_statement()]).await
+    };
+    app.audited(Actor::startup(&admin.row.tenant), creation).await?;
     Ok(app.auth.put_user(admin.row)?)
 }
 

@@ -1,4 +1,4 @@
-//! Binds the HTTP and MQTT listeners, and loads and reloads their TLS certificate.
+//! Binds the HTTP and MQTT listeners.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,8 +8,6 @@ use anyhow::{anyhow, bail};
 use rustls::server::danger::ClientCertVerifier;
 use tidegate_base::config::ListenAddr;
 use tidegate_base::process::supervisor::supervised;
-use tidegate_base::tls::ServerCertificate;
-use tidegate_base::tls::client_certificates::ClientCaVerifier;
 use tidegate_base::{config, tls};
 use tidegate_dsh::access::endpoint::TlsPorts;
 use tidegate_server::http::accept::ConnectionLimits;
@@ -22,7 +20,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::errors::StartErrors;
-use super::{network_banner, systemd};
+use super::listener_tls::ListenerTls;
+use super::network_banner;
 
 /// Used if no MQTT address is configured and the port is free.
 const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
@@ -35,33 +34,9 @@ pub(super) struct Listeners {
     influx: Option<HttpListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
-    tls: ListenerTls,
+    pub(super) tls: ListenerTls,
     /// Registered at startup, because an unhandled SIGHUP would terminate the process.
     hangup: Signal,
-}
-
-/// The certificates of the TLS listeners.
-#[derive(Default)]
-pub(super) struct ListenerTls {
-    certificate: Option<Arc<ServerCertificate>>,
-    client_cas: Option<Arc<ClientCaVerifier>>,
-}
-
-impl ListenerTls {
-    /// The result is incomplete if an error was added.
-    pub(super) fn load(http: &config::HttpConfig, mqtt: &config::MqttConfig, errors: &mut StartErrors) -> Self {
-        let mqtts_addr = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr);
-        let reason = match (http.https_addr.socket_addr(), mqtts_addr) {
-            (Some(addr), _) => format!("http.https_addr is {addr}"),
-            (None, Some(addr)) => format!("mqtt.mqtts_addr is {addr}"),
-            (None, None) => return Self::default(),
-        };
-        let certificate = load_certificate(http, &reason, errors);
-        // Only the MQTT TLS listener uses client certificates.
-        let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
-        let client_cas = client_ca.and_then(|file| errors.check(ClientCaVerifier::load(file)));
-        Self { certificate: certificate.map(Arc::new), client_cas: client_cas.map(Arc::new) }
-    }
 }
 
 impl Listeners {
@@ -78,7 +53,7 @@ impl Listeners {
                 errors.check(bound.map_err(|error| listen_error(addr, "http.addr or serve --http", &error)));
         }
         if let Some(addr) = http.https_addr.socket_addr() {
-            let bound = HttpListener::bind(addr, listeners.tls.certificate.clone().map(tls::acceptor)).await;
+            let bound = HttpListener::bind(addr, listeners.tls.certificate().map(tls::acceptor)).await;
             listeners.https =
                 errors.check(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error)));
         }
@@ -89,7 +64,7 @@ impl Listeners {
         }
         if let Some(addr) = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr) {
             let verifier = listeners.tls.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
-            let certificate = listeners.tls.certificate.clone();
+            let certificate = listeners.tls.certificate();
             let acceptor = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
             let bound = MqttListener::bind(addr, acceptor).await;
             listeners.mqtts =
@@ -127,9 +102,7 @@ impl Listeners {
         if config.console.enabled {
             lines.push(format!("The console is at {}/console/", self.url(config.http.public_url.as_deref())));
         }
-        let http = self.http.as_ref().map(|listener| listener.addr);
-        let mqtt = self.mqtt.as_ref().map(|listener| listener.addr);
-        lines.extend(network_banner::lines(http, mqtt));
+        lines.extend(network_banner::lines(&self.addresses().collect::<Vec<_>>(), self.tls.local_ca.as_deref()));
         lines
     }
 
@@ -137,10 +110,14 @@ impl Listeners {
     fn mqtt_banner_line(&self, configured: Option<ListenAddr>) -> String {
         match (&self.mqtt, &self.mqtts, configured) {
             (Some(plain), Some(tls), _) => {
-                format!("MQTT clients connect to {}, or to {} with TLS", to_connectable_addr(plain.addr), tls.addr)
+                format!(
+                    "MQTT clients connect to {}, or to {} with TLS",
+                    to_connectable_addr(plain.addr),
+                    to_connectable_addr(tls.addr)
+                )
             }
             (Some(plain), None, _) => format!("MQTT clients connect to {}", to_connectable_addr(plain.addr)),
-            (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
+            (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", to_connectable_addr(tls.addr)),
             (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {
                 format!(
@@ -195,10 +172,7 @@ impl Listeners {
         response_budget: ResponseBudget,
         stop: CancellationToken,
     ) {
-        tokio::spawn(supervised(
-            "certificate reload",
-            reload_on_hangup(self.hangup, self.tls.certificate, self.tls.client_cas, stop.clone()),
-        ));
+        tokio::spawn(supervised("certificate reload", self.tls.maintain(self.hangup, stop.clone())));
         let serve = async |listener: Option<HttpListener>, handlers: HttpHandlers| {
             if let Some(listener) = listener {
                 listener.serve(handlers, limits.clone(), response_budget.clone(), stop.clone()).await;
@@ -249,19 +223,6 @@ fn to_connectable_addr(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// Loads the TLS certificate. `reason` says why it is needed, for the error message.
-fn load_certificate(http: &config::HttpConfig, reason: &str, errors: &mut StartErrors) -> Option<ServerCertificate> {
-    if let (Some(cert), Some(key)) = (&http.tls_cert, &http.tls_key) {
-        return errors.check(ServerCertificate::load(cert, key));
-    }
-    for (key, file) in [("http.tls_cert", &http.tls_cert), ("http.tls_key", &http.tls_key)] {
-        if file.is_none() {
-            errors.add(anyhow!("{key} must name a PEM file, since {reason}"));
-        }
-    }
-    None
-}
-
 /// Nobody has asked for the default port, so failing to bind it is only a warning.
 async fn bind_default_mqtt() -> Option<MqttListener> {
     let bound = MqttListener::bind(DEFAULT_MQTT_ADDR, None).await;
@@ -271,17 +232,33 @@ async fn bind_default_mqtt() -> Option<MqttListener> {
     bound.ok()
 }
 
+/// Applies `network.tls`, even if `http.addr` is left over from before or comes from the container image.
+pub(super) fn close_plain_http(config: &mut config::Config, errors: &mut StartErrors) {
+    let exposed = |listener: ListenAddr| listener.socket_addr().filter(|addr| !addr.ip().to_canonical().is_loopback());
+    if let Some(addr) = exposed(config.http.addr) {
+        config.http.addr = ListenAddr::At((Ipv4Addr::LOCALHOST, addr.port()).into());
+    }
+    // If this listener just moved, its writers would lose data unnoticed.
+    if let Some(addr) = exposed(config.influx.addr) {
+        errors.add(anyhow!(
+            "influx.addr {addr} is plain HTTP, which --tls closes to the network: remove the setting, and let its \
+             clients use the path /influx of the HTTPS port"
+        ));
+        config.influx.addr = ListenAddr::Off;
+    }
+}
+
 /// Checks that there is something to serve, and that nothing is exposed by accident.
 pub(super) fn check_addresses(config: &config::Config, errors: &mut StartErrors) {
     let config::Config { http, mqtt, influx, .. } = config;
     if let Some(addr) = http.addr.socket_addr() {
-        let alternative = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
+        let alternative = "serve HTTPS (serve --lan --tls, or http.https_addr)";
         errors.check(check_plaintext_allowed("http.addr", "http", addr, http.allow_plain, alternative));
     } else if http.https_addr == ListenAddr::Off {
         errors.add(anyhow!("http.addr and http.https_addr are both off: there is nothing to serve"));
     }
     if let Some(addr) = mqtt.addr.and_then(ListenAddr::socket_addr) {
-        let alternative = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
+        let alternative = "serve MQTT over TLS (serve --lan --tls, or mqtt.mqtts_addr)";
         errors.check(check_plaintext_allowed("mqtt.addr", "mqtt", addr, mqtt.allow_plain, alternative));
     }
     if let Some(addr) = influx.addr.socket_addr() {
@@ -311,42 +288,6 @@ fn check_plaintext_allowed(
 fn warn_if_exposed(protocol: &str, addr: SocketAddr) {
     if !addr.ip().to_canonical().is_loopback() {
         tracing::warn!(%addr, "plain {protocol} on a non-loopback address exposes passwords and tokens to the network");
-    }
-}
-
-/// Reloads the certificates on SIGHUP. Without TLS there is nothing to reload, but the signal must still be handled.
-async fn reload_on_hangup(
-    mut hangup: Signal,
-    certificate: Option<Arc<ServerCertificate>>,
-    client_cas: Option<Arc<ClientCaVerifier>>,
-    stop: CancellationToken,
-) {
-    while let Some(Some(())) = stop.run_until_cancelled(hangup.recv()).await {
-        systemd::notify_reloading();
-        match certificate.clone() {
-            Some(certificate) => reload_certificates(certificate, client_cas.clone()).await,
-            None => tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload"),
-        }
-        systemd::notify_reloaded();
-    }
-}
-
-async fn reload_certificates(certificate: Arc<ServerCertificate>, client_cas: Option<Arc<ClientCaVerifier>>) {
-    let reload_task = tokio::task::spawn_blocking(move || {
-        log_reload("the certificate", certificate.reload());
-        if let Some(verifier) = client_cas {
-            log_reload("mqtt.client_ca", verifier.reload());
-        }
-    });
-    if let Err(error) = reload_task.await {
-        tracing::error!(%error, "cannot reload the certificates");
-    }
-}
-
-fn log_reload(subject: &str, result: anyhow::Result<()>) {
-    match result {
-        Ok(()) => tracing::info!("{subject} was reloaded"),
-        Err(error) => tracing::error!("{subject} was not reloaded: {error:#}"),
     }
 }
 
@@ -383,6 +324,18 @@ mod tests {
     }
 
     #[test]
+    fn tls_closes_plain_http_that_was_allowed() {
+        let mut config = config::Config::default();
+        config.http.allow_plain = true;
+        config.http.addr = "0.0.0.0:81".parse().unwrap();
+        config.influx.addr = "0.0.0.0:8086".parse().unwrap();
+        let mut errors = StartErrors::default();
+        close_plain_http(&mut config, &mut errors);
+        assert_eq!(config.http.addr, "127.0.0.1:81".parse().unwrap());
+        assert!(errors.into_result().unwrap_err().to_string().contains("use the path /influx"));
+    }
+
+    #[test]
     fn unusable_listener_settings_name_their_key() {
         let https = ("TIDEGATE_HTTP__HTTPS_ADDR", "127.0.0.1:0");
         let absent_files = [https, ("TIDEGATE_HTTP__TLS_CERT", "none.pem"), ("TIDEGATE_HTTP__TLS_KEY", "key.pem")];
@@ -396,7 +349,7 @@ mod tests {
             let config = config::Config::load(None, env).unwrap();
             let mut errors = StartErrors::default();
             check_addresses(&config, &mut errors);
-            ListenerTls::load(&config.http, &config.mqtt, &mut errors);
+            ListenerTls::load(&config, &mut errors);
             let error = format!("{:#}", errors.into_result().unwrap_err());
             assert!(error.contains(reason), "{error}");
         }

@@ -5,6 +5,7 @@ mod configuration;
 mod database;
 mod errors;
 mod first_start;
+mod listener_tls;
 mod listeners;
 mod network_banner;
 mod site_file;
@@ -21,9 +22,11 @@ use axum::response::IntoResponse as _;
 use tidegate_admin::api::outputs::queues;
 use tidegate_admin::api::overview;
 use tidegate_admin::api::plugins::canary;
+use tidegate_admin::jobs::retention::site_shares;
 use tidegate_admin::jobs::{full_topic_alarms, problem_alarms, store_growth};
-use tidegate_admin::monitoring::restore_check;
+use tidegate_admin::monitoring::{restore_check, site_report};
 use tidegate_admin::{AdminState, login_sessions, routes};
+use tidegate_base::clock::Clock;
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry;
@@ -56,15 +59,18 @@ const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves until SIGTERM or SIGINT.
 pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
-    let site_path = site_file::path(args.site.as_deref());
-    let CheckedConfig { config, tls, site } = configuration::load(&args, site_path.as_deref())?;
-    let installation = restore_check::describe(&config, &args.data, args.config.as_deref(), site_path.as_deref());
+    let site_paths = site_file::SitePaths::new(&args);
+    let CheckedConfig { config, tls, site } = configuration::load(&args, &site_paths)?;
+    let given_files = [&args.config, &site_paths.site, &site_paths.variables].map(Option::as_deref);
+    let installation = restore_check::describe(&config, &args.data, given_files);
     telemetry::start_logging(&config.log)?;
     let startup = StartupGuard::begin();
     let _lock =
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();
     let mut signals = ShutdownSignals::new()?;
+    let clock = Clock::for_data_dir(&args.data);
+    let tls = tls.with_local_ca(&args.data, &clock);
     let listeners = Listeners::bind(&config, tls).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
@@ -82,11 +88,9 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
     let addresses = listeners.ready_json();
-    let listener_lines = listeners.banner_lines(&config);
-    let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match start_components(config, installation, &args.data, ports, summary, &base_url).await {
+        match start_components(config, installation, &args.data, clock, &listeners, &base_url).await {
             Ok(gateway) => gateway,
             Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };
@@ -94,6 +98,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
         tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
+    listeners.tls.load_missing_ca().await;
+    let listener_lines = listeners.banner_lines(&app.config);
     // Show the password before storing it, so that a failure cannot leave an account whose password was never shown.
     let password = first_admin.as_ref().and_then(|admin| admin.password.as_deref());
     if let (Some(password), Some(file)) = (password, &args.login_file) {
@@ -117,6 +123,10 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         unavailability::monitor_availability(app.core.clone(), base_url.clone()),
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
+    app.tasks.spawn(supervised("sites", app.sites.clone().monitor()));
+    tokio::spawn(supervised("disk shares of sites", site_shares::run(app.sites.clone())));
+    site_report::start(&app);
+    tokio::spawn(supervised("audit log", tidegate_audit::maintain(app.core.clone())));
     tokio::spawn(supervised("session cleanup", login_sessions::run_cleanup(app.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
     tokio::spawn(supervised("store growth", store_growth::record_growth(app.core.clone())));

@@ -1,27 +1,53 @@
-//! The part of the startup banner that says how other machines reach the plain listeners.
-//!
-//! The machine's addresses come from `/proc`, because `getifaddrs` needs a netlink socket, which the service's sandbox
-//! forbids.
+//! The part of the startup banner that says how other machines reach the listeners.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
-/// Returns nothing if both listeners are off or on loopback.
-pub(super) fn lines(http: Option<SocketAddr>, mqtt: Option<SocketAddr>) -> Vec<String> {
-    describe(http, mqtt, || local_addresses(&std::fs::read_to_string("/proc/self/net/fib_trie").unwrap_or_default()))
+use tidegate_base::net::local_host;
+use tidegate_ca::{LocalCa, Machine};
+
+/// `listeners` has each listener's URL scheme and address.
+pub(super) fn lines(listeners: &[(&str, SocketAddr)], local_ca: Option<&LocalCa>) -> Vec<String> {
+    let addresses: Vec<_> = local_host::addresses().iter().map(IpAddr::to_string).collect();
+    let Some(local_ca) = local_ca else { return describe(listeners, &addresses, &[]) };
+    let machine = Machine::detect();
+    let mut lines = describe(listeners, &addresses, &local_ca.reachable_hosts(&machine));
+    let status = match local_ca.status(&machine) {
+        Ok(summary) => format!("TLS: {summary}"),
+        Err(problem) => format!("TLS NEEDS ATTENTION: {problem}"),
+    };
+    lines.push(status.replace("; ", ";\n  "));
+    lines.push("Clients must trust the CA. To get its certificate, run here: tidegate ca > ca.pem".to_owned());
+    lines
 }
 
-fn describe(http: Option<SocketAddr>, mqtt: Option<SocketAddr>, local: impl Fn() -> Vec<IpAddr>) -> Vec<String> {
+/// `tls_hosts` are the names and addresses in the certificate, if they are known.
+fn describe(listeners: &[(&str, SocketAddr)], addresses: &[String], tls_hosts: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut exposed = Vec::new();
-    for (listener, scheme, name) in [(http, "http", "the console and the API"), (mqtt, "mqtt", "MQTT")] {
-        let Some(addr) = listener.filter(|addr| !addr.ip().to_canonical().is_loopback()) else { continue };
-        let ips = if addr.ip().is_unspecified() { local() } else { vec![addr.ip()] };
-        let urls: Vec<_> = ips.iter().map(|ip| format!("{scheme}://{}", SocketAddr::new(*ip, addr.port()))).collect();
-        let location =
-            if urls.is_empty() { format!("port {} of this machine", addr.port()) } else { urls.join(" or ") };
+    for &(scheme, addr) in listeners.iter().filter(|(_, addr)| !addr.ip().to_canonical().is_loopback()) {
+        let name = match scheme {
+            "http" | "https" => "the console and the API",
+            "mqtt" | "mqtts" => "MQTT",
+            _ => continue,
+        };
+        let is_tls = scheme.ends_with('s');
+        let port = addr.port();
+        let to_url = |host: &String| match host.parse() {
+            Ok(ip) => format!("{scheme}://{}", SocketAddr::new(ip, port)),
+            Err(_) => format!("{scheme}://{host}:{port}"),
+        };
+        let hosts = if is_tls { tls_hosts } else { addresses };
+        let location = if !addr.ip().is_unspecified() {
+            format!("{scheme}://{addr}")
+        } else if hosts.is_empty() {
+            format!("port {port} of this machine")
+        } else {
+            hosts.iter().map(to_url).collect::<Vec<_>>().join(" or ")
+        };
         lines.push(format!("Other machines reach {name} at {location}"));
-        exposed.push(scheme.to_uppercase());
+        if !is_tls {
+            exposed.push(scheme.to_uppercase());
+        }
     }
     if !exposed.is_empty() {
         let protocols = exposed.join(" and ");
@@ -32,41 +58,22 @@ fn describe(http: Option<SocketAddr>, mqtt: Option<SocketAddr>, local: impl Fn()
     lines
 }
 
-/// The machine's IPv4 addresses in Linux's routing table, without loopback.
-fn local_addresses(routing_table: &str) -> Vec<IpAddr> {
-    let mut addresses = BTreeSet::new();
-    let mut current = None;
-    for line in routing_table.lines().map(str::trim) {
-        if let Some(address) = line.strip_prefix("|-- ") {
-            current = address.parse::<Ipv4Addr>().ok();
-        } else if line == "/32 host LOCAL" {
-            addresses.extend(current.filter(|address| !address.is_loopback()));
-        }
-    }
-    // A home network (192.168) comes before the networks of containers (172).
-    addresses.into_iter().rev().map(IpAddr::from).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ROUTING_TABLE: &str = "Main:
-        +-- 0.0.0.0/0 3 0 5
-           |-- 127.0.0.1
-              /32 host LOCAL
-           |-- 172.17.0.1
-              /32 host LOCAL
-           |-- 192.168.1.7
-              /32 host LOCAL
-           |-- 192.168.1.255
-              /32 link BROADCAST
-        Local:
-           |-- 192.168.1.7
-              /32 host LOCAL";
+    const ADDRESSES: &str = "192.168.1.7 172.17.0.1";
 
-    fn banner(http: &str, mqtt: &str, routing_table: &str) -> Vec<String> {
-        describe(http.parse().ok(), mqtt.parse().ok(), || local_addresses(routing_table))
+    fn banner(http: &str, mqtt: &str, addresses: &str) -> Vec<String> {
+        let listeners = [("http", http.parse().unwrap()), ("mqtt", mqtt.parse().unwrap())];
+        describe(&listeners, &addresses.split_whitespace().map(str::to_owned).collect::<Vec<_>>(), &[])
+    }
+
+    #[test]
+    fn tls_listener_is_shown_only_with_the_hosts_of_its_certificate() {
+        let hosts = ["pi.local", "fd00::7"].map(str::to_owned);
+        let lines = describe(&[("mqtts", "[::]:8883".parse().unwrap())], &["10.0.0.9".to_owned()], &hosts);
+        assert_eq!(lines, ["Other machines reach MQTT at mqtts://pi.local:8883 or mqtts://[fd00::7]:8883"]);
     }
 
     #[test]
@@ -76,8 +83,8 @@ mod tests {
             "Other machines reach MQTT at mqtt://10.0.0.2:1883",
             "NOT ENCRYPTED: others on this network can read the passwords and data sent over HTTP and MQTT.",
         ];
-        assert_eq!(banner("0.0.0.0:8080", "10.0.0.2:1883", ROUTING_TABLE), expected);
-        assert!(banner("127.0.0.1:8080", "off", ROUTING_TABLE).is_empty());
+        assert_eq!(banner("0.0.0.0:8080", "10.0.0.2:1883", ADDRESSES), expected);
+        assert!(banner("127.0.0.1:8080", "[::1]:1883", ADDRESSES).is_empty());
         let without_network = banner("127.0.0.1:8080", "0.0.0.0:1883", "");
         assert_eq!(without_network[0], "Other machines reach MQTT at port 1883 of this machine");
         assert!(without_network[1].ends_with("over MQTT."));

@@ -1,30 +1,77 @@
 //! `serve --site`: applies a site file at startup.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use tidegate_admin::AdminState;
 use tidegate_admin::site::{SiteError, apply_at_startup};
+use tidegate_base::config::OnSiteError;
+use tidegate_base::text::shorten;
 
+use super::args::ServeArgs;
 use crate::cli::site::apply::change_lines;
-use crate::cli::site::reader::SiteFile;
+use crate::cli::site::reader::{InvalidSite, SiteFile};
 
-/// The file that the option or else `TIDEGATE_SITE` names. The variable is not left to clap, because it also applies to
-/// `tidegate` without arguments, and an empty value means no file.
-pub(super) fn path(option: Option<&Path>) -> Option<PathBuf> {
-    let from_env = std::env::var_os("TIDEGATE_SITE").filter(|path| !path.is_empty()).map(PathBuf::from);
-    option.map(Path::to_owned).or(from_env)
+/// Keeps the status readable. The log has every error in full.
+const MAX_REASON_CHARS: usize = 400;
+
+/// A site file, or the reason why the gateway runs without it.
+pub(super) type StartupSite = anyhow::Result<SiteFile>;
+
+pub(super) struct SitePaths {
+    pub(super) site: Option<PathBuf>,
+    pub(super) variables: Option<PathBuf>,
 }
 
-pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Option<SiteFile>> {
-    match path.map(SiteFile::read).transpose()? {
-        Some(file) if file.has_errors() => Err(file.report_errors(Vec::new())),
-        file => Ok(file),
+impl SitePaths {
+    /// The environment is not left to clap, because it also applies to `tidegate` without arguments, and an empty value
+    /// means no file.
+    pub(super) fn new(args: &ServeArgs) -> Self {
+        let from_env = |name: &str| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
+        Self {
+            site: args.site.clone().or_else(|| from_env("TIDEGATE_SITE")),
+            variables: args.variables.clone().or_else(|| from_env("TIDEGATE_VARIABLES")),
+        }
     }
 }
 
-pub(super) async fn apply(app: &Arc<AdminState>, mut file: SiteFile) -> anyhow::Result<()> {
+/// Fails only if the gateway must not start.
+pub(super) fn read(paths: &SitePaths, on_error: OnSiteError) -> anyhow::Result<Option<StartupSite>> {
+    match read_valid(paths) {
+        Err(error) if on_error == OnSiteError::Stop => Err(error),
+        result => Ok(result.transpose()),
+    }
+}
+
+fn read_valid(paths: &SitePaths) -> anyhow::Result<Option<SiteFile>> {
+    let Some(path) = &paths.site else {
+        ensure!(paths.variables.is_none(), "a file of variables needs a site file; add --site, or set TIDEGATE_SITE");
+        return Ok(None);
+    };
+    let file = SiteFile::read(path, paths.variables.as_deref())?;
+    if file.has_errors() { Err(file.report_errors(Vec::new())) } else { Ok(Some(file)) }
+}
+
+/// Fails only if the gateway must not start.
+pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<()> {
+    let Err(error) = try_apply(app, site).await else { return Ok(()) };
+    if app.config.startup.on_site_error == OnSiteError::Stop {
+        return Err(error);
+    }
+    let reason = match error.downcast_ref::<InvalidSite>().map(|site| &site.lines[..]) {
+        Some([only]) => only.clone(),
+        Some([first, others @ ..]) => format!("{first} (and {} more in the log)", others.len()),
+        _ => format!("{error:#}"),
+    };
+    tracing::error!(reason, "cannot apply the site file; running with the stored setup");
+    let reason = shorten(&reason, MAX_REASON_CHARS);
+    app.site_file_error.get_or_init(|| format!("running with the stored setup; correct this and restart: {reason}"));
+    Ok(())
+}
+
+async fn try_apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<()> {
+    let mut file = site?;
     match apply_at_startup(app, file.site.take()).await {
         Ok(report) => {
             let changes = change_lines(&report);

@@ -42,10 +42,10 @@ use tidegate_core::subscriptions::startup::activate_stored;
 use tidegate_core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
 use tidegate_cumulocity::uplink::CumulocityUplinks;
 use tidegate_dsh::access::AccessControl;
-use tidegate_dsh::access::endpoint::TlsPorts;
 use tidegate_dsh::kafka::Kafka;
 use tidegate_dsh::log::sqlite::SqliteLogs;
 use tidegate_dsh::streams::StreamRegistry;
+use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_engine::backlog::{BacklogLimits, Ledger};
 use tidegate_engine::consumer::GroupLimits;
 use tidegate_engine::delivery::ConnectionEpochs;
@@ -58,6 +58,8 @@ use tidegate_engine::plugin_state::StateLimits;
 use tidegate_engine::quarantine_storage;
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::writer::{ConsumerLimits, Writer};
+use tidegate_fleet::link::{Centre, SiteLinks};
+use tidegate_fleet::sites::Sites;
 use tidegate_homeassistant::{HomeAssistantContext, HomeAssistantOutputs};
 use tidegate_input::command::Commands;
 use tidegate_input::{InputContext, Inputs};
@@ -67,7 +69,7 @@ use tidegate_plugin::{PluginLimits, Plugins};
 use tidegate_rules::runtime::Rules;
 use tidegate_rules::trial::TrialPermits;
 use tidegate_server::access::accounts::load_users;
-use tidegate_server::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
+use tidegate_server::access::{Authenticator, ConsumerTokens, DEFAULT_TENANT, KeyKind, LoginTokens, SigningKey};
 use tidegate_server::http::body_budget::BodyBudget;
 use tidegate_server::http::refused_logins::RefusedLogins;
 use tidegate_server::http::shared_state::SharedState;
@@ -78,6 +80,7 @@ use tokio_util::task::TaskTracker;
 
 use super::database;
 use super::first_start::{FirstAdmin, create_first_admin};
+use super::listeners::Listeners;
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -95,13 +98,14 @@ pub(super) async fn start_components(
     mut config: Config,
     installation: Installation,
     data_dir: &Path,
-    ports: TlsPorts,
-    listeners: String,
+    clock: Clock,
+    listeners: &Listeners,
     base_url: &str,
 ) -> anyhow::Result<StartedGateway> {
     // The recorder calibrates its clock while the store opens. Do not use a metric before `metrics` is awaited.
     let metrics = tokio::task::spawn_blocking(MetricsExporter::start);
-    let clock = Clock::for_data_dir(data_dir);
+    let ports = listeners.tls_ports(config.dsh.mqtts_port);
+    let listener_summary = listeners.summary(config.mqtt.addr);
     let kafka_client = tidegate_dsh::kafka::client::create(&config)?;
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
@@ -146,7 +150,7 @@ pub(super) async fn start_components(
     };
     let (writer, writer_task) = Writer::spawn(write_connection, ledger, clock.clone(), consumer_limits);
     let history = History::new(long_reads.clone(), writer.clone());
-    restore_check.store(&writer).await;
+    AuditScope::new(Actor::startup(&DEFAULT_TENANT.into()), &clock).enter(restore_check.store(&writer)).await;
     let inventory = Arc::new(managed_object::load_index(&readers).await?);
     let availability = AvailabilityMonitor::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
@@ -290,6 +294,7 @@ pub(super) async fn start_components(
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
+    let sites = Sites::load(&core, base_url).await?;
     core.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
     let home_assistant = HomeAssistantOutputs::load(&core).await?;
     let input_context = InputContext {
@@ -300,10 +305,13 @@ pub(super) async fn start_components(
         tasks: TaskTracker::new(),
     };
     let inputs = Arc::new(Inputs::start(input_context).await?);
+    let centre = Centre::new(sites.clone(), dsh.closing.clone());
+    inputs.sites.get_or_init(|| centre.clone());
     let bridges = Bridges::load(&core, &core.broker).await?;
     let commands = Commands::load(&core, inputs.clone(), base_url).await?;
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
     tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
+    core.push_manager.set_link_factory(SiteLinks::new(&sites, &inputs, &commands));
     // An uplink can bring commands.
     core.push_manager.resume(&core.store).await?;
     home_assistant.start(HomeAssistantContext {
@@ -315,6 +323,8 @@ pub(super) async fn start_components(
     let app = AdminState {
         inputs,
         bridges,
+        sites,
+        centre,
         commands,
         rules,
         rule_trials: TrialPermits::default(),
@@ -330,9 +340,11 @@ pub(super) async fn start_components(
         history_queries: Arc::default(),
         overview: overview::OverviewState::default(),
         metrics,
-        listeners,
+        listeners: listener_summary,
+        local_ca: listeners.tls.local_ca.clone(),
         data_loss,
         restore_check,
+        site_file_error: std::sync::OnceLock::new(),
     };
     let app = Arc::new(app);
     let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());

@@ -31,7 +31,7 @@ use super::time::timestamps;
 /// The file in the data directory that records when the gateway last ran.
 const FILE_NAME: &str = "clock.json";
 /// The release date of this version, 2026-12-01T00:00:00Z.
-const RELEASE_MS: i64 = 1_796_083_200_000;
+pub const RELEASE_MS: i64 = 1_796_083_200_000;
 /// How often to check whether a checkpoint is due.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between checkpoints while nothing is stored. After a power cut, schedules may have to continue from the

@@ -6,6 +6,7 @@ use std::net::Ipv6Addr;
 use std::ops::RangeInclusive;
 
 use ::config::{Value, ValueKind};
+use rustls::pki_types::ServerName;
 use tracing_subscriber::filter::Targets;
 
 use super::ListenAddr;
@@ -26,6 +27,8 @@ pub(super) enum ValueRule {
     Origins,
     /// Networks and addresses, separated by commas.
     Networks,
+    /// DNS names and IP addresses, separated by commas.
+    Hosts,
     /// Kafka brokers, separated by commas.
     Brokers,
     /// Text that is not empty.
@@ -60,6 +63,8 @@ const YEAR_SECONDS: u64 = 365 * 86_400;
 /// few gigabytes of memory.
 pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("network.lan", ValueRule::Flag),
+    ("network.tls", ValueRule::Flag),
+    ("network.tls_names", ValueRule::Hosts),
     ("http.addr", ValueRule::Address),
     ("http.https_addr", ValueRule::Address),
     ("http.tls_cert", ValueRule::Path),
@@ -202,6 +207,8 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("retention.events_days", ValueRule::Number(1..=36_500)),
     ("retention.alarms_days", ValueRule::Number(1..=36_500)),
     ("retention.operations_days", ValueRule::Number(1..=36_500)),
+    ("retention.audit_days", ValueRule::Number(1..=36_500)),
+    ("retention.audit_bytes", ValueRule::Number(65_536..=64 * MIB)),
     ("retention.when_full", ValueRule::Choice(&["refuse", "delete-oldest"])),
     ("store.max_bytes", ValueRule::Number(MIB..=1_024 * GIB)),
     ("store.reserve_bytes", ValueRule::Number(0..=1_024 * GIB)),
@@ -215,6 +222,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("store.durability", ValueRule::Choice(&["commit", "second"])),
     ("store.backup_before_upgrade", ValueRule::Flag),
     ("store.recover_at_start", ValueRule::Flag),
+    ("startup.on_site_error", ValueRule::Choice(&["stop", "continue"])),
     ("console.enabled", ValueRule::Flag),
     ("metrics.public", ValueRule::Flag),
     ("metrics.topics", ValueRule::Number(0..=1_000_000)),
@@ -251,7 +259,7 @@ pub(super) fn nearest_key(key: &str) -> &'static str {
 impl ValueRule {
     /// Whether the value is a list: a comma-separated string or, in a file, an array.
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Self::Origins | Self::Networks | Self::Brokers | Self::Filter)
+        matches!(self, Self::Origins | Self::Networks | Self::Hosts | Self::Brokers | Self::Filter)
     }
 
     /// Whether `value` has the right type and is in range.
@@ -276,6 +284,9 @@ impl ValueRule {
             (Self::Url, ValueKind::String(text)) => is_url(text),
             (Self::Origins, ValueKind::String(text)) => text.split(',').all(|origin| is_origin(origin.trim())),
             (Self::Networks, ValueKind::String(text)) => Networks::parse(text).is_some(),
+            (Self::Hosts, ValueKind::String(text)) => {
+                text.split(',').all(|host| ServerName::try_from(host.trim()).is_ok())
+            }
             (Self::Brokers, ValueKind::String(text)) => text.split(',').all(|broker| is_broker(broker.trim())),
             (Self::Path | Self::Text | Self::Secret, ValueKind::String(text)) => {
                 !text.is_empty() && !text.contains('\0')
@@ -304,6 +315,10 @@ impl fmt::Display for ValueRule {
             ),
             Self::Networks => f.write_str(
                 "networks or IP addresses, in a list or separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7",
+            ),
+            Self::Hosts => f.write_str(
+                "ASCII host names or IP addresses without port or wildcard, in a list or separated by commas, as in \
+                 gateway.example,10.0.0.7",
             ),
             Self::Brokers => f.write_str(
                 "brokers as HOST or HOST:PORT, in a list or separated by commas, as in kafka1.example:9092,10.0.0.7",

@@ -187,6 +187,8 @@ impl Default for RetentionConfig {
             events_days: 60,
             alarms_days: 60,
             operations_days: 60,
+            audit_days: 730,
+            audit_bytes: 8 * MIB as u64,
             when_full: FullStorePolicy::Refuse,
         }
     }

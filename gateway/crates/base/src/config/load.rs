@@ -99,7 +99,10 @@ impl Config {
         }
         let explicit = builder.build().map_err(merge_error)?;
         let mut defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
-        if explicit.get_bool("network.lan").unwrap_or_default() {
+        let is_lan = explicit.get_bool("network.lan").unwrap_or_default();
+        if explicit.get_bool("network.tls").unwrap_or_default() {
+            defaults.enable_tls(is_lan);
+        } else if is_lan {
             defaults.open_to_lan();
         }
         let defaults = Merged::try_from(&defaults).map_err(merge_error)?;
@@ -400,6 +403,21 @@ mod tests {
         let config = from_file("network.lan = true\nhttp.addr = 'off'\nmqtt.allow_plain = false").unwrap();
         assert_eq!(config.http.addr.socket_addr(), None);
         assert!(config.mqtt.addr.is_some() && !config.mqtt.allow_plain);
+    }
+
+    #[test]
+    fn tls_opens_only_encrypted_listeners() {
+        for (lan, ip) in [(true, "0.0.0.0"), (false, "127.0.0.1")] {
+            let config = from_file(&format!("[network]\ntls = true\nlan = {lan}")).unwrap();
+            assert_eq!(config.http.https_addr, format!("{ip}:8443").parse().unwrap());
+            assert_eq!(config.mqtt.mqtts_addr, format!("{ip}:8883").parse().ok());
+            assert_eq!(config.http.addr, Config::default().http.addr);
+            assert_eq!((config.mqtt.addr, config.mqtt.allow_plain), (None, lan));
+        }
+        for name in ["*.example", "https://box", "box:8443", ".example", "10.0.0.0/8", "", "k\u{fc}che"] {
+            let error = from_file(&format!("network.tls_names = ['box', '{name}']")).unwrap_err();
+            assert!(error.to_string().contains("without port or wildcard"), "{error}");
+        }
     }
 
     #[test]

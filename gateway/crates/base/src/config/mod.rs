@@ -15,6 +15,7 @@ mod reference_page;
 mod rules;
 mod secret;
 mod settings;
+mod startup;
 
 pub use allowed_values::allowed_range;
 pub use influx::InfluxConfig;
@@ -23,6 +24,7 @@ pub use profile::Profile;
 pub(crate) use rules::{CommandsConfig, RulesConfig};
 pub(crate) use secret::Secret;
 pub use settings::*;
+pub use startup::{OnSiteError, StartupConfig};
 
 #[cfg(test)]
 mod tests {

@@ -38,6 +38,14 @@ impl Config {
         self.mqtt.allow_plain = true;
     }
 
+    /// Applies the defaults of `network.tls`. On a LAN, an address is enough to open plain MQTT as well.
+    pub(super) fn enable_tls(&mut self, is_lan: bool) {
+        let ip = if is_lan { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        self.http.https_addr = ListenAddr::At((ip, 8443).into());
+        self.mqtt.mqtts_addr = Some(ListenAddr::At((ip, 8883).into()));
+        self.mqtt.allow_plain = is_lan;
+    }
+
     /// Lowers every limit that bounds memory use.
     fn small() -> Self {
         let mut config = Self::default();

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig};
+use super::{CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig, StartupConfig};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +16,8 @@ use super::{CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig};
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// See [Open the gateway to the network](../guide/operation.md#open-the-gateway-to-the-network).
-    pub(crate) network: NetworkConfig,
-    /// The HTTP listeners. See also [TLS](access.md#tls) and [Reverse proxies](#reverse-proxies).
+    pub network: NetworkConfig,
+    /// The HTTP listeners. See also [TLS](tls.md) and [Reverse proxies](#reverse-proxies).
     pub http: HttpConfig,
     /// These keys configure the [MQTT listeners](broker.md#listeners) and the [broker](broker.md). MQTT over WebSocket
     /// uses the `http` listeners. See [Limits](broker.md#limits) for what happens when a client reaches a limit.
@@ -55,6 +55,8 @@ pub struct Config {
     pub retention: RetentionConfig,
     /// See [Storage](storage.md) for the database and its files.
     pub store: StoreConfig,
+    /// See [Errors at startup](site-file.md#errors-at-startup).
+    pub startup: StartupConfig,
     /// The web console.
     pub console: ConsoleConfig,
     /// The `/metrics` endpoint.
@@ -67,11 +69,17 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NetworkConfig {
-    /// Opens MQTT, the console and the API to the network without encryption, like `serve --lan`. The default of
-    /// `http.addr` becomes `0.0.0.0:8080`, that of `mqtt.addr` becomes `0.0.0.0:1883`, and `allow_plain` defaults to
-    /// `true` in both sections.
+pub struct NetworkConfig {
+    /// Opens MQTT, the console and the API to the network, like `serve --lan`. Without `network.tls`, nothing is
+    /// encrypted: the default of `http.addr` becomes `0.0.0.0:8080`, that of `mqtt.addr` becomes `0.0.0.0:1883`, and
+    /// `allow_plain` defaults to `true` in both sections.
     pub(crate) lan: bool,
+    /// Serves HTTPS and MQTT over [TLS](tls.md), and keeps plain HTTP on loopback, like `serve --tls`. Without
+    /// `http.tls_cert`, the gateway creates a local CA.
+    pub tls: bool,
+    /// Up to 16 [further names and addresses](tls.md#names-and-addresses) for the local CA. Set them before it is
+    /// created.
+    pub tls_names: Option<String>,
 }
 
 /// The `http` section.
@@ -81,7 +89,7 @@ pub(crate) struct NetworkConfig {
 pub struct HttpConfig {
     /// Listen address for plain HTTP. Port 0 picks a free port.
     pub addr: ListenAddr,
-    /// Listen address for HTTPS and secure WebSockets. Requires `http.tls_cert` and `http.tls_key`.
+    /// Listen address for HTTPS and secure WebSockets. Requires `network.tls` or `http.tls_cert`.
     pub https_addr: ListenAddr,
     /// PEM file with the gateway's certificate, followed by its intermediate certificates. Reloaded on SIGHUP. If
     /// reloading fails, the gateway keeps the old certificate and logs the reason.
@@ -108,7 +116,7 @@ pub struct MqttConfig {
     /// Listen address for plain MQTT. If unset, the gateway uses `127.0.0.1:1883`, or starts without this listener if
     /// that port is taken.
     pub addr: Option<ListenAddr>,
-    /// Listen address for MQTT over TLS. Requires `http.tls_cert` and `http.tls_key`.
+    /// Listen address for MQTT over TLS. Requires `network.tls` or `http.tls_cert`.
     pub mqtts_addr: Option<ListenAddr>,
     /// Allows `mqtt.addr` to be a non-loopback address, as `http.allow_plain` does for HTTP.
     pub allow_plain: bool,
@@ -510,6 +518,10 @@ pub struct RetentionConfig {
     pub alarms_days: u64,
     /// Retention time for operations, counted from their creation time.
     pub operations_days: u64,
+    /// Retention time for the entries of the [audit log](audit.md#retention).
+    pub audit_days: u64,
+    /// Maximum size of each tenant's audit log. It never takes more than a sixteenth of `store.max_bytes`.
+    pub audit_bytes: u64,
     /// What to do when the store fills up. `refuse` returns 507. `delete-oldest`
     /// [deletes the oldest measurements and events](storage.md#delete-the-oldest-data-when-the-store-is-full) once the
     /// store, without queued messages, is above 90 % of its capacity.

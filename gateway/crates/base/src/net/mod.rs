@@ -4,5 +4,6 @@ pub mod allowed_destinations;
 pub mod backoff;
 pub mod connection_errors;
 pub mod http_proxy;
+pub mod local_host;
 pub mod outgoing_connections;
 pub mod websocket_stream;

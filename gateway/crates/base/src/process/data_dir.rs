@@ -1,8 +1,8 @@
 //! The data directory: its layout, permissions and lock.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 
 /// The default data directory.
 pub const DEFAULT_DATA_DIR: &str = "tidegate-data";
-/// The subdirectory with the keys that sign tokens.
+/// The subdirectory with the keys that sign tokens and certificates.
 pub const KEYS_DIR: &str = "keys";
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
@@ -50,6 +50,23 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
         let _ = parent_syncs.next();
     }
     parent_syncs.take(missing_count).collect()
+}
+
+/// Writes a file with mode 600, and creates its directory. A crash leaves either no file or a complete one.
+pub fn write_key_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    let directory = path.parent().expect("invariant: a key path has a parent directory");
+    create_private_dir(directory)?;
+    let temp_path = path.with_extension("key.new");
+    // A temporary file left by a crash may have the wrong mode.
+    match fs::remove_file(&temp_path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temp_path, path)?;
+    File::open(directory)?.sync_all()
 }
 
 /// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns

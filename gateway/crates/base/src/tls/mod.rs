@@ -5,7 +5,9 @@
 
 pub mod client_certificates;
 pub mod common_name;
-pub(crate) mod pem;
+pub mod fingerprint;
+pub mod pem;
+pub mod pinned_ca;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -71,7 +73,7 @@ impl ResolvesServerCert for ServerCertificate {
 
 /// Creates an acceptor for HTTP/1.1 over TLS 1.2 and 1.3.
 #[must_use]
-pub fn acceptor(certificate: Arc<ServerCertificate>) -> TlsAcceptor {
+pub fn acceptor(certificate: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
     let mut config = server_config(certificate, WebPkiClientVerifier::no_client_auth());
     config.alpn_protocols = alpn();
     TlsAcceptor::from(Arc::new(config))
@@ -81,7 +83,7 @@ pub fn acceptor(certificate: Arc<ServerCertificate>) -> TlsAcceptor {
 /// `clients` is given, it verifies optional client certificates.
 #[must_use]
 pub fn mqtt_acceptor(
-    certificate: Arc<ServerCertificate>,
+    certificate: Arc<dyn ResolvesServerCert>,
     client_verifier: Option<Arc<dyn ClientCertVerifier>>,
 ) -> TlsAcceptor {
     let Some(client_verifier) = client_verifier else {
@@ -94,7 +96,10 @@ pub fn mqtt_acceptor(
     TlsAcceptor::from(Arc::new(config))
 }
 
-fn server_config(certificate: Arc<ServerCertificate>, client_verifier: Arc<dyn ClientCertVerifier>) -> ServerConfig {
+fn server_config(
+    certificate: Arc<dyn ResolvesServerCert>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+) -> ServerConfig {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
@@ -146,7 +151,7 @@ pub fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, Inv
     }
 }
 
-fn connector_with_verifier(verifier: ServerCaVerifier) -> TlsConnector {
+fn connector_with_verifier(verifier: impl ServerCertVerifier + 'static) -> TlsConnector {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")

@@ -5,6 +5,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -15,9 +17,10 @@ const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
 
 /// A certificate and the line on which it begins.
-pub(crate) struct PemCertificate {
+pub struct PemCertificate {
     pub(crate) line: usize,
-    pub(crate) der: CertificateDer<'static>,
+    /// The decoded certificate.
+    pub der: CertificateDer<'static>,
 }
 
 /// The text between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
@@ -35,8 +38,8 @@ pub(crate) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
     parse_certificates(&read_text(file)?, "the file")
 }
 
-/// Like [`read_certificates`], for a text. `subject` is what errors call the text.
-pub(crate) fn parse_certificates(text: &str, subject: &str) -> anyhow::Result<Vec<PemCertificate>> {
+/// Reads all certificates in a text. `subject` is what errors call the text.
+pub fn parse_certificates(text: &str, subject: &str) -> anyhow::Result<Vec<PemCertificate>> {
     let mut certificates = Vec::new();
     for PemSection { line, label, body } in parse_sections(text)? {
         match label {
@@ -74,8 +77,8 @@ pub(crate) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'sta
     parse_private_key(&read_text(file)?, "the file")
 }
 
-/// Like [`read_private_key`], for a text. `subject` is what errors call the text.
-pub(crate) fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<PrivateKeyDer<'static>> {
+/// Reads the first private key in a text. `subject` is what errors call the text.
+pub fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<PrivateKeyDer<'static>> {
     if text.contains("ENCRYPTED") {
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
@@ -86,10 +89,19 @@ pub(crate) fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<Pri
     key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))
 }
 
+/// Writes a certificate as PEM.
+#[must_use]
+pub fn encode_certificate(der: &[u8]) -> String {
+    const BYTES_PER_LINE: usize = 48;
+    let lines: Vec<_> = der.chunks(BYTES_PER_LINE).map(|line| STANDARD.encode(line)).collect();
+    normalize_section("CERTIFICATE", &lines.join("\n"))
+}
+
 /// The first byte of every certificate: the tag of an ASN.1 sequence.
 const DER_SEQUENCE_TAG: u8 = 0x30;
 
-fn read_text(file: &Path) -> anyhow::Result<String> {
+/// Reads a PEM file in any common encoding.
+pub fn read_text(file: &Path) -> anyhow::Result<String> {
     let bytes = read_small_file(file)?;
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_engine::writer::WriteError;
 use tidegate_plugin::{DriverKey, Fingerprint};
 use tidegate_store::{StoreError, Value};
@@ -58,6 +60,8 @@ async fn load(app: &App, queue: &InputQueue) -> Result<Option<InputIdentity>, Ap
 
 /// The input must have a key.
 pub(crate) async fn store_approval(app: &App, queue: &InputQueue, peer: Option<Fingerprint>) -> Result<(), ApiError> {
+    let action = if peer.is_some() { "trust" } else { "distrust" };
+    audit::action(action, "input", &queue.name, || json!({"fingerprint": peer.as_ref().map(Fingerprint::to_string)}));
     let mut statement = queue.rows().statement("UPDATE input_identity SET approved_peer = ?2 WHERE input = ?1", []);
     statement.values.push(peer.as_ref().map_or(Value::Null, |peer| Value::Text(peer.to_string())));
     app.writer.commit_bookkeeping(vec![statement]).await?;
@@ -69,7 +73,7 @@ pub(crate) async fn store_approval(app: &App, queue: &InputQueue, peer: Option<F
 }
 
 fn host_name() -> String {
-    let mut name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let mut name = tidegate_base::net::local_host::name();
     name.retain(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '.'));
     if name.is_empty() { "localhost".to_owned() } else { name }
 }

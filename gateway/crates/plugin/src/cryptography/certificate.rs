@@ -5,13 +5,12 @@
 
 use aws_lc_rs::rsa::{OaepAlgorithm, OaepPublicEncryptingKey, PublicEncryptingKey};
 use aws_lc_rs::signature::{RsaParameters, UnparsedPublicKey};
+use tidegate_base::tls::fingerprint::{Fingerprint, sha1_thumbprint};
 use x509_cert::certificate::{CertificateInner, Profile};
 use x509_cert::der::{self, Decode as _, Encode as _, Reader as _, SliceReader};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::serial_number::SerialNumber;
-
-use super::fingerprint::{Fingerprint, sha1_thumbprint};
 
 const MAX_CERTIFICATE_BYTES: usize = 16 << 10;
 /// The library itself refuses keys below 2,048 bits.

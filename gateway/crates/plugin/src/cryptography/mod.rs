@@ -2,4 +2,3 @@
 
 pub(crate) mod certificate;
 pub(crate) mod driver_key;
-pub(crate) mod fingerprint;

@@ -3,12 +3,12 @@
 //! Gateways that accept each other's tokens need copies of the key file. Keys are not shared through Kafka, so access
 //! to the cluster does not reveal them.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use tidegate_base::process::data_dir::{KEYS_DIR, create_private_dir};
+use tidegate_base::process::data_dir::{KEYS_DIR, write_key_file};
 use tidegate_base::random::random;
 
 /// The key length equals the hash length of HS256 (RFC 7518, section 3.2).
@@ -102,7 +102,8 @@ impl SigningKey {
         let path = key_path(data_dir, kind);
         match read_key(&path) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                create_key(&path).map_err(|source| KeyError::Io { path: path.clone(), source })?;
+                write_key_file(&path, &random::<KEY_BYTES>())
+                    .map_err(|source| KeyError::Io { path: path.clone(), source })?;
                 read_key(&path)
             }
             result => result,
@@ -137,25 +138,11 @@ fn read_key(path: &Path) -> Result<SigningKey, KeyError> {
     Ok(SigningKey(bytes))
 }
 
-fn create_key(path: &Path) -> io::Result<()> {
-    let directory = path.parent().expect("invariant: a key path has a parent directory");
-    create_private_dir(directory)?;
-    let temp_path = path.with_extension("key.new");
-    // A temporary file left by a crash may have the wrong mode.
-    match fs::remove_file(&temp_path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
-    file.write_all(&random::<KEY_BYTES>())?;
-    file.sync_all()?;
-    fs::rename(&temp_path, path)?;
-    File::open(directory)?.sync_all()
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::fs;
+
     use super::*;
 
     fn open(data_dir: &Path) -> Result<SigningKey, KeyError> {

@@ -122,13 +122,9 @@ fn nonzero(
 }
 
 pub(super) fn of_input(input: &Input, statistics: &InputStatistics) -> Vec<Loss> {
-    let counts = [
-        (LossKind::Held, "fault", statistics.held_messages as u64),
-        (LossKind::Dropped, "fault", statistics.dropped_on_fault),
-        (LossKind::Dropped, "quota", statistics.dropped_for_quota),
-        (LossKind::Dropped, "discarded", statistics.discarded),
-        (LossKind::Refused, "quota", statistics.refused),
-    ];
+    let mut counts = vec![(LossKind::Held, "fault", statistics.held_messages as u64)];
+    counts.extend(statistics.dropped().map(|(reason, count)| (LossKind::Dropped, reason, count)));
+    counts.push((LossKind::Refused, "quota", statistics.refused));
     nonzero(Some(&input.queue.tenant), || LossOrigin::Input(input.queue.name.clone()), counts)
 }
 

@@ -223,8 +223,13 @@ fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates:
         retained_messages: statistics.map_or(0, |broker| broker.retained_messages),
         published,
         rate: round_to_hundredths(rate),
-        listener: sees_listener.then(|| find_listener(app, "mqtt ", false).or(find_listener(app, "mqtts ", true))),
+        listener: sees_listener.then(|| listener_for_devices(app)),
     }
+}
+
+fn listener_for_devices(app: &AdminState) -> Option<BrokerListener> {
+    let listeners = [find_listener(app, "mqtt ", false), find_listener(app, "mqtts ", true)];
+    listeners.into_iter().flatten().min_by_key(|listener| listener.loopback)
 }
 
 fn find_listener(app: &AdminState, prefix: &str, tls: bool) -> Option<BrokerListener> {

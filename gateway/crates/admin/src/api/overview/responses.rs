@@ -98,7 +98,7 @@ pub(super) struct BrokerOverview {
     /// Of publications.
     #[schemars(range(min = 0))]
     pub(super) rate: f64,
-    /// The plain listener, or else the one with TLS. Null if MQTT is off. Needs a metrics role or
+    /// The plain listener, unless the one with TLS reaches further. Null if MQTT is off. Needs a metrics role or
     /// `ROLE_TIDEGATE_MQTT_ADMIN`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-nullable" = true))]

@@ -18,8 +18,8 @@ use tidegate_base::random::random;
 use wasmtime::{Result, ensure};
 
 use super::state::DriverState;
+use crate::Fingerprint;
 use crate::cryptography::certificate::Certificate;
-use crate::cryptography::fingerprint::Fingerprint;
 use crate::host::functions::HostState;
 use crate::sandbox::bindings::driver::tidegate::plugin::cryptography::{self as guest, HashAlgorithm, SignatureScheme};
 use crate::sandbox::cpu_time::CpuStopwatch;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Fingerprint;
 use crate::cryptography::certificate::Certificate;
 use crate::cryptography::driver_key::DriverKey;
-use crate::cryptography::fingerprint::Fingerprint;
 
 /// The input that runs a driver. The methods are called on a plugin thread, and must not block.
 pub trait DriverHost: Send + Sync {

@@ -9,7 +9,9 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, SHA256, SHA25
 pub struct Fingerprint(Vec<u8>);
 
 impl Fingerprint {
-    pub(crate) fn of(der: &[u8]) -> Self {
+    /// The fingerprint of a certificate.
+    #[must_use]
+    pub fn of(der: &[u8]) -> Self {
         Self(digest(&SHA256, der).as_ref().to_vec())
     }
 
@@ -31,7 +33,9 @@ impl Fingerprint {
     }
 }
 
-pub(super) fn sha1_thumbprint(der: &[u8]) -> String {
+/// The SHA-1 digest of a certificate, only for display.
+#[must_use]
+pub fn sha1_thumbprint(der: &[u8]) -> String {
     to_hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, der).as_ref())
 }
 
