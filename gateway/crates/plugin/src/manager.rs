@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use tidegate_base::message::{Message, Tenant};
 use tokio::sync::OnceCell;
 
+use super::calls::filter_transform::{FilterCall, TransformCall};
 use super::calls::metadata::MetadataCall;
 use super::calls::stateful::{ChainedInput, StatefulCall, StatefulInput};
 use super::calls::verdict_cache::VerdictCache;
@@ -19,7 +20,7 @@ use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement
 use super::loading::compiler::{CompilePriority, Compiler};
 use super::loading::loader::{PluginLoader, SCRIPT_RUNNER_NAME, script_runner_source};
 use super::loading::wasm_source::WasmSource;
-use super::sandbox::guest::{FilterCall, InstanceProperties, TransformCall};
+use super::sandbox::guest::InstanceProperties;
 use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
 use super::workers::pool::WorkerPool;

@@ -4,6 +4,7 @@ pub(crate) mod caller;
 pub(crate) mod decoder;
 pub(crate) mod driver;
 pub(crate) mod encoder;
+pub(crate) mod filter_transform;
 pub(crate) mod live_driver;
 pub(crate) mod metadata;
 pub(crate) mod outcome;

@@ -15,6 +15,7 @@ use tidegate_base::message::{Action, ApiName, Message, SourceId};
 use tidegate_base::raw_message::RawMessage;
 use wasmtime::Store;
 
+use super::filter_transform;
 use crate::host::functions::{CallBatch, CallInput, HostState};
 use crate::model::announcement::{Announcement, Binding};
 use crate::sandbox::bindings::processor::Processor;
@@ -176,14 +177,19 @@ fn process(
     let context = processing::Context { source: input.source.as_str(), state, now: input.now_ms };
     let exports = processor.tidegate_plugin_processing();
     let processed = if let StatefulEvent::Message(message) = &input.event {
-        let Some(body) = guest::body_text(message) else {
+        let Some(body) = filter_transform::body_text(message) else {
             return Ok(Err(refusal_fault(
                 "the body is not text; put the processor before the transform that encodes it",
             )));
         };
         let (api, action) = (message.api.as_str(), message.action.as_str());
-        let message =
-            processing::MessageParam { api, action, type_: guest::kind(message), time: guest::time(message), body };
+        let message = processing::MessageParam {
+            api,
+            action,
+            type_: filter_transform::kind(message),
+            time: filter_transform::time(message),
+            body,
+        };
         exports.call_process(&mut *store, message, context)
     } else {
         exports.call_wake(&mut *store, context)
@@ -210,7 +216,7 @@ fn to_message(
         return Err(invalid("type or time is longer than 256 characters"));
     }
     let received = if let StatefulEvent::Message(received) = &input.event { Some(received) } else { None };
-    if let Some(text) = received.filter(|_| is_script).and_then(|received| guest::body_text(received)) {
+    if let Some(text) = received.filter(|_| is_script).and_then(|received| filter_transform::body_text(received)) {
         body = exact_numbers::restore_digits(text, body).map_err(|text| refusal_fault(&text))?;
     }
     let same_api = received.map(|received| &received.api).filter(|received| received.as_str() == api);
@@ -223,7 +229,7 @@ fn to_message(
         time: time.unwrap_or_default().into(),
         body: Bytes::new(),
     };
-    message.body = guest::check_output(body.into_bytes(), &message, limits)?;
+    message.body = filter_transform::check_output(body.into_bytes(), &message, limits)?;
     Ok(Arc::new(message))
 }
 

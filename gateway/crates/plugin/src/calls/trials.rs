@@ -15,12 +15,13 @@ use tidegate_base::message::{Message, SourceId};
 use tidegate_base::time::timestamps;
 
 use super::caller::{CallLimits, TrialCall};
+use super::filter_transform::{FilterCall, TransformCall};
 use super::metadata::MetadataCall;
 use super::stateful::{ChainedInput, StatefulCall, StatefulEvent, StatefulInput};
 use crate::host::functions::truncate;
 use crate::model::settable::{CommandSupport, Settable};
 use crate::model::source_key::SourceKey;
-use crate::sandbox::guest::{FilterCall, InstanceProperties, LiveInstance, TransformCall};
+use crate::sandbox::guest::{InstanceProperties, LiveInstance};
 use crate::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
 
 /// The result of one sample message.
