@@ -1,5 +1,7 @@
 //! Finds out which selectors match a message, so that the input can report those that never do.
 
+use std::hash::Hasher as _;
+
 use readings::notices::{Expectation, Host, Notices};
 use readings::text::fold;
 
@@ -7,12 +9,14 @@ use crate::selectors::Name;
 
 /// The gateway takes 64 expectations, and the pointers need some.
 const MAX_WATCHED: usize = 60;
-const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
-const FNV_PRIME: u64 = 0x0100_0000_01b3;
+/// Any number will do, because the hashes are not stored.
+const HASH_SEED: u64 = 1;
 
 /// Continues a hash with a name, ignoring its case and punctuation.
 fn hash_folded(start: u64, name: &str) -> u64 {
-    fold(name).fold(start, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))
+    let mut hasher = fnv::FnvHasher::with_key(start);
+    fold(name).for_each(|byte| hasher.write_u8(byte));
+    hasher.finish()
 }
 
 #[derive(Debug)]
@@ -45,8 +49,8 @@ impl WatchedSelectors {
             return;
         }
         let hash = match &name {
-            Name::Single(name) => hash_folded(FNV_OFFSET, name),
-            Name::Pair(fragment, series) => hash_folded(hash_folded(FNV_OFFSET, fragment), series),
+            Name::Single(name) => hash_folded(HASH_SEED, name),
+            Name::Pair(fragment, series) => hash_folded(hash_folded(HASH_SEED, fragment), series),
         };
         let subject = [setting, ":", written].concat();
         self.0.push(Watched { setting, written: written.to_owned(), subject, name, hash });
@@ -67,8 +71,8 @@ impl WatchedSelectors {
         if usage.matched.count_ones() as usize == self.0.len() {
             return;
         }
-        let fragment_hash = hash_folded(FNV_OFFSET, fragment);
-        let series_hash = hash_folded(FNV_OFFSET, series);
+        let fragment_hash = hash_folded(HASH_SEED, fragment);
+        let series_hash = hash_folded(HASH_SEED, series);
         let pair_hash = hash_folded(fragment_hash, series);
         for (index, watched) in self.0.iter().enumerate() {
             if ![fragment_hash, series_hash, pair_hash].contains(&watched.hash) {

@@ -122,8 +122,7 @@ impl DriverSettings {
             let text = format!("`{device}` shows only {MAX_SHOWN} of its numbers; give some nodes another `device`");
             warnings.push(("nodes", text));
         }
-        let SessionOptions { security, user, trusted } = &self.session;
-        if *security == SecurityChoice::None && (user.is_some() || !trusted.is_empty()) {
+        if self.session.security == SecurityChoice::None && self.session.user.is_some() {
             let text = "with `security = \"none\"`, the server does not prove its identity, and others on the network \
                         can take over the login; remove that setting";
             warnings.push(("security", text.to_owned()));
@@ -234,11 +233,12 @@ fn read_session(fields: &Settings) -> Result<SessionOptions, String> {
     if user.is_none() && is_set(fields, "password") {
         return Err("user: missing; a password needs a user".to_owned());
     }
-    Ok(SessionOptions {
-        security: fields.text("security", parse_security)?.unwrap_or(SecurityChoice::Best),
-        trusted: fields.read("trust", parse_trust)?.unwrap_or_default(),
-        user,
-    })
+    let security = fields.text("security", parse_security)?.unwrap_or(SecurityChoice::Best);
+    let trusted = fields.read("trust", parse_trust)?.unwrap_or_default();
+    if security == SecurityChoice::None && user.is_none() && !trusted.is_empty() {
+        return Err("trust: cannot be checked with `security = \"none\"`; remove one of them".to_owned());
+    }
+    Ok(SessionOptions { security, trusted, user })
 }
 
 fn is_set(fields: &Settings, name: &str) -> bool {

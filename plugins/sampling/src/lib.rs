@@ -6,6 +6,8 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
+use std::hash::Hasher as _;
+
 use kit::PerSource;
 use serde::Deserialize;
 
@@ -70,9 +72,9 @@ impl Sampling {
 /// Hashes a source id to a number in `0..1`. The result is the same on every gateway and in every run.
 fn hash_to_fraction(source: &str) -> f64 {
     // FNV-1a, followed by the MurmurHash3 finalizer. Without the finalizer, short ids differ only in the low bits.
-    let hash = source
-        .bytes()
-        .fold(0xCBF2_9CE4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3));
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(source.as_bytes());
+    let hash = hasher.finish();
     let hash = (hash ^ (hash >> 33)).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
     let hash = (hash ^ (hash >> 33)).wrapping_mul(0xC4CE_B9FE_1A85_EC53);
     f64::from((hash >> 32) as u32) / 2_f64.powi(32)

@@ -41,9 +41,9 @@ impl decoding::Guest for Component {
             discovery::describe(device, values);
         }
         for report in &outcome.reports {
-            values::report(&report.device, None, report.time, &report.values);
+            values::report(&report.device, None, Some(report.time), &report.values);
             if !report.unavailable.is_empty() {
-                quality::report_unavailable(&report.device, None, report.time, &report.unavailable);
+                quality::report_unavailable(&report.device, None, Some(report.time), &report.unavailable);
             }
         }
         for (subject, text) in &outcome.notices {

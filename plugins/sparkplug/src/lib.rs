@@ -19,4 +19,4 @@ mod values;
 pub mod wit;
 
 pub use self::node::{Message, decode};
-pub use self::outcome::{Outcome, RebirthRequest};
+pub use self::outcome::{Outcome, RebirthRequest, Report};

@@ -48,9 +48,11 @@ fn binding_data(fingerprint: u64, table: &str) -> String {
 
 /// Decodes a message, and updates the state of its node.
 pub fn decode(message: &Message<'_>, state: &mut Vec<u8>) -> Outcome {
-    let session = Session::parse(state).unwrap_or_default();
+    let mut session = Session::parse(state).unwrap_or_default();
     if message.is_timeout {
-        return read_timeout(message, &session);
+        let outcome = read_timeout(message, &mut session);
+        *state = session.to_state();
+        return outcome;
     }
     let Some((address, kind)) = Address::parse(message.topic) else { return Outcome::default() };
     let mut node = NodeDecoder { message, address, id: address.id(), session, outcome: Outcome::default() };
@@ -67,11 +69,11 @@ pub fn decode(message: &Message<'_>, state: &mut Vec<u8>) -> Outcome {
 }
 
 /// Nodes report only changes, so without the missed ones, their last values cannot be trusted.
-fn read_timeout(message: &Message<'_>, session: &Session) -> Outcome {
+fn read_timeout(message: &Message<'_>, session: &mut Session) -> Outcome {
     let mut outcome = Outcome::default();
-    if !session.is_current(message.connection_id) {
+    if session.time_out(message.connection_id) {
         for binding in message.bindings {
-            outcome.set_online(&binding.device, false);
+            outcome.set_online(&binding.device, false, session.mark_offline(message.arrival));
             outcome.notice("timeout", &binding.device, "it is offline, because it has not answered a rebirth request");
         }
     }
@@ -93,7 +95,7 @@ impl NodeDecoder<'_> {
             self.request_rebirth("a message was unreadable");
         }
         self.session.invalidate();
-        self.outcome.notice("payload", &self.id, &format!("a message is left out, because {reason}"));
+        self.outcome.notice("dropped:payload", &self.id, &format!("a message is left out, because {reason}"));
     }
 
     fn request_rebirth(&mut self, reason: &str) {
@@ -108,7 +110,7 @@ impl NodeDecoder<'_> {
         }
         if self.id.len() > MAX_ID_BYTES {
             let text = format!("it is left out, because its ids have more than {MAX_ID_BYTES} bytes; shorten them");
-            return self.outcome.notice("limit", &excerpt(&self.id), &text);
+            return self.outcome.notice("dropped:limit", &excerpt(&self.id), &text);
         }
         if kind == MessageKind::Birth && self.address.device.is_none() {
             self.restart_session(payload);
@@ -117,7 +119,7 @@ impl NodeDecoder<'_> {
         }
         if self.session.is_full() && self.session.birth(hash(&self.id)).is_none() {
             let text = format!("devices are left out, because a node can have at most {MAX_DEVICES}");
-            return self.outcome.notice("limit", &self.address.node().id(), &text);
+            return self.outcome.notice("dropped:limit", &self.address.node().id(), &text);
         }
         match kind {
             MessageKind::Birth => self.read_birth(payload),
@@ -129,9 +131,22 @@ impl NodeDecoder<'_> {
         }
     }
 
+    fn note_missing_birth(&mut self) {
+        self.outcome.notice(
+            "dropped:birth",
+            &self.address.node().id(),
+            "values were left out for lack of a valid birth",
+        );
+    }
+
+    fn set_offline(&mut self, device: &str) {
+        let time = self.session.mark_offline(self.message.arrival);
+        self.outcome.set_online(device, false, time);
+    }
+
     fn set_bound_devices_offline(&mut self) {
         for binding in self.message.bindings {
-            self.outcome.set_online(&binding.device, false);
+            self.set_offline(&binding.device);
         }
     }
 
@@ -143,7 +158,7 @@ impl NodeDecoder<'_> {
             let text = format!("a death with bdSeq {of_death} is ignored, because the last birth had {of_birth}");
             return self.outcome.notice("death", &self.id, &text);
         }
-        self.session = Session::default();
+        self.session.end();
         self.set_bound_devices_offline();
     }
 
@@ -151,7 +166,7 @@ impl NodeDecoder<'_> {
         // Only devices bind NBIRTH with empty data.
         let of_devices = self.message.bindings.iter().filter(|binding| binding.data.is_empty());
         for device in self.session.restart(birth.bd_seq(), of_devices.map(|binding| binding.device.clone()).collect()) {
-            self.outcome.set_online(&device, false);
+            self.set_offline(&device);
         }
         self.outcome.rebirth = Some(RebirthRequest { topic: self.address.command_topic(), is_needed: false });
     }
@@ -163,7 +178,8 @@ impl NodeDecoder<'_> {
         // The gateway decodes a new birth again once it has accepted it.
         if let Some((device, _)) = self.message.accepted(fingerprint) {
             self.session.awaited.retain(|awaited| awaited != device);
-            self.outcome.set_online(device, true);
+            let time = self.session.after_outage(self.message.arrival, self.message.arrival);
+            self.outcome.set_online(device, true, time);
             let mut descriptions = Vec::new();
             let mut values = MessageValues::new(&mut self.outcome, device, birth.timestamp, self.message.arrival);
             for metric in &birth.metrics {
@@ -174,8 +190,8 @@ impl NodeDecoder<'_> {
                 }
             }
             // A metric may have the time of its last change, but a birth says what holds now.
-            let min_time = values.finish(self.message.arrival);
-            self.session.set_min_time(hash(&self.id), min_time);
+            let min_time = values.finish(time);
+            self.session.set_min_time(hash(&self.id), min_time, self.message.arrival);
             self.outcome.descriptions = Some((device.to_owned(), descriptions));
         }
         self.outcome.announcement = Some(announce(self.address, table, fingerprint));
@@ -185,14 +201,16 @@ impl NodeDecoder<'_> {
         // A node sends all its births before any data.
         if self.session.is_complete {
             for device in std::mem::take(&mut self.session.awaited) {
-                self.outcome.set_online(&device, false);
+                self.set_offline(&device);
             }
         }
         let Some(birth) = self.session.birth(hash(&self.id)) else {
+            self.note_missing_birth();
             return self.request_rebirth(&format!("no birth of `{}` was received", self.id));
         };
         let Some((device, table)) = self.message.accepted(birth.fingerprint) else {
             self.set_bound_devices_offline();
+            self.note_missing_birth();
             return self.request_rebirth(&format!("the birth of `{}` was refused or awaits approval", self.id));
         };
         let metrics: Vec<_> = data.metrics.iter().map(|metric| (metric, look_up(table, metric))).collect();
@@ -207,20 +225,25 @@ impl NodeDecoder<'_> {
                 self.session.invalidate();
             }
         }
+        let earliest = self.session.earliest_time(birth, self.message.arrival);
+        let mut is_incomplete = false;
         let mut values = MessageValues::new(&mut self.outcome, device, data.timestamp, self.message.arrival);
         for (metric, lookup) in &metrics {
             let describes_itself = !metric.name.is_empty() && metric.datatype.is_some();
-            if let Lookup::Known(definition) = lookup
-                && (has_valid_aliases || describes_itself)
-            {
-                values.add(metric, definition);
+            match lookup {
+                Lookup::Known(definition) if has_valid_aliases || describes_itself => values.add(metric, definition),
+                Lookup::Known(_) | Lookup::Unknown => is_incomplete = true,
+                Lookup::Ignored => {}
             }
         }
-        let min_time = values.finish(birth.min_time);
-        self.session.set_min_time(birth.id_hash, min_time);
+        let min_time = values.finish(earliest);
+        if is_incomplete {
+            self.note_missing_birth();
+        }
+        self.session.set_min_time(birth.id_hash, min_time, self.message.arrival);
         if data.is_truncated {
             let text = format!("only the first {MAX_METRICS} metrics of a message are read; send smaller messages");
-            self.outcome.notice("limit", &self.id, &text);
+            self.outcome.notice("dropped:limit", &self.id, &text);
         }
     }
 }

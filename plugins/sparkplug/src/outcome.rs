@@ -38,8 +38,8 @@ pub struct RebirthRequest {
 pub struct Report {
     /// The external id.
     pub device: String,
-    /// `None` for the time of arrival.
-    pub time: Option<i64>,
+    /// In Unix milliseconds.
+    pub time: i64,
     /// On/off values and texts.
     pub values: Vec<NamedValue>,
     /// The names for which the device has no value.
@@ -47,13 +47,14 @@ pub struct Report {
 }
 
 impl Outcome {
-    /// It gets the gateway's time, because a last will is as old as its connection.
-    pub(crate) fn set_online(&mut self, device: &str, is_online: bool) {
+    /// The gateway makes the values of an offline device unavailable, as of `time`.
+    pub(crate) fn set_online(&mut self, device: &str, is_online: bool, time: i64) {
         let online = NamedValue { name: ONLINE.to_owned(), value: DiscreteValue::OnOff(is_online) };
-        self.reports.push(Report { device: device.to_owned(), values: vec![online], ..Report::default() });
+        self.reports.push(Report { device: device.to_owned(), time, values: vec![online], unavailable: Vec::new() });
     }
 
-    /// Keeps the message's first notice of each kind. `id` names the node or device.
+    /// Keeps the message's first notice of each kind. `id` names the node or device. The gateway counts the message as
+    /// dropped if `kind` starts with `dropped:`.
     pub(crate) fn notice(&mut self, kind: &str, id: &str, text: &str) {
         if !self.notices.iter().any(|(subject, _)| subject.starts_with(kind)) {
             self.notices.push((format!("{kind}:{id}"), format!("`{id}`: {text}")));

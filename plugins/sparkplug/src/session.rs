@@ -2,6 +2,7 @@
 
 use crate::protocol::wire::Field::{Bytes, Varint};
 use crate::protocol::wire::{encode, take_field};
+use crate::values::limit_lead;
 
 // With these limits, a session fits into the default of `plugins.state_bytes`.
 pub(crate) const MAX_DEVICES: usize = 1_000;
@@ -15,6 +16,9 @@ const LAST_BIRTH_ARRIVAL: u64 = 4;
 const IS_COMPLETE: u64 = 5;
 const BIRTHS: u64 = 6;
 const AWAITED: u64 = 7;
+const LATEST_TIME: u64 = 8;
+const OFFLINE_TIME: u64 = 9;
+const TIMED_OUT_ON: u64 = 10;
 /// See [`Birth`]: three numbers and a flag.
 const BIRTH_BYTES: usize = 25;
 
@@ -42,6 +46,11 @@ pub(crate) struct Session {
     births: Vec<Birth>,
     /// The external ids of the devices that a rebirth has not repeated yet.
     pub(crate) awaited: Vec<String>,
+    /// The latest time of a reading, and of an offline report. They order what arrives within a millisecond.
+    latest_time: i64,
+    offline_time: Option<i64>,
+    /// The connection on which a request has gone unanswered since the node's birth.
+    timed_out_on: Option<u64>,
 }
 
 impl Session {
@@ -54,9 +63,36 @@ impl Session {
         follows
     }
 
-    /// Whether nothing can have been missed since the node's birth.
-    pub(crate) fn is_current(&self, connection_id: u64) -> bool {
-        self.is_complete && connection_id == self.connection_id
+    /// Takes an unanswered request, and returns whether the node goes offline. That happens only once, or the values of
+    /// a node that sends names but never answers would keep changing between good and unavailable.
+    pub(crate) fn time_out(&mut self, connection_id: u64) -> bool {
+        let is_current = self.is_complete && connection_id == self.connection_id;
+        if is_current || self.timed_out_on == Some(connection_id) {
+            return false;
+        }
+        self.timed_out_on = Some(connection_id);
+        true
+    }
+
+    /// Returns the time for an offline report, which no reading so far exceeds. The payload's time would not do,
+    /// because a last will is as old as its connection.
+    pub(crate) fn mark_offline(&mut self, arrival: i64) -> i64 {
+        *self.offline_time.insert(limit_lead(self.latest_time, arrival).max(arrival))
+    }
+
+    /// The earliest time from `time` on at which a reading ends the last outage.
+    pub(crate) fn after_outage(&self, time: i64, arrival: i64) -> i64 {
+        self.offline_time.map_or(time, |offline| time.max(limit_lead(offline.saturating_add(1), arrival)))
+    }
+
+    /// The earliest time at which data becomes current. Only after a timeout can data follow an outage without a birth.
+    pub(crate) fn earliest_time(&self, birth: Birth, arrival: i64) -> i64 {
+        if self.timed_out_on.is_some() { self.after_outage(birth.min_time, arrival) } else { birth.min_time }
+    }
+
+    /// Forgets the births, at the node's death.
+    pub(crate) fn end(&mut self) {
+        *self = Self { latest_time: self.latest_time, ..Self::default() };
     }
 
     /// Any missed message may have been a birth that has changed the aliases.
@@ -74,6 +110,7 @@ impl Session {
         let has_reconnected = self.bd_seq.is_some() && self.bd_seq != bd_seq;
         self.bd_seq = bd_seq;
         self.is_complete = true;
+        self.timed_out_on = None;
         self.births.clear();
         self.awaited.clear();
         let mut offline = Vec::new();
@@ -104,7 +141,8 @@ impl Session {
         self.last_birth_arrival = arrival;
     }
 
-    pub(crate) fn set_min_time(&mut self, id_hash: u64, min_time: i64) {
+    pub(crate) fn set_min_time(&mut self, id_hash: u64, min_time: i64, arrival: i64) {
+        self.latest_time = limit_lead(self.latest_time, arrival).max(min_time);
         if let Some(birth) = self.births.iter_mut().find(|birth| birth.id_hash == id_hash) {
             birth.min_time = min_time;
         }
@@ -128,15 +166,18 @@ impl Session {
                     session.births = births.chunks(BIRTH_BYTES).filter_map(parse_birth).collect();
                 }
                 (AWAITED, Bytes(device)) => session.awaited.push(str::from_utf8(device).ok()?.to_owned()),
+                (LATEST_TIME, Varint(time)) => session.latest_time = time.cast_signed(),
+                (OFFLINE_TIME, Varint(time)) => session.offline_time = Some(time.cast_signed()),
+                (TIMED_OUT_ON, Varint(id)) => session.timed_out_on = Some(id),
                 _ => return None,
             }
         }
         Some(session)
     }
 
-    /// Empty without a birth, so that stray messages take no space.
+    /// Empty for an unknown node, so that stray messages take no space.
     pub(crate) fn to_state(&self) -> Vec<u8> {
-        if self.births.is_empty() {
+        if self.births.is_empty() && self.offline_time.is_none() {
             return Vec::new();
         }
         let mut births = Vec::with_capacity(BIRTH_BYTES * self.births.len());
@@ -152,7 +193,10 @@ impl Session {
             (LAST_BIRTH_ARRIVAL, Varint(self.last_birth_arrival.cast_unsigned())),
             (IS_COMPLETE, Varint(self.is_complete.into())),
             (BIRTHS, Bytes(&births)),
+            (LATEST_TIME, Varint(self.latest_time.cast_unsigned())),
         ];
+        fields.extend(self.offline_time.map(|time| (OFFLINE_TIME, Varint(time.cast_unsigned()))));
+        fields.extend(self.timed_out_on.map(|id| (TIMED_OUT_ON, Varint(id))));
         fields.extend(self.bd_seq.map(|bd_seq| (BD_SEQ, Varint(bd_seq))));
         fields.extend(self.awaited.iter().map(|device| (AWAITED, Bytes(device.as_bytes()))));
         encode(&fields)

@@ -12,6 +12,7 @@
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
+use std::hash::Hasher as _;
 
 use readings::measurement::{push_key, series_name};
 
@@ -55,9 +56,11 @@ fn value_name(metric: &str, suffix: &str) -> String {
     series_name(&fragment, if series.is_empty() { &fragment } else { &series }) + suffix
 }
 
-/// FNV-1a. Hashes are stored, so this function must not change.
+/// Hashes are stored, so this function must not change.
 pub(crate) fn hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(text.as_bytes());
+    hasher.finish()
 }
 
 fn is_storable(text: &str, max_bytes: usize) -> bool {

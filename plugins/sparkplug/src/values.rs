@@ -39,6 +39,10 @@ pub(crate) struct MessageValues<'a> {
     budget: Budget,
 }
 
+pub(crate) fn limit_lead(time: i64, arrival: i64) -> i64 {
+    if time > arrival + MAX_LEAD_MS { arrival } else { time }
+}
+
 fn plausible(timestamp: Option<u64>) -> Option<i64> {
     timestamp.map(u64::cast_signed).filter(|time| PLAUSIBLE_TIMES.contains(time))
 }
@@ -55,14 +59,18 @@ impl<'a> MessageValues<'a> {
     pub(crate) fn add(&mut self, metric: &Metric<'_>, definition: &Definition<'a>) {
         let own_time = plausible(metric.timestamp);
         if metric.is_historical && metric.timestamp.is_some() && own_time.is_none() {
-            return self.outcome.notice("history", self.device, "historical values with an invalid time are left out");
+            return self.outcome.notice(
+                "dropped:history",
+                self.device,
+                "historical values with an invalid time are left out",
+            );
         }
         let time = own_time.unwrap_or(self.time);
         let value = metric.value.filter(|_| !metric.is_unavailable);
         let reading = value.and_then(|value| datatype::read(definition.datatype, value));
         if value.is_some() && reading.is_none() {
             let text = format!("the value of `{}` does not fit the type in its birth", definition.name);
-            self.outcome.notice("type", self.device, &text);
+            self.outcome.notice("dropped:type", self.device, &text);
         }
         let reading = reading.unwrap_or(Reading::Unavailable);
         let samples = if metric.is_historical { &mut self.historical } else { &mut self.live };
@@ -80,7 +88,7 @@ impl<'a> MessageValues<'a> {
         self.merge_oldest_times(&mut live);
         if let Err(reason) = self.write(&live, LIVE_TYPE).and_then(|()| self.write(&historical, HISTORICAL_TYPE)) {
             let text = format!("values are left out, because {reason}; have the node send smaller messages");
-            self.outcome.notice("size", self.device, &text);
+            self.outcome.notice("dropped:size", self.device, &text);
         }
         // Only a newer number ends an outage.
         let next_time = |sample: &Sample<'_>| sample.time + i64::from(matches!(sample.reading, Reading::Unavailable));
@@ -97,9 +105,11 @@ impl<'a> MessageValues<'a> {
         for sample in samples.iter_mut() {
             sample.time = sample.time.max(oldest);
         }
+        let count = samples.len();
         sort_and_dedup(samples);
+        let kind = if samples.len() < count { "dropped:merged" } else { "merged" };
         let text = format!("a message has more than {MAX_LIVE_TIMES} different times, so the oldest are merged");
-        self.outcome.notice("merged", self.device, &text);
+        self.outcome.notice(kind, self.device, &text);
     }
 
     fn write(&mut self, samples: &[Sample<'_>], kind: &str) -> Result<(), String> {
@@ -136,7 +146,7 @@ impl<'a> MessageValues<'a> {
     }
 
     fn report_discrete(&mut self, samples: &[Sample<'_>]) {
-        let mut report = Report { device: self.device.to_owned(), time: Some(samples[0].time), ..Report::default() };
+        let mut report = Report { device: self.device.to_owned(), time: samples[0].time, ..Report::default() };
         for Sample { name, reading, .. } in samples {
             let named = |value| NamedValue { name: name.clone(), value };
             match reading {
@@ -169,7 +179,7 @@ impl<'a> MessageValues<'a> {
 /// The reading with the latest time is current, so a node's wrong clock would keep an outdated value. If a time is
 /// before `min_time` or after the arrival, all are shifted so that the latest is the arrival.
 fn fit_times(samples: &mut [Sample<'_>], min_time: i64, arrival: i64) {
-    let min_time = if min_time > arrival + MAX_LEAD_MS { arrival } else { min_time };
+    let min_time = limit_lead(min_time, arrival);
     if samples.iter().all(|sample| (min_time..=arrival).contains(&sample.time)) {
         return;
     }

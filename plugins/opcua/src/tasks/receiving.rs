@@ -13,6 +13,8 @@ const STATUS_CHANGE: NodeId = NodeId::standard(820);
 /// Far more than the driver asks for, because some servers ignore that.
 const MAX_CHANGES: usize = 30_000;
 const MIN_POLL_MS: u64 = 10;
+/// A server's clock that is further ahead is corrected, so that queued changes keep their intervals.
+const MAX_LEAD_MS: i64 = 100;
 
 pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     until(&|| context.stage.get() >= Stage::Active).await;
@@ -82,8 +84,9 @@ fn record(context: &TaskContext, notification: &mut Notification) -> Result<()> 
     }
     let uses_source_time = context.settings.uses_source_time && context.do_clocks_agree();
     let arrival = context.arrival();
+    let lead_ms = Some(context.client.clock_offset.get()).filter(|offset| *offset > MAX_LEAD_MS).unwrap_or_default();
     for (handle, mut data) in std::mem::take(&mut notification.changes) {
-        data.time = data.time.filter(|_| uses_source_time);
+        data.time = data.time.filter(|_| uses_source_time).map(|time| time - lead_ms);
         nodes.record(handle - 1, data, arrival);
     }
     if !notification.has_more {

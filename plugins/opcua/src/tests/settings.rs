@@ -20,6 +20,7 @@ fn errors_name_the_field() {
         (json!({"password": "secret"}), "user: missing"),
         (json!({"security": "Basic256"}), "security: must be best, Aes256_Sha256_RsaPss"),
         (json!({"trust": "ab".repeat(20)}), "trust: must be a SHA-256 fingerprint"),
+        (json!({"trust": "ab".repeat(32), "security": "none"}), "trust: cannot be checked"),
         (json!({"queue": 0}), "queue: must be from 1 to 1000"),
         (json!({"nodes": {}}), "nodes: must be a list"),
         (

@@ -48,6 +48,18 @@ fn source_times_are_used_unless_the_reading_would_be_lost() {
 }
 
 #[test]
+fn no_reading_is_dated_in_the_future() {
+    for (offset, expected) in [(5000, 59_500), (0, 60_000)] {
+        let mut site = connected(json!({}));
+        site.server.clock_offset = offset;
+        site.wait(60);
+        site.set("level", sample(2.0, 0, 64_500));
+        site.exchange();
+        assert_eq!(site.readings("level").pop(), Some((expected, Some(2.0))));
+    }
+}
+
+#[test]
 fn a_wrong_clock_is_overridden() {
     for (time, offset, problems) in [("source", -30_000, 1), ("gateway", -30_000, 0), ("gateway", -2000, 0)] {
         let mut site = connected(json!({"time": time}));

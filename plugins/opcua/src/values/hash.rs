@@ -1,7 +1,12 @@
 //! A hash for what is stored. The standard library's may change between versions.
 
-/// FNV-1a. It is not cryptographic.
+use std::hash::Hasher as _;
+
 pub(super) fn stable_hash(texts: &[&str]) -> u64 {
-    let bytes = texts.iter().flat_map(|text| text.bytes().chain([0]));
-    bytes.fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3))
+    let mut hasher = fnv::FnvHasher::default();
+    for text in texts {
+        hasher.write(text.as_bytes());
+        hasher.write_u8(0);
+    }
+    hasher.finish()
 }

@@ -1,7 +1,8 @@
 //! Chooses the times of a node's readings.
 //!
 //! The gateway takes the reading with the latest time as current, and rules ignore old ones. A server reports only
-//! changes, so a reading that loses against its predecessor would stay lost. Hence a node's times always rise.
+//! changes, so a reading that loses against its predecessor would stay lost. Hence a node's times always rise. They are
+//! not in the future either, where they would win against the readings and outages of the driver's next instance.
 
 /// Clocks that differ by more count as wrong.
 pub(crate) const MAX_SKEW_MS: i64 = 10_000;
@@ -33,7 +34,7 @@ impl Timeline {
         }
         let is_first = std::mem::take(&mut self.awaits_first_value);
         let time = match source {
-            Some(source) if source > now + MAX_SKEW_MS => now,
+            Some(source) if source > now => now,
             // An old first value, or a small step back, is moved below to just after `latest`. With `now`, it would
             // also displace the changes that are queued behind it.
             Some(source) if is_first || source > self.latest || source >= now - 2 * MAX_SKEW_MS => source,

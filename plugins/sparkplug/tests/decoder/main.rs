@@ -7,11 +7,11 @@ mod properties;
 mod sessions;
 
 use serde_json::{Value, json};
-use sparkplug::Outcome;
 use sparkplug::protocol::wire::Field::{self, Bytes, Double, Float, Varint};
 use sparkplug::protocol::wire::encode;
 use sparkplug::testing::{ModelInput, NOW};
 use sparkplug::wit::DiscreteValue;
+use sparkplug::{Outcome, Report};
 
 const INT32: u64 = 3;
 const STRING: u64 = 12;
@@ -53,7 +53,7 @@ fn values(outcome: &Outcome) -> Value {
             }
         }
     }
-    for report in outcome.reports.iter().filter(|report| report.time.is_some()) {
+    for report in outcome.reports.iter().filter(|report| !is_availability(report)) {
         report.unavailable.iter().for_each(|name| values[name] = Value::Null);
         for named in &report.values {
             values[&named.name] = match &named.value {
@@ -65,9 +65,17 @@ fn values(outcome: &Outcome) -> Value {
     values
 }
 
+fn is_availability(report: &Report) -> bool {
+    report.values.iter().any(|value| value.name == "online")
+}
+
+fn counts_as_dropped(outcome: &Outcome) -> bool {
+    outcome.notices.iter().any(|(subject, _)| subject.starts_with("dropped:"))
+}
+
 /// `online` by device.
 fn online(outcome: &Outcome) -> Value {
-    let reports = outcome.reports.iter().filter(|report| report.time.is_none());
+    let reports = outcome.reports.iter().filter(|report| is_availability(report));
     reports.map(|report| (&report.device, matches!(report.values[0].value, DiscreteValue::OnOff(true)))).collect()
 }
 

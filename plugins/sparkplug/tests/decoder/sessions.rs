@@ -39,6 +39,7 @@ fn aliases_are_not_read_after_anything_may_have_been_missed() {
         for seq in [seq, seq + 1] {
             let outcome = input.receive("DDATA/n/d", &data(seq));
             assert!(asks_for_rebirth(&outcome) && outcome.objects.is_empty(), "{index}: {outcome:?}");
+            assert!(counts_as_dropped(&outcome), "{index}");
         }
     }
 }
@@ -60,7 +61,7 @@ fn unknown_alias_or_changed_type_voids_the_message_and_an_unknown_name_only_itse
 fn metric_with_name_and_type_survives_a_gap() {
     let outcome = born().receive("NDATA/n", &payload(9, &[named("a", 1, INT32, &[int(5)])]));
     assert_eq!(values(&outcome), json!({"a": 5}));
-    assert!(asks_for_rebirth(&outcome));
+    assert!(asks_for_rebirth(&outcome) && !counts_as_dropped(&outcome));
 }
 
 #[test]
@@ -72,7 +73,6 @@ fn death_must_match_the_birth() {
     let offline = json!({"g/n": false, "g/n/d": false});
     assert_eq!(online(&input.receive("NDEATH/n", &payload(0, &[bd_seq(7)]))), offline);
     assert!(asks_for_rebirth(&input.receive("NDATA/n", &payload(1, &[]))));
-    assert!(input.state.is_empty());
     assert_eq!(online(&born().receive("NDEATH/n", b"")), offline);
 }
 
@@ -85,6 +85,7 @@ fn timeout_counts_only_while_a_birth_is_missing() {
         let topic = "spBv1.0/g/NCMD/n";
         let timeout = Message { topic, payload: &[], arrival: NOW, connection_id, is_timeout: true, bindings };
         assert_eq!(online(&decode(&timeout, &mut input.state))["g/n"] == false, is_offline);
+        assert_eq!(online(&decode(&timeout, &mut input.state)), json!({}));
     }
 }
 
@@ -105,5 +106,24 @@ fn device_goes_offline_unless_it_is_born_again() {
         assert_eq!(online(&input.receive("NBIRTH/n", &payload(0, &[bd_seq(7)]))), json!({"g/n": true}));
         input.receive(topic, &payload(1, &[]));
         assert_eq!(online(&input.receive("NDATA/n", &payload(2, &[]))), expected);
+    }
+}
+
+#[test]
+fn unknown_node_takes_no_state() {
+    let mut input = ModelInput::default();
+    for topic in ["NDATA/n", "NDEATH/n", "DDEATH/n/d"] {
+        input.receive(topic, &payload(1, &[]));
+        assert!(input.state.is_empty());
+    }
+}
+
+#[test]
+fn deaths_and_births_within_a_millisecond_keep_their_order() {
+    let mut input = born();
+    for time in [NOW, NOW + 1] {
+        assert_eq!(input.receive("NDEATH/n", b"").reports[0].time, time);
+        let birth = input.receive("NBIRTH/n", &payload(0, &[named("a", 1, INT32, &[int(0)])]));
+        assert_eq!(bodies(&birth)[0]["time"], readings::time::format(time + 1));
     }
 }
