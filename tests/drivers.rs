@@ -7,6 +7,7 @@ mod disabled;
 mod failsafe;
 mod guide;
 mod javascript;
+mod lost_sources;
 mod modbus;
 mod modbus_mock;
 mod outages;

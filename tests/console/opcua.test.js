@@ -107,6 +107,10 @@ test("OPC UA", async (t) => {
     await visit(page, "#/inputs/line1/edit");
     await label("Security").selectOption("Basic256Sha256");
     await click("Save");
+    await see("give the secret again");
+    await label("Security").selectOption("");
+    await label("Seconds between samples").fill("0.5");
+    await click("Save");
     await seePage("line1");
     await click("Hydraulics");
     await see("181.5 <img src=x");
@@ -153,7 +157,8 @@ test("OPC UA", async (t) => {
   await t.test("a changed certificate is a warning, and needs a confirmation", async () => {
     // Trusting another certificate gives the same state, without the slow start of a second server.
     input("trust", "line1", "--withdraw");
-    input("update", "line1", "--settings", JSON.stringify({ trust: "AB".repeat(32) }));
+    const settings = JSON.stringify({ trust: "AB".repeat(32) });
+    input("update", "line1", "--settings", settings, "--driver-password-file", "password");
     await stateBecomes("certificate-changed");
     assert.match(gateway.run("input", "trust", "line1").stderr, /warning: the certificate has changed/);
     await visit(page, "#/inputs/line1");

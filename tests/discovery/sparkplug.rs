@@ -109,6 +109,9 @@ async fn each_message_is_read_with_its_own_birth_or_asks_for_one() {
     send(&mut node, "NBIRTH", 0, &[named("level", 1, 40)]).await;
     wait_for_level(&gateway, NODE, 40).await;
     assert_eq!(history(&gateway, "level").await, [10, 11, 20, 21, 30, 31, 40]);
+    wait_for_status(&gateway, "home", &json!({"dropped": {"decoder": 1}})).await;
+    let status = gateway.get("/tidegate/v1/status").await.text();
+    assert!(status.contains("decoded, 1 dropped"), "{status}");
 }
 
 #[tokio::test]
@@ -119,6 +122,8 @@ async fn failed_birth_or_a_disabled_input_ends_the_session() {
         wait_for_level(&gateway, NODE, 1).await;
         if disables {
             put_input(&gateway, "home", &input(&json!({"enabled": false}))).await.expect(200);
+            wait_for_device(&gateway, NODE, json!({"online": false, "values": {"level": {"quality": "unavailable"}}}))
+                .await;
             put_input(&gateway, "home", &input(&json!({"enabled": true}))).await.expect(200);
         } else {
             let historical = Metric { is_historical: true, ..named("level", 1, 2) };
@@ -170,20 +175,30 @@ async fn historical_values_only_enter_the_history() {
 }
 
 #[tokio::test]
-async fn rule_that_reads_online_follows_a_death() {
+async fn death_or_a_birth_without_the_metric_starts_the_safe_state() {
     let (gateway, mut node) = start("").await;
     node.subscribe("pump", 0).await;
     send(&mut node, "NBIRTH", 0, &[named("level", 1, 1)]).await;
     wait_for_level(&gateway, NODE, 1).await;
     let rule = json!({
-        "values": {"level": "plant/line/level", "up": "plant/line/online"}, "when": "up && level > 50",
+        "values": {"level": "plant/line/level"}, "when": "level > 50", "safe": "else",
         "then": [{"publish": "pump", "payload": "ON"}], "else": [{"publish": "pump", "payload": "OFF"}],
     });
     put_rule(&gateway, "pump", &rule).await.expect(201);
-    send(&mut node, "NDATA", 1, &[aliased(1, 60)]).await;
-    while node.receive().await.payload != b"ON" {}
-    send(&mut node, "NDEATH", 0, &[]).await;
-    assert_eq!(node.receive().await.payload, b"OFF");
+    for (kind, is_online) in [("NDEATH", false), ("NBIRTH", true)] {
+        send(&mut node, "NBIRTH", 0, &[named("level", 1, 60)]).await;
+        while node.receive().await.payload != b"ON" {}
+        send(&mut node, kind, 0, &[named("flow", 1, 1)]).await;
+        assert_eq!(node.receive().await.payload, b"OFF");
+        let level = json!({"value": 60, "quality": "unavailable"});
+        wait_for_device(&gateway, NODE, json!({"online": is_online, "values": {"level": level}})).await;
+    }
+
+    // When a node takes over its own connection, the broker publishes the last will just before the birth.
+    let mut packets = publication("spBv1.0/plant/NDEATH/line", 0, Vec::new()).to_bytes().unwrap();
+    packets.extend(publication("spBv1.0/plant/NBIRTH/line", 0, payload(0, &[named("flow", 1, 2)])).to_bytes().unwrap());
+    node.send_bytes(&packets).await;
+    wait_for_device(&gateway, NODE, json!({"online": true, "values": {"flow": {"value": 2, "quality": null}}})).await;
 }
 
 #[tokio::test]
@@ -264,6 +279,7 @@ async fn device_moves_between_brokers_only_with_an_approval() {
 
     // Without the broker, the node cannot answer a request.
     drop(broker);
-    wait_for_device(&gateway, "plant%2Ffar", json!({"online": false, "values": {"level": {"quality": "stale"}}})).await;
+    wait_for_device(&gateway, "plant%2Ffar", json!({"online": false, "values": {"level": {"quality": "unavailable"}}}))
+        .await;
     assert_notice(&gateway, "remote", "timeout:plant/far", "has not answered").await;
 }

@@ -44,6 +44,11 @@ async fn a_secret_and_a_key_stay_with_their_input() {
     put_input(&gateway, "copy", &input).await.expect_error(422, "no stored secret");
     let elsewhere = with_fields(input.clone(), &json!({"connect": "opc.tcp://127.0.0.1:4841"}));
     put_input(&gateway, "line1", &elsewhere).await.expect_error(422, "give the secret again");
+    for (setting, value) in [("trust", "ab".repeat(32)), ("security", "none".to_owned())] {
+        let mut changed = input.clone();
+        changed["driver"]["settings"][setting] = value.into();
+        put_input(&gateway, "line1", &changed).await.expect_error(422, "when `trust` or `security` changes");
+    }
     // So many nodes are exported as JSON text.
     let node =
         |index| json!({"name": format!("v{index}"), "node": format!("nsu=urn:plant:press;s=Hydraulics.V{index}")});

@@ -103,3 +103,21 @@ async fn commands_of_users_operations_and_rules_wait_for_the_equipment() {
     mock.set_reachable(true);
     expect_writes(&mock, &[4, 5]).await;
 }
+
+#[tokio::test]
+async fn started_write_is_not_recorded_as_withdrawn() {
+    let gateway = Gateway::start().await;
+    let mock = install_heater(&gateway, 60_000).await;
+    mock.on_response(|request, response| if request == response { Vec::new() } else { response });
+    let overtaken = set_limit(&gateway, 1).await;
+    expect_writes(&mock, &[1]).await;
+    let cancelled = set_limit(&gateway, 2).await;
+    let result = expect_result(&gateway, &overtaken, "unknown").await;
+    assert_eq!(result["reason"], "it was sent, but a newer command came before its confirmation");
+
+    mock.set_reachable(true);
+    expect_writes(&mock, &[1, 2]).await;
+    gateway.delete(&cancelled).await;
+    let result = expect_result(&gateway, &cancelled, "cancelled").await;
+    assert!(result["reason"].as_str().unwrap().ends_with("but it was already sent"), "{result}");
+}

@@ -85,8 +85,12 @@ async fn tahu_is_read_from_its_birth_to_its_death() {
     drop(tahu);
     for gateway in [&own, &other] {
         for device in [NODE, PRESS] {
-            wait_for_device(gateway, device, &json!({"online": false, "values": {"Births": {"quality": "stale"}}}))
-                .await;
+            wait_for_device(
+                gateway,
+                device,
+                &json!({"online": false, "values": {"Births": {"quality": "unavailable"}}}),
+            )
+            .await;
         }
     }
 }

@@ -38,8 +38,8 @@ function connectionStat({ isConnected, connections, restarts }) {
 /** @param {any} input */
 function counters({ status, quotaBytes }) {
   const [held, dropped] = [status.heldMessages, droppedMessages(status)];
-  const { fault: failed, quota: evicted, discarded, disabled } = status.dropped;
-  const reasons = Object.entries({ failed, evicted, discarded, "while disabled": disabled })
+  const { fault: failed, quota: evicted, discarded, disabled, decoder } = status.dropped;
+  const reasons = Object.entries({ failed, evicted, discarded, "while disabled": disabled, "by the decoder": decoder })
     .flatMap(([reason, total]) => (total > 0 ? `${number(total)} ${reason}` : []));
   return [
     status.driver && connectionStat(status.driver),

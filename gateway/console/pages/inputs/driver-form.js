@@ -145,7 +145,7 @@ function modbusUnit(model, settings, unit) {
 function opcuaFields(model, settings) {
   // The password is not bound to the model, which is part of the draft.
   const password = field("Password", passwordInput("driverPassword"),
-    settings.password && "Leave it blank to keep the current one, unless you change the address.");
+    settings.password && "Leave it blank to keep the current one, unless you change the address or the security.");
   return [
     fields(boundFields(model, settings, OPCUA)),
     fields(boundFields(model, settings, { user: { label: "User", example: "Anonymous" } }), password),

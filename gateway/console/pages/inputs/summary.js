@@ -10,7 +10,7 @@ export const justSaved = /** @type {Map<string, any>} */ (new Map());
 
 /** @param {any} status */
 export function droppedMessages({ dropped }) {
-  return dropped.fault + dropped.quota + dropped.discarded + (dropped.disabled ?? 0);
+  return dropped.fault + dropped.quota + dropped.discarded + (dropped.disabled ?? 0) + (dropped.decoder ?? 0);
 }
 
 /** @param {any} status */

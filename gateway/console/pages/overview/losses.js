@@ -16,7 +16,13 @@ const ORIGINS = {
   input: {
     title: "Input",
     address: ({ name = "" }) => path`#/inputs/${name}`,
-    reasons: { fault: "Decoding failed", quota: "The input was full", discarded: "Discarded by a user" },
+    reasons: {
+      fault: "Decoding failed",
+      quota: "The input was full",
+      discarded: "Discarded by a user",
+      disabled: "The input was disabled",
+      decoder: "Left out by the decoder",
+    },
   },
   topic: {
     title: "Queue",

@@ -17,12 +17,16 @@ use serde::{Deserialize, Serialize};
 use crate::json;
 use crate::json::{InvalidInput, JsonField, JsonFieldReader};
 
-/// The type of a measurement that only enters the history. It gives no current value, and rules do not see it.
-pub const HISTORICAL_TYPE: &str = "tidegate_Historical";
 /// The fields that the `window` processor adds to a series.
 const AGGREGATES: [&str; 3] = ["min", "max", "count"];
 /// The reference to the device, which is not a fragment.
 const SOURCE_FIELD: &str = "source";
+
+/// Whether a measurement of this type only enters the history. It gives no current value, and rules do not see it.
+#[must_use]
+pub fn is_historical(kind: &str) -> bool {
+    kind == "tidegate_Historical"
+}
 
 /// One value that a device has reported, of any type.
 #[derive(Clone, Copy, Debug, PartialEq)]

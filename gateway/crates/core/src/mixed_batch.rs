@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
-use tidegate_base::reading::HISTORICAL_TYPE;
+use tidegate_base::reading::is_historical;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -168,12 +168,13 @@ pub fn store_reaction<'a>(
 
 fn live_measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
     objects.iter().filter_map(|(device, object)| match object {
-        ParsedObject::Measurement(new) if *new.kind != *HISTORICAL_TYPE => Some((*device, new)),
+        ParsedObject::Measurement(new) if !is_historical(&new.kind) => Some((*device, new)),
         _ => None,
     })
 }
 
-fn reported<'a>(
+/// The values that become current, each with the id of its device.
+pub fn reported<'a>(
     objects: &'a [(u64, ParsedObject)],
     reports: &'a [(u64, DiscreteReport)],
 ) -> impl Iterator<Item = (u64, ReportedValues<'a>)> {

@@ -3,7 +3,7 @@
 //! Such a number makes its value unavailable. The measurement's other values stay as they are.
 
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{DiscreteValue, HISTORICAL_TYPE, NamedValue};
+use tidegate_base::reading::{DiscreteValue, NamedValue, is_historical};
 use tidegate_base::units::Conversion;
 
 use crate::App;
@@ -46,7 +46,7 @@ pub(crate) fn enforce(
             checked.push(reading);
             is_rejected
         });
-        if !unavailable.is_empty() && *measurement.kind != *HISTORICAL_TYPE {
+        if !unavailable.is_empty() && !is_historical(&measurement.kind) {
             reports.push((*device, DiscreteReport { time_ms, values: unavailable.into(), has_objects: true, arrival }));
         }
         let Remainder::Body(fields) = remainder else { return remainder == Remainder::Unchanged };

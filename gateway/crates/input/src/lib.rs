@@ -36,6 +36,7 @@ mod context;
 mod discovery;
 mod driver;
 mod handle;
+mod origins;
 mod queue;
 mod registry;
 pub mod sources;

@@ -1,7 +1,7 @@
 //! The inputs of all tenants: loads, creates, changes and deletes them, and connects them to their sources.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
 use hyper::StatusCode;
@@ -11,6 +11,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_broker::DurableSubscriber;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::PluginId;
 use tidegate_server::access::{AuthError, Principal};
@@ -20,12 +21,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::command::declarations::DeclarationRecorder;
+use super::command::link::site_queue::SiteDirectory;
 use super::command::served_devices::{Invalidation, ServedDevices};
 use super::context::InputContext;
 use super::discovery::budget::CatalogBudget;
 use super::discovery::declared_topics::TopicDeclarers;
 use super::discovery::shared::Discovery;
 use super::handle::Input;
+use super::origins::{ValueOrigins, grace_after_edit};
 use super::queue::budget::InputBudget;
 use super::queue::eviction::InputEvictor;
 use super::queue::{InputQueue, fallback};
@@ -45,7 +48,10 @@ struct SourceTask {
 pub struct Inputs {
     /// The parts of the gateway that all inputs use.
     pub context: Arc<InputContext>,
+    /// Routes the commands for the devices of sites. Set at startup.
+    pub sites: OnceLock<Arc<dyn SiteDirectory>>,
     pub(super) served: Arc<ServedDevices>,
+    origins: Arc<ValueOrigins>,
     budget: Arc<InputBudget>,
     catalog_budget: Arc<CatalogBudget>,
     declarers: Arc<TopicDeclarers>,
@@ -61,6 +67,7 @@ impl Inputs {
     /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
     pub fn start(context: InputContext) -> LocalBoxFuture<'static, anyhow::Result<Self>> {
         Box::pin(async move {
+            let context = Arc::new(context);
             let budget = Arc::new(InputBudget::new(&context.app.config));
             let inputs = Self {
                 evictor: Arc::new(InputEvictor::new(budget.clone())),
@@ -68,7 +75,9 @@ impl Inputs {
                 catalog_budget: Arc::new(CatalogBudget::new(context.app.config.limits.announcement_bytes)),
                 declarers: Arc::default(),
                 served: Arc::new(ServedDevices::load(&context.app.store).await?),
-                context: Arc::new(context),
+                origins: Arc::new(ValueOrigins::load(context.clone()).await?),
+                context,
+                sites: OnceLock::new(),
                 by_tenant: RwLock::default(),
                 source_tasks: Mutex::default(),
                 change_locks: KeyedLocks::new(),
@@ -90,8 +99,22 @@ impl Inputs {
             let eviction = async move { evictor.run(&writer).await };
             let eviction = inputs.context.stopping.clone().run_until_cancelled_owned(eviction);
             inputs.context.tasks.spawn(supervised("input eviction", eviction));
+            inputs.follow_origins();
             Ok(inputs)
         })
+    }
+
+    fn follow_origins(&self) {
+        let stored = self.list(None);
+        let origins = self.origins.clone();
+        origins.resume(&|id| stored.iter().find(|input| input.queue.id == id).map(|input| input.active()));
+        self.context.tasks.spawn(supervised("value origins", async move {
+            // Compiling a driver can take longer than the grace period.
+            for input in stored {
+                let _ = input.wait_until_loaded().await;
+            }
+            origins.run().await;
+        }));
     }
 
     /// Stops decoding. Messages that are not decoded yet are stored raw, and decoded at the next start.
@@ -166,6 +189,7 @@ impl Inputs {
             let mut values = vec![Value::Int(id.cast_signed()), source_position.map_or(Value::Null, Value::Text)];
             values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
             let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
+            audit::change("input", name, || (None, Some(input.active().spec.audit_view())));
             app.writer.commit_rows(vec![Statement { sql, values }]).await?;
             let _worker = input.worker.lock().await;
             self.activate(input.clone(), false);
@@ -223,7 +247,10 @@ impl Inputs {
         }
         let invalidation = invalidation_by(&before, &after);
         statements.extend(invalidation.map(|invalidation| invalidation.statement(queue.rows())));
+        let grace_ms = grace_after_edit(&before.spec, &after);
+        // A driver would restart by itself, but could still add messages with its old settings.
         let must_restart = is_other_source
+            || (keeps_driver && grace_ms.is_some())
             || resets_position
             || before.spec.topic != after.spec.topic
             || before.spec.enabled != after.spec.enabled;
@@ -233,6 +260,7 @@ impl Inputs {
         let subscription_guard = self.context.app.subscription_lock.lock().await;
         let stored = async {
             self.check_can_store(&queue.tenant, &after).await?;
+            audit::change("input", &queue.name, || (Some(before.spec.audit_view()), Some(after.spec.audit_view())));
             // A full store must not prevent the change that empties the input.
             Ok::<_, ApiError>(self.context.app.writer.commit_bookkeeping(statements).await?)
         };
@@ -246,6 +274,10 @@ impl Inputs {
             }
             input.set_active(after.clone());
             self.update_subscription(queue, before.spec.local_filter(), after.spec.local_filter());
+            if let Some(grace_ms) = grace_ms {
+                worker.first_current_seq = queue.inspect(|state| state.last_seq) + 1;
+                self.origins.on_edited(queue.id, grace_ms).await;
+            }
         }
         if must_restart {
             self.start_source(input);
@@ -276,11 +308,13 @@ impl Inputs {
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
         let _worker = input.lock_idle_worker().await;
         let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
+        audit::change("input", name, || (Some(input.active().spec.audit_view()), None));
         self.context.app.writer.delete_rows(vec![statement]).await?;
         self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
         // A serial port is then free for the next input.
         self.stop_source(input.queue.id).await;
         self.deactivate(&input);
+        self.origins.on_deleted(input.queue.id).await;
         Ok(true)
     }
 
@@ -332,8 +366,14 @@ impl Inputs {
         created_devices: u64,
     ) -> Result<Arc<Input>, StoreError> {
         let (context, active) = (self.context.clone(), Arc::new(active));
-        let worker =
-            InputWorker::load(context.clone(), queue.clone(), self.served.clone(), created_devices).await?.into();
+        let worker = InputWorker::load(
+            context.clone(),
+            queue.clone(),
+            self.served.clone(),
+            self.origins.clone(),
+            created_devices,
+        );
+        let worker = worker.await?.into();
         let input = Input {
             loaded: CancellationToken::new(),
             outbox: Arc::default(),

@@ -25,7 +25,7 @@ fn input_row(InputResponse { name, decoder, driver, status, definition, .. }: &I
         None => cell(&definition["topic"]),
     };
     let dropped = status.dropped.fault + status.dropped.quota + status.dropped.discarded;
-    let dropped = dropped + status.dropped.disabled.unwrap_or_default();
+    let dropped = dropped + status.dropped.disabled.unwrap_or_default() + status.dropped.decoder.unwrap_or_default();
     let plugin = driver.as_ref().or(decoder.as_ref()).map(|used| name_with_version(&used.plugin, used.version));
     vec![
         name.clone(),
@@ -140,6 +140,7 @@ fn counter_lines(status: &InputStatus) -> Vec<String> {
         format!("dropped.discarded: {}", status.dropped.discarded),
     ];
     lines.extend(status.dropped.disabled.map(|count| format!("dropped.disabled: {count}")));
+    lines.extend(status.dropped.decoder.map(|count| format!("dropped.decoder: {count}")));
     lines.push(format!("waitingMessages: {}", status.waiting_messages));
     lines.extend(status.behind_seconds.map(|seconds| format!("behindSeconds: {seconds}")));
     lines.push(format!("heldMessages: {}", status.held_messages));

@@ -68,7 +68,8 @@ export function nodesCard(target, canEdit, onChange) {
 
   /** @param {NodeSetting[]} chosen */
   async function remove(chosen) {
-    if (!await confirmAction(`Remove ${count(chosen.length, "node")}?`, "Stored readings stay.", "Remove")) return;
+    const consequence = "The values become unavailable, also for rules. Stored readings stay.";
+    if (!await confirmAction(`Remove ${count(chosen.length, "node")}?`, consequence, "Remove")) return;
     const keys = new Set(chosen.map(keyOf));
     await changeNodes(target, (nodes) => nodes.filter((node) => !keys.has(keyOf(node))));
     await onChange();

@@ -4,7 +4,7 @@ use std::{mem, slice};
 
 use bytes::Bytes;
 use tidegate_base::message::{Action, Message, Tenant};
-use tidegate_base::reading::HISTORICAL_TYPE;
+use tidegate_base::reading::is_historical;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
@@ -102,7 +102,7 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
 /// Shows the objects that have series to the value observer.
 fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
     let Some(observer) = app.observer() else { return Vec::new() };
-    let measurements = new.iter_mut().filter(|object| object.series_hash != 0 && *object.kind != *HISTORICAL_TYPE);
+    let measurements = new.iter_mut().filter(|object| object.series_hash != 0 && !is_historical(&object.kind));
     let mut reported = measurements.zip(0..).map(|(object, sequence)| {
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
         (object.source, ReportedValues::Measurement(object))

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::reading::HISTORICAL_TYPE;
+use tidegate_base::reading::is_historical;
 use tidegate_store::chunk::{ChunkRow, Position};
 use tidegate_store::{LongReads, Snapshot, StoreError};
 
@@ -163,7 +163,7 @@ impl ValueReader {
         self.rows_read += ROWS_PER_CHUNK;
         let mut rows = lookup::rebuild_by_id(snapshot, entry, &ids)?;
         // The summary does not name the live reading before a historical one.
-        if rows.iter().any(|row| *row.kind == *HISTORICAL_TYPE) {
+        if rows.iter().any(|row| is_historical(&row.kind)) {
             rows = entry.open(snapshot)?.and_then(|chunk| entry.intact(chunk.rows())).unwrap_or_default();
         }
         for row in rows {
@@ -174,7 +174,7 @@ impl ValueReader {
 
     fn apply(&mut self, search: &mut ValueSearch, source: u64, row: &ChunkRow) -> Result<(), StoreError> {
         self.rows_read += 1 + row.body.len() / BYTES_PER_ROW;
-        if *row.kind == *HISTORICAL_TYPE {
+        if is_historical(&row.kind) {
             return Ok(());
         }
         let json = MeasurementRef::from_chunk_row(source, row).json();

@@ -38,7 +38,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// It is stored with each message, so that one which waits through a restart can still be read.
+    /// The connection id is stored with each message, so that one which waits through a restart can still be read.
     pub(crate) fn connection_property(&self) -> RawProperty {
         RawProperty { name: "connectionId".to_owned(), value: self.connection_id.load(Ordering::Relaxed).to_string() }
     }

@@ -96,7 +96,12 @@ pub trait InputSource: SourceData {
 
     /// Whether the input fetches one payload at an interval. The gateway then decides whether its devices are online.
     fn is_polled(&self) -> bool {
-        false
+        self.poll_seconds().is_some()
+    }
+
+    /// That interval.
+    fn poll_seconds(&self) -> Option<u32> {
+        None
     }
 
     /// Whether the source belongs to the box and not to a tenant, so that only an operator may define the input.

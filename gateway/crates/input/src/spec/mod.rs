@@ -208,6 +208,12 @@ impl InputSpec {
         self.source.reads_own_broker().then_some(&self.topic)
     }
 
+    /// Whether the input notices when its source fails. See `origins/mod.rs`.
+    pub(super) fn monitors_source(&self) -> bool {
+        let has_sessions = self.discovery.is_some_and(DiscoveryFormat::has_sessions);
+        self.enabled && (has_sessions || self.source.has_driver() || self.source.is_polled())
+    }
+
     pub(super) fn rejects_when_full(&self) -> bool {
         self.on_full == InputOnFull::Reject
     }

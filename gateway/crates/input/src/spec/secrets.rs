@@ -12,6 +12,8 @@ use tidegate_engine::subscription_extension::PluginSettings;
 use super::InputSpec;
 
 const MAX_SECRET_BYTES: usize = 4_096;
+/// The settings with which a driver decides who receives its secrets, like the CA of an output.
+const PEER_SETTINGS: [&str; 2] = ["trust", "security"];
 
 /// Returns the settings with `***` for each of `names` that is set, and the JSON text of the replaced values.
 pub fn mask_settings<'a>(
@@ -75,7 +77,24 @@ impl InputSpec {
             let reason = "cannot keep its secret when the address or the plugin changes; give the secret again";
             return Err(InvalidInput::new(field, reason));
         }
+        if self.peer_settings() != previous.peer_settings() {
+            let reason = "cannot keep its secret when `trust` or `security` changes; give the secret again";
+            return Err(InvalidInput::new(field, reason));
+        }
         Ok(secret.clone())
+    }
+
+    /// A list, because a driver may take either of two fields with the same name.
+    fn peer_settings(&self) -> Vec<(String, Option<serde_json::Value>)> {
+        let mut found = Vec::new();
+        let _ = for_each_field(self.decoder.settings.as_str(), |name, raw| {
+            if PEER_SETTINGS.contains(&&*name) {
+                found.push((name.into_owned(), serde_json::from_str(raw).ok()));
+            }
+            Ok(())
+        });
+        found.sort_by(|left, right| left.0.cmp(&right.0));
+        found
     }
 }
 

@@ -14,11 +14,6 @@ impl FailedPolls {
         let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
     }
 
-    /// Starts an outage without waiting for further polls.
-    pub(crate) fn give_up(&self) {
-        self.0.fetch_max(UNAVAILABLE_AFTER, Ordering::Relaxed);
-    }
-
     pub(crate) fn reset(&self) {
         self.0.store(0, Ordering::Relaxed);
     }

@@ -24,6 +24,11 @@ const MAX_TOPIC_CHARS: usize = 256;
 /// The limit on [`NoticeState::users_that_chose_a_device`].
 const MAX_USERS: usize = 256;
 
+/// Whether the decoder has left out data that the sender expects to be stored.
+pub(crate) fn reports_dropped_data(outcome: &StatefulOutcome) -> bool {
+    outcome.notices.reported.iter().any(|notice| notice.subject.starts_with("dropped:"))
+}
+
 /// A notice with how often and where it occurred.
 #[derive(Clone)]
 pub struct InputNotice {

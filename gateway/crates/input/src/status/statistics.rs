@@ -27,6 +27,8 @@ pub struct InputStatistics {
     pub dropped_for_quota: u64,
     /// Messages at the gateway's own broker that the disabled input did not read.
     pub dropped_while_disabled: u64,
+    /// Decoded messages of which the decoder has left out some or all data.
+    pub dropped_by_decoder: u64,
     /// Held messages that a user deleted.
     pub discarded: u64,
     /// Messages that the full input did not accept, and polled ones that could not be stored.
@@ -63,6 +65,19 @@ pub struct InputStatistics {
     pub discovery: Option<DiscoveryCounts>,
     /// `None` unless the input has a driver.
     pub driver: Option<DriverStatus>,
+}
+
+impl InputStatistics {
+    /// The numbers of dropped messages, each with its reason.
+    pub fn dropped(&self) -> [(&'static str, u64); 5] {
+        [
+            ("fault", self.dropped_on_fault),
+            ("quota", self.dropped_for_quota),
+            ("discarded", self.discarded),
+            ("disabled", self.dropped_while_disabled),
+            ("decoder", self.dropped_by_decoder),
+        ]
+    }
 }
 
 /// A message that could not be decoded.

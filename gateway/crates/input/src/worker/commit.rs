@@ -21,10 +21,12 @@ use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
 use super::results::DecodedResults;
 use crate::command::served_devices::ServedDevices;
 use crate::context::InputContext;
+use crate::origins::ValueOrigins;
 use crate::queue::InputQueue;
 use crate::queue::handovers::{PendingHandover, reply_to_all};
 use crate::queue::ownership::Readiness;
 use crate::queue::state::QueueState;
+use crate::status::notices::reports_dropped_data;
 use crate::status::out_of_range;
 
 /// A batch whose rows are final.
@@ -38,6 +40,7 @@ pub(crate) struct BatchCommitter {
     pub(crate) context: Arc<InputContext>,
     pub(crate) queue: Arc<InputQueue>,
     pub(crate) served: Arc<ServedDevices>,
+    pub(crate) origins: Arc<ValueOrigins>,
     pub(crate) caller: Caller,
 }
 
@@ -64,6 +67,7 @@ impl BatchCommitter {
         self.when_ready(&seqs, |state, _| state.in_pipeline_since_ms = Some(app.clock.monotonic_ms())).await?;
         fault_points::async_point("input-decoded").await;
 
+        self.origins.add_to_session_ends(queue, &mut reports);
         queue.notices.check_retention(&objects, app, now_ms);
         // Without objects, stored messages only move or disappear, which must also work in a full store.
         change.effect = WriteEffect::Bookkeeping;
@@ -103,7 +107,11 @@ impl BatchCommitter {
         queue.notices.record_decoded(&outcomes, now_ms);
         queue.budget.value_writers.record(&queue.tenant, &queue.name, &outcomes, now_ms);
         out_of_range::record(app, &queue.tenant, &queue.notices, &stored.checked, now_ms);
-        queue.update_statistics(|statistics| statistics.sources_with_state = sources_with_state);
+        let incomplete = outcomes.iter().filter(|(_, outcome)| reports_dropped_data(outcome)).count();
+        queue.update_statistics(|statistics| {
+            statistics.sources_with_state = sources_with_state;
+            statistics.dropped_by_decoder += incomplete as u64;
+        });
         let sealed = sealed.expect("invariant: a committed change has its late rows");
         self.finish(sealed, stored.object_count as u64, now_ms);
         Ok(dispositions)

@@ -49,6 +49,7 @@ use super::command::served_devices::ServedDevices;
 use super::context::InputContext;
 use super::discovery::sessions::first_redefinition;
 use super::discovery::updater::CatalogUpdater;
+use super::origins::ValueOrigins;
 use super::queue::InputQueue;
 use super::queue::retries::{ReleasePass, RetrySchedule};
 use super::queue::rows::DELETE_HELD;
@@ -91,6 +92,8 @@ pub(super) struct InputWorker {
     retry_pass: Option<(ReleasePass, Instant)>,
     /// Whether the source key may have changed since the waiting messages were stored.
     must_identify_senders: bool,
+    /// Earlier messages may have values that the input no longer reads.
+    pub(super) first_current_seq: u64,
 }
 
 impl InputWorker {
@@ -98,11 +101,13 @@ impl InputWorker {
         context: Arc<InputContext>,
         queue: Arc<InputQueue>,
         served: Arc<ServedDevices>,
+        origins: Arc<ValueOrigins>,
         created_devices: u64,
     ) -> Result<Self, StoreError> {
         let config = &context.app.config;
         let caller = Caller::internal(&queue.tenant, &context.base_url);
-        let committer = Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), served, caller });
+        let committer =
+            Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), served, origins, caller });
         let states = StateTable::load(&context.app.store, queue.id).await?;
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
         Ok(Self {
@@ -119,6 +124,7 @@ impl InputWorker {
             retries: RetrySchedule::new(Duration::from_secs(config.plugins.retry_seconds)),
             retry_pass: None,
             must_identify_senders: true,
+            first_current_seq: 0,
             context,
             queue,
         })
@@ -159,9 +165,6 @@ impl InputWorker {
         if self.must_identify_senders {
             self.queue.identify_senders().await?;
             self.must_identify_senders = false;
-        }
-        if !active.spec.enabled {
-            self.queue.failed_polls.give_up();
         }
         if self.queue.failed_polls.is_report_due() && active.spec.source.is_polled() {
             self.report_failed_polls(active).await?;
@@ -449,6 +452,9 @@ impl InputWorker {
         };
         let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
         let reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
+        if active.spec.monitors_source() {
+            self.committer.origins.record(queue, self.first_current_seq, &objects, &reports);
+        }
         loop_detection::record_decoded(&self.context, queue, active, &outcomes, &objects);
         DeclarationRecorder { app, served: &self.committer.served, queue, active }.record_decoded(&outcomes);
         if let Some(update_times) = update_times {

@@ -53,7 +53,7 @@ impl UnstoredDecoder {
     }
 
     async fn show_pending(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &StateTable) {
-        let BatchCommitter { context, queue, served, .. } = input;
+        let BatchCommitter { context, queue, served, origins, .. } = input;
         let app = &context.app;
         self.pending.retain(|message| !queue.is_blocked(&queue.source_of(message)));
         let to_input = |message: &Arc<RawMessage>| {
@@ -111,6 +111,10 @@ impl UnstoredDecoder {
             sessions.record(&outcomes);
         }
         DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
+        if active.spec.monitors_source() {
+            origins.record(queue, 0, &objects, &reports);
+        }
+        origins.add_to_session_ends(queue, &mut reports);
         show_unstored(app, &queue.tenant, objects, reports).await;
     }
 }

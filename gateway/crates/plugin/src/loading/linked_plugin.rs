@@ -302,6 +302,12 @@ impl Plugin {
         self.imports().iter().any(|name| name.starts_with(&prefix))
     }
 
+    /// Whether it is JavaScript, and not a component.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        self.0.is_script()
+    }
+
     /// The fault of a placeholder, or `None` if the plugin can be called.
     pub(crate) fn load_fault(&self) -> Option<&PluginFault> {
         self.0.code.instance_pre().err()

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{HISTORICAL_TYPE, NamedDiscreteValues, StoredReadings};
+use tidegate_base::reading::{NamedDiscreteValues, StoredReadings, is_historical};
 
 use crate::ObjectRow;
 
@@ -96,7 +96,7 @@ impl ValueFeed {
 
 impl ObjectRow {
     pub(crate) fn has_live_values(&self) -> bool {
-        self.series != 0 && *self.kind != *HISTORICAL_TYPE
+        self.series != 0 && !is_historical(&self.kind)
     }
 }
 

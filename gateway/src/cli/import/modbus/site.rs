@@ -9,6 +9,8 @@ use super::map::{UniqueNames, UnitMap};
 
 /// It is invalid, so the gateway refuses it until the user has replaced it.
 const UNKNOWN_ADDRESS: &str = "tcp://HOST:PORT";
+/// An input's name has at most 64, and may need a number to be unique.
+const MAX_NAME_CHARS: usize = 58;
 
 /// A hub of Home Assistant, or an input of Telegraf.
 #[derive(Default)]
@@ -37,7 +39,8 @@ pub(super) fn lines(connections: &[Connection], folder: &Path) -> Vec<String> {
     let mut names = UniqueNames::default();
     let mut lines = Vec::new();
     for connection in connections.iter().filter(|connection| !connection.units.is_empty()) {
-        let name = names.create(&connection.name.replace(|char: char| !char.is_ascii(), ""));
+        let label: String = connection.name.chars().filter(char::is_ascii).take(MAX_NAME_CHARS).collect();
+        let name = names.create(&label);
         let address = connection.address.as_deref().filter(|address| !address.contains(['!', '$', '@']));
         lines.push(format!("[inputs.{}]", name.replace('_', "-")));
         lines.push(format!("connect = {}", quote(address.unwrap_or(UNKNOWN_ADDRESS))));

@@ -34,11 +34,7 @@ fn observe_input(input: &Input, statistics: &InputStatistics) {
     counter!("tidegate_input_messages_refused_total", &labels).absolute(statistics.refused);
     counter!("tidegate_input_objects_total", &labels).absolute(statistics.objects);
     counter!("tidegate_input_faults_total", &labels).absolute(statistics.faults);
-    for (reason, count) in [
-        ("fault", statistics.dropped_on_fault),
-        ("quota", statistics.dropped_for_quota),
-        ("discarded", statistics.discarded),
-    ] {
+    for (reason, count) in statistics.dropped() {
         let labels = [&labels[..], &[("reason", reason.to_owned())]].concat();
         counter!("tidegate_input_messages_dropped_total", &labels).absolute(count);
     }

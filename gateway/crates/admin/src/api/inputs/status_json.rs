@@ -80,6 +80,9 @@ pub struct DroppedMessages {
     /// Published to the gateway's own broker while the input was disabled. Absent if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<u64>,
+    /// Left out by the decoder, wholly or in part; its notices say why. Absent if there were none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoder: Option<u64>,
 }
 
 /// A message that could not be decoded.
@@ -225,6 +228,7 @@ impl InputStatus {
                 quota: statistics.dropped_for_quota,
                 discarded: statistics.discarded,
                 disabled: Some(statistics.dropped_while_disabled).filter(|count| *count > 0),
+                decoder: Some(statistics.dropped_by_decoder).filter(|count| *count > 0),
             },
             refused: statistics.refused,
             waiting_messages: statistics.waiting_messages,

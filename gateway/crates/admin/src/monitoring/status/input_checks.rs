@@ -41,8 +41,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         }
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;
-        dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
-        dropped += statistics.dropped_while_disabled;
+        dropped += statistics.dropped().iter().map(|(_, count)| count).sum::<u64>();
         refused += statistics.refused;
         set_aside += statistics.set_aside_messages;
     }

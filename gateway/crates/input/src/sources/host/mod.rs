@@ -44,8 +44,8 @@ impl InputSource for HostSpec {
         Some(PluginRef { plugin: "senml".to_owned(), ..PluginRef::default() })
     }
 
-    fn is_polled(&self) -> bool {
-        true
+    fn poll_seconds(&self) -> Option<u32> {
+        Some(self.seconds)
     }
 
     fn check_topic(&self, filter: &str) -> Result<(), &'static str> {

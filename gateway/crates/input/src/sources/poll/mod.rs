@@ -86,8 +86,8 @@ impl InputSource for PollSpec {
         Some(PluginRef { plugin: "json".to_owned(), ..PluginRef::default() })
     }
 
-    fn is_polled(&self) -> bool {
-        true
+    fn poll_seconds(&self) -> Option<u32> {
+        Some(self.seconds)
     }
 
     fn check_topic(&self, filter: &str) -> Result<(), &'static str> {
