@@ -45,8 +45,9 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
     let mut compressed_bytes = 0;
     for path in files() {
         let request = gateway.get(&format!("/console/{path}")).anonymous();
-        // The other modules are part of `app.js`. A browser cannot get them in a way that is not counted here.
-        if path.rsplit('.').next() == Some("js") && path != "app.js" {
+        // The other modules and style sheets are part of these. A browser cannot get them without being counted here.
+        let is_bundle = path == "app.js" || path == "app.css";
+        if matches!(path.rsplit('.').next(), Some("js" | "css")) && !is_bundle {
             request.await.expect(404);
             continue;
         }
@@ -73,8 +74,8 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         let mut content = String::new();
         GzDecoder::new(&*response.body).read_to_string(&mut content).unwrap();
         let source = fs::read_to_string(folder().join(&path)).unwrap();
-        // `tests/console/shell.test.js` compares the script with its sources.
-        assert!(path == "app.js" || content == source, "{path} differs from the embedded file");
+        // `tests/console/shell.test.js` compares the bundles with their sources.
+        assert!(is_bundle || content == source, "{path} differs from the embedded file");
         compressed_bytes += response.body.len();
     }
     assert!(compressed_bytes <= MAX_COMPRESSED_BYTES, "the console has {compressed_bytes} bytes compressed");

@@ -5,7 +5,7 @@ import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
 import { askForPassword, followOtherTabs, showLoginPage } from "./lib/login.js";
 import { missingRoleError } from "./lib/resources.js";
-import { SECTIONS, STYLED_MODULES } from "./lib/sections.js";
+import { SECTIONS } from "./lib/sections.js";
 import { currentLogin } from "./lib/session.js";
 import { createShell, isAllowed, restoreTheme } from "./lib/shell.js";
 import { button, card, emptyState, errorText, linkButton, pageHeader } from "./lib/ui.js";
@@ -14,30 +14,6 @@ import { button, card, emptyState, errorText, linkButton, pageHeader } from "./l
 
 const PROBE_MS = 2000;
 const RENEWAL_CHECK_MS = 30_000;
-
-/** A page's style sheet did not load. A reload retries it. */
-class LoadError extends Error {}
-
-/** @type {Map<string, Promise<unknown>>} */
-const styleSheets = new Map();
-
-/**
- * @param {string} name
- * @returns {Promise<{render: (page: Page) => Promise<void>}>}
- */
-async function loadModule(name) {
-  if (STYLED_MODULES.includes(name) && !styleSheets.has(name)) {
-    styleSheets.set(name, new Promise((onload, onerror) => {
-      document.head.append(h("link", { rel: "stylesheet", href: `pages/${name}.css`, onload, onerror }));
-    }));
-  }
-  try {
-    await styleSheets.get(name);
-  } catch (cause) {
-    throw new LoadError("The page's files could not be loaded from the gateway.", { cause });
-  }
-  return import(`./pages/${name}.js`);
-}
 
 function parseAddress() {
   const [, path, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
@@ -56,7 +32,9 @@ async function renderSection(page) {
   const section = SECTIONS.find(({ segment }) => segment === page.segments[0]);
   if (!section) throw new ApiError(404, "The console has no page at this address.");
   if (!isAllowed(section)) throw missingRoleError(section.roles);
-  await (await loadModule(section.module)).render(page);
+  /** @type {{render: (page: Page) => Promise<void>}} */
+  const { render } = await import(`./pages/${section.module}.js`);
+  await render(page);
 }
 
 /**
@@ -105,10 +83,9 @@ async function showPage(isNavigation) {
     await renderSection({ ...address, root, signal, reload });
   } catch (error) {
     if (signal.aborted) return;
-    if (!(error instanceof ApiError || error instanceof LoadError)) reportError(error);
-    retryPage = error instanceof LoadError ? () => location.reload() : reload;
+    if (!(error instanceof ApiError)) reportError(error);
+    retryPage = reload;
     fill(root, errorPage(error, retryPage));
-    if (error instanceof LoadError) void probe();
   }
   if (signal.aborted) return;
   if (!isNavigation) fill(shell.main, root);

@@ -72,6 +72,22 @@ test("the shell", async (t) => {
     }
   });
 
+  await t.test("bundling changes no style rule", async () => {
+    const read = (name) => fs.readFileSync(SOURCES + name, "utf8");
+    const imported = [...read("app.css").matchAll(/@import "(.*)"/g)].map(([, name]) => name);
+    const sheets = fs.readdirSync(SOURCES, { recursive: true }).filter((name) => name.endsWith(".css"));
+    assert.deepEqual(["app.css", ...imported].sort(), sheets.sort());
+    const rulesOf = (text) => page.evaluate((text) => {
+      const sheet = new CSSStyleSheet();
+      sheet.replaceSync(text);
+      // A value with a variable keeps the spaces of its source.
+      const normalize = (_, string, comma) => string ?? comma ?? " ";
+      return [...sheet.cssRules].map(({ cssText }) => cssText.replace(/("[^"]*")|(,)\s*|\s+/g, normalize));
+    }, text);
+    const served = await (await fetch(`${gateway.url}/console/app.css`)).text();
+    assert.deepEqual(await rulesOf(served), await rulesOf(imported.map(read).join("")));
+  });
+
   await t.test("the root leads to the login, which works by keyboard and keeps no password", async () => {
     await page.goto(gateway.url);
     await page.getByLabel("User").waitFor();
@@ -148,8 +164,8 @@ test("the shell", async (t) => {
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(),
-      ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Queues",
-        "Registrations", "NGSI-LD"]);
+      ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Sites",
+        "Queues", "Registrations", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();

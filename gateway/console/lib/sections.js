@@ -51,8 +51,10 @@ export const GROUPS = [
   ] },
   { title: "Operate", sections: [
     section("system", "System", "overview", [], { module: "overview" }),
+    section("sites", "Sites", "entity", ["TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"]),
     section("trace", "Trace a message", "trace", TRACE_ROLES),
     section("users", "Users", "user", ["USER_MANAGEMENT_ADMIN"]),
+    section("audit", "Audit log", "calendar", ["TIDEGATE_AUDIT_READ"]),
     section("settings", "Settings", "settings", ROLES[DESTINATIONS]),
   ] },
   // Users of ordinary devices need none of these pages.
@@ -67,6 +69,3 @@ export const GROUPS = [
 
 /** The link to the sessions is below the user's name, and not in the navigation. */
 export const SECTIONS = [...GROUPS.flatMap(({ sections }) => sections), section("sessions", "Sessions", "user", [])];
-
-/** The modules that have a style sheet of the same name. */
-export const STYLED_MODULES = ["charts", "devices", "explorer", "home", "overview", "rules", "trace", "workbench"];

@@ -8,6 +8,7 @@
 //!
 //! - Imports are named, and form no cycle. Exports are declarations of one function, class or constant. Both start at
 //!   the beginning of a line.
+//! - No statement relies on automatic semicolon insertion.
 //! - Only [`ENTRY`] has `import()` or a top-level `await`.
 //! - A template literal of several lines is a top-level constant, and its closing backtick starts a line.
 //!
@@ -108,7 +109,7 @@ fn compact(piece: &str) -> String {
     }
     let mut line = remove_spaces(&line);
     let may_end_in_comment = line.contains("//");
-    if !may_end_in_comment && line.trim_end().ends_with(['{', '(', '[', ',', ';']) {
+    if !may_end_in_comment && line.trim_end().ends_with(['{', '(', '[', ',', ';', '>', '&', '|', '=', '+', '?', '}']) {
         line.truncate(line.trim_end().len());
     }
     line
@@ -167,7 +168,7 @@ mod tests {
     fn imports_become_constants_and_exports_are_returned() {
         let source =
             "import {\n  a as b,\n} from \"../lib/a.js\";\nexport async function c() {}\nexport const D = 1;\n";
-        let body = "const{a:b,}=$import(1);async function c(){}\nconst D=1;";
+        let body = "const{a:b,}=$import(1);async function c(){}const D=1;";
         assert_eq!(function_body(source), format!("{body}return{{c,D}}"));
     }
 

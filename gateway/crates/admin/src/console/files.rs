@@ -9,6 +9,7 @@ macro_rules! embedded {
 }
 
 embedded! {
+    "app.css",
     "app.js",
     "index.html",
     "lib/api.js",
@@ -58,6 +59,7 @@ embedded! {
     "lib/ui.js",
     "lib/values.js",
     "logo.svg",
+    "pages/audit.js",
     "pages/bridges.js",
     "pages/charts.css",
     "pages/charts.js",
@@ -147,6 +149,7 @@ embedded! {
     "pages/rules/words.js",
     "pages/sessions.js",
     "pages/settings.js",
+    "pages/sites.js",
     "pages/streams.js",
     "pages/streams/form.js",
     "pages/streams/latest-values.js",

@@ -2,11 +2,12 @@
 //!
 //! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
 //!
-//! The modules are served as one script. A file is prepared at its first request, so an unused console costs no memory
-//! or startup time.
+//! The modules are served as one script, and the styles as one sheet. A file is prepared at its first request, so an
+//! unused console costs no memory or startup time.
 
 mod bundle;
 mod files;
+mod style_sheet;
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -50,6 +51,7 @@ const ALL_METHODS: MethodFilter = MethodFilter::GET
     .or(MethodFilter::TRACE);
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -69,6 +71,7 @@ impl PreparedFile {
     fn new(path: &str, source: &str) -> Self {
         let text = match path {
             ENTRY => bundle(FILES.iter().copied().filter(|(path, _)| content_type(path) == JAVASCRIPT)),
+            style_sheet::ENTRY => style_sheet::bundle(source, FILES),
             _ => source.to_owned(),
         };
         let content = text.as_bytes();
@@ -106,7 +109,7 @@ fn redirect(location: &'static str) -> Response {
 }
 
 async fn prepared_file(path: &str) -> Option<&'static PreparedFile> {
-    if content_type(path) == JAVASCRIPT && path != ENTRY {
+    if matches!(content_type(path), JAVASCRIPT | CSS) && !matches!(path, ENTRY | style_sheet::ENTRY) {
         return None;
     }
     let index = FILES.binary_search_by_key(&path, |(path, _)| path).ok()?;
@@ -146,7 +149,7 @@ fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => JAVASCRIPT,
-        Some("css") => "text/css; charset=utf-8",
+        Some("css") => CSS,
         Some("svg") => "image/svg+xml",
         _ => "application/octet-stream",
     }
