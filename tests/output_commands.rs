@@ -5,6 +5,7 @@
 mod held;
 mod own_queue;
 mod states;
+mod tags;
 
 use std::fs;
 use std::process::Output;

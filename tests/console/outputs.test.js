@@ -105,6 +105,23 @@ test("an output with its own queue", async (t) => {
     await expectDelivery(3);
   });
 
+  await t.test("has tags while its format can carry them", async () => {
+    async function edit(format, tags) {
+      await follow("Edit");
+      await label("Format").waitFor({ state: "attached" });
+      if (await label("Format").isHidden()) await unfold("More settings");
+      await label("Format").selectOption(format);
+      if (tags) await label("Tags").fill(tags);
+      await click("Save");
+      await seePage("hook");
+      return (await read()).push.tags;
+    }
+    assert.deepEqual(await edit("Plain values", "site: north: 1\nhall: 7"), { site: "north: 1", hall: "7" });
+    await see("hall: 7, site: north: 1");
+    assert.deepEqual(await edit("Plain values"), { site: "north: 1", hall: "7" });
+    assert.equal(await edit("Body, metadata in headers"), undefined);
+  });
+
   await t.test("gets a script in the workbench, and lists the messages that it holds", async () => {
     await follow("Open in the workbench");
     await page.getByRole("textbox", { name: "Script", exact: true }).fill(SCRIPT);

@@ -101,10 +101,10 @@ export function linesOf(text) {
 }
 
 /** @param {string} text HTTP headers, one per line. */
-export function parseHeaders(text) {
+export function parseHeaders(text, noun = "Header") {
   return Object.fromEntries(linesOf(text).map((line, index) => {
     const [, header, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
-    if (!header) throw new Error(`Header ${index + 1} must have the form "Name: value".`);
+    if (!header) throw new Error(`${noun} ${index + 1} must have the form "Name: value".`);
     return [header.trim(), value.trim()];
   }));
 }

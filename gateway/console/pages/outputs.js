@@ -3,7 +3,7 @@
 import { get, path, request } from "../lib/api.js";
 import { ON_FULL, outputState, stateBadge } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
-import { DATA_KINDS } from "../lib/devices.js";
+import { OUTPUT_DATA } from "../lib/devices.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
 import { deadLetterCard } from "../lib/held-messages.js";
@@ -20,7 +20,7 @@ import {
   badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
 } from "../lib/ui.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
-import { FIELDS, KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, valueOf } from "./outputs/kinds.js";
+import { FIELDS, KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, pairsAsText, valueOf } from "./outputs/kinds.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -76,7 +76,7 @@ function announcementCard(push) {
 function dataOf(output) {
   if (!hasQueue(output)) return "Current values";
   if (!output.ownsQueue) return ["Subscription ", link(`#${topicPath(output)}`, null, output.subscription)];
-  const kinds = output.apis.map((/** @type {string} */ api) => DATA_KINDS[api]);
+  const kinds = output.apis.map((/** @type {string} */ api) => OUTPUT_DATA[api]);
   return (output.includeStates ? [...kinds, STATES_LABEL] : kinds).join(", ");
 }
 
@@ -86,7 +86,7 @@ function dataOf(output) {
  * @returns {[string, string][]}
  */
 function factsOf(fields, object) {
-  return fields.filter(({ isShown }) => isShown).map((spec) => [spec.label, valueOf(spec, object)]);
+  return fields.filter(({ isShown }) => isShown).map((spec) => [spec.label, pairsAsText(valueOf(spec, object), ", ")]);
 }
 
 /** @param {Page} page */

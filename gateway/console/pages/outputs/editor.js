@@ -6,7 +6,7 @@ import {
 } from "../../lib/form.js";
 import { parseJsonField } from "../../lib/json.js";
 import { card } from "../../lib/ui.js";
-import { FIELDS, valueOf } from "./kinds.js";
+import { FIELDS, pairsAsText, valueOf } from "./kinds.js";
 
 /** @import { Field, Kind } from "./kinds.js" */
 
@@ -21,8 +21,7 @@ function createControl({ name, type, example }, value, required) {
     return select(name, type.map(([option, text]) => [JSON.stringify(option) ?? "", text]), JSON.stringify(value));
   }
   if (type === "text-area" || type === "secret-area") {
-    const text = name === "headers" ? Object.entries(value ?? {}).map((header) => header.join(": ")).join("\n") : value;
-    return textArea(name, text, { ...attributes, rows: 3, "data-secret": type === "secret-area" });
+    return textArea(name, pairsAsText(value, "\n"), { ...attributes, rows: 3, "data-secret": type === "secret-area" });
   }
   if (type === "lines") return textArea(name, value?.join("\n"), attributes);
   if (type === "json") return textArea(name, JSON.stringify(value, null, 2), { rows: value ? 12 : 2 });
@@ -46,6 +45,7 @@ export function parseValue({ name, label, type, scale }, text) {
   if (type === "lines") return linesOf(text);
   if (type === "json") return parseJsonField(`"${label}"`, text);
   if (name === "headers") return parseHeaders(text);
+  if (name === "tags") return parseHeaders(text, "Tag");
   return name === "uri" ? text.trim() : text;
 }
 

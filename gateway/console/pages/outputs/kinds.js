@@ -94,6 +94,16 @@ export const FIELDS = [
   { name: "contentType", label: "Content type", example: "text/csv", needs: hasOwnBody },
   { name: "headers", label: "Headers", type: "secret-area", example: "X-Api-Key: secret", hint: "One per line." },
   {
+    name: "tags",
+    label: "Tags",
+    type: "text-area",
+    isShown: true,
+    example: "site: north",
+    hint: "One per line. They are added to all data.",
+    // The form for InfluxDB has no choice of format.
+    needs: ({ format }) => format === undefined || format === '"values"',
+  },
+  {
     name: "batch.encoding",
     label: "Batches",
     type: [[undefined, "One message per request"], ["array", "JSON array"], ["lines", "One message per line"]],
@@ -103,7 +113,8 @@ export const FIELDS = [
   { name: "batch.maxDelayMs", label: "Batch delay in milliseconds", type: "number", needs: hasBatches },
   { name: "gzip", label: "Compress with gzip", type: YES_OR_NO },
   { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
-  { name: "setValues", label: "Let the cloud set values", type: [[undefined, "No"], [true, "Yes"]] },
+  { name: "heartbeatSeconds", label: "Seconds between heartbeats", type: "number", example: "60" },
+  { name: "setValues", label: "Let it set values", type: [[undefined, "No"], [true, "Yes"]] },
   { name: "devices", label: "Devices", type: "list", example: "All", hint: "Their IDs, separated by commas." },
   { name: "discoveryPrefix", label: "Discovery prefix", isShown: true, example: "homeassistant" },
   { name: "mqttVersion", label: "MQTT version", type: MQTT_VERSIONS },
@@ -132,7 +143,7 @@ const LIMITS = ["deadLetters", "maxPerSecond", "maxMessageBytes"];
 const CONNECTION = ["proxy.url", "proxy.user", "proxy.password", "tls.ca", "tls.certificate", "tls.key"];
 const BATCH = ["batch.maxMessages", "batch.maxBytes", "batch.maxDelayMs"];
 const HTTP = ["user", "password", ...BATCH, ...LIMITS, ...CONNECTION, "headers"];
-const QUEUE = ["format", "contentType", "retained", "maxInFlight", ...LIMITS];
+const QUEUE = ["format", "tags", "contentType", "retained", "maxInFlight", ...LIMITS];
 export const MQTT_CONNECTION = [
   "clientId", "user", "password", "mqttVersion", "keepAliveSeconds", "webSocket",
   "will.topic", "will.payload", "will.qos", "will.retained", "tls.alpn", ...CONNECTION,
@@ -160,7 +171,7 @@ export const KINDS = {
       format: { type: HEADER_FORMATS },
     },
     main: ["uri!", "batch.encoding", "headers"],
-    more: ["format", "contentType", "token", "gzip", ...HTTP],
+    more: ["format", "tags", "contentType", "token", "gzip", ...HTTP],
   },
   mqtt: {
     title: "MQTT broker",
@@ -205,7 +216,7 @@ export const KINDS = {
       ...(_token && { headers: { Authorization: `Token ${_token}` } }),
     }),
     main: ["uri!", "headers"],
-    more: ["gzip", ...HTTP],
+    more: ["tags", "gzip", ...HTTP],
   },
   ntfy: {
     ...TEMPLATE,
@@ -279,6 +290,16 @@ export const KINDS = {
     main: ["uri!", "user", "password", "gatewayId!"],
     more: ["setValues", "operationPollSeconds", ...HTTP],
   },
+  tidegate: {
+    title: "Central Tidegate",
+    description: "Forward devices and their data to a central gateway.",
+    icon: "device",
+    fields: { uri: { example: "https://example.com:8443" } },
+    apis: ["measurements", "events", "alarms"],
+    defaults: { format: "tidegate" },
+    main: ["uri!", "user", "password"],
+    more: ["setValues", "heartbeatSeconds", ...HTTP],
+  },
   stream: {
     title: "Stream",
     description: "Write to a stream on this gateway, for its MQTT clients.",
@@ -308,6 +329,15 @@ export function kindOf({ uri, format, sasKey }) {
   if (sasKey) return "azure";
   if (/^mqtts:\/\/[^/]*\.amazonaws\.com[:/]/i.test(uri)) return "aws";
   return /^(mqtt|stream|kafka)/i.exec(uri)?.[1].toLowerCase() ?? "http";
+}
+
+/**
+ * Formats headers or tags. Any other value is returned as it is.
+ * @param {any} value
+ * @param {string} separator
+ */
+export function pairsAsText(value, separator) {
+  return value instanceof Object ? Object.entries(value).map((pair) => pair.join(": ")).join(separator) : value;
 }
 
 /**

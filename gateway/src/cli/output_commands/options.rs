@@ -32,10 +32,14 @@ pub(super) struct OutputOptions {
     /// Content type of the formats raw and template
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
+    /// Add a constant tag in the formats influx and values, such as site=north; an empty TEXT removes it. Can be
+    /// repeated
+    #[arg(long = "tag", value_name = "NAME=TEXT")]
+    tags: Vec<String>,
     /// Name of this gateway in the Cumulocity tenant or in Home Assistant's topics
     #[arg(long, value_name = "ID")]
     gateway_id: Option<String>,
-    /// Whether Cumulocity or Home Assistant may set the values of devices (default for a new output: false)
+    /// Whether a central gateway, Cumulocity or Home Assistant may set values (default for a new output: false)
     #[arg(long, value_name = "BOOL")]
     set_values: Option<bool>,
     /// Maximum number of publications or requests per second
@@ -169,6 +173,14 @@ impl OutputOptions {
         ];
         for (path, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
             set_field(push, path, value);
+        }
+        for tag in &self.tags {
+            let (name, text) = tag.split_once('=').context("--tag needs NAME=TEXT, such as site=north")?;
+            merge(push, json!({"tags": {name: (!text.is_empty()).then_some(text)}}));
+        }
+        // A format without tags would refuse even an empty table.
+        if push["tags"] == json!({}) {
+            set_field(push, "tags", Value::Null);
         }
         for (name, variable) in &self.header_env {
             // The variable is not named, because the user may have passed the secret itself by mistake.

@@ -9,19 +9,33 @@ use tidegate_base::json::{InvalidInput, JsonFields, write_field, write_string_fi
 use tidegate_base::message::Action;
 use tidegate_base::reading::{MeasurementFragment, NamedValue};
 
+use super::tags::TagsField;
 use super::{Format, FormatConfig, RenderContext};
+use crate::audit::AUDIT;
 use crate::output::transport::{OutgoingMessage, TEST_API};
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, body_fields, plain_values};
 
+const AUDIT_FIELDS: [&str; 10] =
+    ["id", "user", "via", "from", "request", "action", "kind", "name", "changes", "omittedChanges"];
+
 /// `values` sends a JSON object with `device`, `time`, and the `values` and their `units` by name.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct ValuesFormat {}
+pub(super) struct ValuesConfig {
+    #[serde(flatten)]
+    tags: TagsField,
+}
 
-impl FormatConfig for ValuesFormat {
+struct ValuesFormat {
+    /// As a JSON object.
+    tags: Option<String>,
+}
+
+impl FormatConfig for ValuesConfig {
     const NAME: Option<&'static str> = Some("values");
 
     fn build(self, _target: &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput> {
-        Ok(Arc::new(self))
+        let tags = self.tags.validate()?;
+        Ok(Arc::new(ValuesFormat { tags: (!tags.is_empty()).then(|| serde_json::json!(tags).to_string()) }))
     }
 }
 
@@ -31,7 +45,7 @@ impl Format for ValuesFormat {
             return None;
         }
         let device = context.devices.external_id(&message);
-        let body = render_body(message.notification_path().api, &device, &message.body)?;
+        let body = render_body(message.notification_path().api, &device, self.tags.as_deref(), &message.body)?;
         Some(OutgoingMessage { body: body.into(), is_raw: true, ..message })
     }
 
@@ -41,13 +55,17 @@ impl Format for ValuesFormat {
 }
 
 /// Returns `None` for a message that has no values, and is neither an event nor an alarm.
-fn render_body(api: &str, device: &str, body: &[u8]) -> Option<String> {
+fn render_body(api: &str, device: &str, tags: Option<&str>, body: &[u8]) -> Option<String> {
     let body = body_fields(body)?;
     let mut fields = Vec::new();
     write_string_field("device", device, &mut fields);
+    if let Some(tags) = tags {
+        write_field("tags", tags, &mut fields);
+    }
     write_field("time", body.get("time").unwrap_or("null"), &mut fields);
     match api.strip_suffix("WithChildren").unwrap_or(api) {
         "measurements" | TEST_API | STATES => ValueFields::collect(&body)?.write(&mut fields),
+        AUDIT => write_field(AUDIT, &select(&body, &AUDIT_FIELDS), &mut fields),
         "events" => write_field("event", &select(&body, &["type", "text"]), &mut fields),
         "alarms" => write_field("alarm", &select(&body, &["type", "text", "severity", "status"]), &mut fields),
         _ => return None,
@@ -136,7 +154,7 @@ mod tests {
     use super::*;
 
     fn render(api: &str, body: &str) -> Option<String> {
-        render_body(api, "a\"b", body.as_bytes())
+        render_body(api, "a\"b", None, body.as_bytes())
     }
 
     #[test]

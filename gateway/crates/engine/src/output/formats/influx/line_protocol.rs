@@ -16,6 +16,7 @@ use tidegate_base::time::timestamps;
 use super::names::{self, ALARM_FIELDS, ALARMS, DEVICE_TAG, EVENT_FIELDS, EVENTS, PART_TAG, TYPE_TAG, VALUE_NAME_TAG};
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
+use crate::audit::AUDIT;
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, plain_values};
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
@@ -41,6 +42,7 @@ impl LineRenderer<'_> {
     pub(super) fn render(&self, body: &[u8]) -> Vec<u8> {
         let Ok(body) = JsonFields::parse(body, &BODY_LIMITS) else { return Vec::new() };
         let api = self.api.strip_suffix("WithChildren").unwrap_or(self.api);
+        let api = if api == AUDIT { "events" } else { api };
         let mut points = match api {
             "measurements" | "test" => measurement_points(&body),
             "events" => vec![(EVENTS.to_owned(), string_fields(&body, &EVENT_FIELDS))],
@@ -215,7 +217,7 @@ fn quote(text: &str) -> String {
 }
 
 /// Puts a backslash before `separators`.
-fn escape_name(name: &str, separators: &str) -> String {
+pub(super) fn escape_name(name: &str, separators: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
     for char in name.chars() {
         if separators.contains(char) {

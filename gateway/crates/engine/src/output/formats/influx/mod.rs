@@ -1,5 +1,6 @@
 //! The format `influx`.
 
+mod constant_tags;
 mod line_protocol;
 pub mod names;
 pub(crate) mod points;
@@ -14,8 +15,10 @@ use serde::Deserialize;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Action;
 
+use self::constant_tags::ConstantTags;
 use self::line_protocol::LineRenderer;
 use self::precision::Precision;
+use super::tags::TagsField;
 use super::{Format, FormatConfig, RenderContext, http_uri};
 use crate::output::kinds::http::batch::BatchEncoding;
 use crate::output::transport::OutgoingMessage;
@@ -23,7 +26,10 @@ use crate::output::transport::OutgoingMessage;
 /// `influx` writes InfluxDB's line protocol in compressed batches; `uri` needs the write path, such as
 /// `/api/v2/write?org=NAME&bucket=NAME`.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct InfluxConfig {}
+pub(super) struct InfluxConfig {
+    #[serde(flatten)]
+    tags: TagsField,
+}
 
 impl FormatConfig for InfluxConfig {
     const NAME: Option<&'static str> = Some("influx");
@@ -37,12 +43,23 @@ impl FormatConfig for InfluxConfig {
                 "must have InfluxDB's write path: /write?db=NAME for version 1, or /api/v2/write?org=NAME&bucket=NAME",
             ));
         }
-        Ok(Arc::new(InfluxFormat { precision: Precision::from_uri(&uri)? }))
+        let tags = ConstantTags::new(&self.tags.validate()?)?;
+        Ok(Arc::new(InfluxFormat { precision: Precision::from_uri(&uri)?, tags }))
     }
 }
 
 struct InfluxFormat {
     precision: Precision,
+    tags: ConstantTags,
+}
+
+impl InfluxFormat {
+    fn add_tags(&self, mut message: OutgoingMessage) -> OutgoingMessage {
+        if !self.tags.is_empty() {
+            message.body = self.tags.add_to(&message.body).into();
+        }
+        message
+    }
 }
 
 impl Format for InfluxFormat {
@@ -55,7 +72,7 @@ impl Format for InfluxFormat {
             if let Cow::Owned(converted) = self.precision.convert_lines(&message.body) {
                 message.body = converted.into();
             }
-            return Some(message);
+            return Some(self.add_tags(message));
         }
         let renderer = LineRenderer {
             precision: self.precision,
@@ -68,7 +85,7 @@ impl Format for InfluxFormat {
         if lines.is_empty() {
             return None;
         }
-        Some(OutgoingMessage { body: lines.into(), media_type: "text/plain".into(), ..message })
+        Some(self.add_tags(OutgoingMessage { body: lines.into(), media_type: "text/plain".into(), ..message }))
     }
 
     fn content_type(&self) -> Option<&str> {

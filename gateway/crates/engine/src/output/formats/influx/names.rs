@@ -34,6 +34,12 @@ const RESERVED_MEASUREMENTS: [&str; 2] = [EVENTS, ALARMS];
 /// InfluxDB's own columns, and our tags.
 const RESERVED_FIELDS: [&str; 6] = ["time", "_time", "_field", "_measurement", DEVICE_TAG, TYPE_TAG];
 
+/// Whether the gateway writes a tag or field of this name, whatever the devices call their values.
+pub(super) fn is_fixed_column(name: &str) -> bool {
+    let others = [VALUE_NAME_TAG, PART_TAG, state_field("true").0, state_field("null").0];
+    RESERVED_FIELDS.contains(&name) || ALARM_FIELDS.contains(&name) || others.contains(&name)
+}
+
 /// The measurement that has the values of a fragment.
 pub fn measurement_name(fragment: &str) -> Cow<'_, str> {
     let name = avoid_reserved(tag_value(fragment), &RESERVED_MEASUREMENTS);
