@@ -1,5 +1,8 @@
 //! The site file: `tidegate apply`, `tidegate export`, `tidegate serve --site` and `/tidegate/v1/site`.
 
+mod setup_hash;
+mod variables;
+
 use std::fs;
 
 use base64::Engine as _;

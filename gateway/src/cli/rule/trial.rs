@@ -29,6 +29,9 @@ pub(super) struct TrialArgs {
     /// Take the rule, and the time zone and location, from this site file instead of the gateway
     #[arg(long, value_name = "FILE")]
     site: Option<PathBuf>,
+    /// File (TOML) with the values for the site file's variables
+    #[arg(long, value_name = "FILE", requires = "site")]
+    variables: Option<PathBuf>,
     /// Take the values from this CSV file, with a header such as time,t, instead of the stored history
     #[arg(long, value_name = "FILE")]
     csv: Option<PathBuf>,
@@ -50,7 +53,7 @@ pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) ->
         to: args.to.clone(),
         ..NewRuleTrial::default()
     };
-    let site_file = args.site.as_deref().map(SiteFile::read).transpose()?;
+    let site_file = args.site.as_deref().map(|path| SiteFile::read(path, args.variables.as_deref())).transpose()?;
     if let Some(file) = &site_file {
         // The secrets of inputs and outputs need not be available.
         file.require_readable(&["site"])?;

@@ -18,6 +18,9 @@ use crate::cli::terminal::{eprint, print};
 pub(crate) struct ApplyArgs {
     /// The site file (TOML); docs/reference/site-file.md describes it
     file: PathBuf,
+    /// File (TOML) with this site's values for the site file's variables
+    #[arg(long, value_name = "FILE")]
+    variables: Option<PathBuf>,
     /// Only check the file and show what would change
     #[arg(long)]
     dry_run: bool,
@@ -35,8 +38,11 @@ pub(crate) struct ApplyArgs {
 ///
 /// # Errors
 /// Fails if the file has errors, or if the gateway is unreachable or refuses the request.
-pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
-    let file = SiteFile::read(&file)?;
+pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
+    let file = SiteFile::read(&file, variables.as_deref())?;
+    if file.lacks_variables() {
+        return Err(file.report_errors(Vec::new()));
+    }
     // A failed `tidegate export > site.toml` leaves such a file.
     anyhow::ensure!(
         !prune || file.has_errors() || file.site != serde_json::json!({}),

@@ -2,6 +2,9 @@
 //! converts between that JSON and the TOML file with the files and environment variables that it refers to.
 
 pub(super) mod apply;
+mod converter;
 pub(super) mod export;
 pub(super) mod reader;
+mod syntax;
 mod toml_terms;
+pub(super) mod variables;

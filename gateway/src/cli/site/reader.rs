@@ -2,95 +2,111 @@
 //!
 //! Errors never quote the file, because any line may contain a secret.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Number, Value};
+use serde_json::Value;
 use tidegate_admin::site::toml_writer::format_key;
-use tidegate_admin::site::{FieldError, PLUGIN_CONTENT, can_be_reference};
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
+use tidegate_admin::site::{FieldError, PLUGIN_CONTENT};
+use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::toml_terms::in_toml_terms;
-use crate::cli::secrets::{read_text_with_lf, read_variable};
+use super::converter::{Converter, Findings};
+use super::syntax::{LineIndex, TomlFile};
+use super::toml_terms::{in_toml_terms, variable_hint};
+use super::variables::SECTION;
+use super::variables::declarations::{Declarations, Environment};
+use crate::cli::secrets::read_variable;
 use crate::cli::terminal::eprint;
 
 /// The default of `limits.bulk_bytes`.
 const MAX_SITE_BYTES: u64 = 16 << 20;
-/// The total size of the plugins, files and variables that a site file refers to. It is the default of
-/// `plugins.tenant_bytes`.
-const MAX_INCLUDED_BYTES: usize = 64 << 20;
-/// Stands in for a value that could not be read, so that the gateway can still check the rest.
-const UNRESOLVED: &str = "unresolved";
 /// Hiding a shorter value in a message would only garble the words that contain it.
 const MIN_HIDDEN_BYTES: usize = 4;
 
 /// A site file with valid TOML syntax.
 pub(in crate::cli) struct SiteFile {
-    /// The path as the user gave it.
-    name: String,
-    text: String,
-    /// The site, with all references resolved.
+    source: TomlFile,
+    /// The site, with all variables and references resolved.
     pub(in crate::cli) site: Value,
-    /// The values that could not be read or converted.
-    errors: Vec<FieldError>,
-    /// The values of the references.
-    secrets: Vec<String>,
+    findings: Findings,
 }
 
+/// The errors of a site file, which have been printed.
+#[derive(Debug)]
+pub(in crate::cli) struct InvalidSite {
+    name: String,
+    pub(in crate::cli) lines: Vec<String>,
+}
+
+impl fmt::Display for InvalidSite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = self.lines.len();
+        write!(f, "{} has {count} error{}; nothing was changed", self.name, if count == 1 { "" } else { "s" })
+    }
+}
+
+impl std::error::Error for InvalidSite {}
+
 impl SiteFile {
-    /// Reads the file and everything that it refers to.
+    /// Reads the file, the file with the `values` of its variables, and everything that it refers to.
     ///
     /// # Errors
-    /// Fails if the file is unreadable or is not TOML, after printing the syntax errors. For the other errors, see
-    /// [`Self::has_errors`].
-    pub(in crate::cli) fn read(file: &Path) -> anyhow::Result<Self> {
-        let name = file.display().to_string();
-        let text = read_text(file, MAX_SITE_BYTES).with_context(|| format!("cannot read {name}"))?;
-        let text = text.replace("\r\n", "\n");
+    /// Fails if a file is unreadable or is not TOML, or if `values` has an error, after printing the errors. For the
+    /// other errors, see [`Self::has_errors`].
+    pub(in crate::cli) fn read(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
+        let source = TomlFile::read(file, MAX_SITE_BYTES)?;
+        let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose()?;
+        let name = values
+            .as_ref()
+            .map_or_else(|| source.name.clone(), |values| format!("{} with {}", source.name, values.name));
         let directory = file.parent().unwrap_or(Path::new(""));
-        Self::parse(&name, text, directory, &read_variable).map_err(|lines| print_errors(&name, &lines))
+        Self::parse(source, values.as_ref(), directory, &read_variable).map_err(|lines| print_errors(name, lines))
     }
 
-    fn parse(
-        name: &str,
-        text: String,
+    pub(super) fn parse(
+        source: TomlFile,
+        values: Option<&TomlFile>,
         directory: &Path,
-        variable: &dyn Fn(&str) -> Option<String>,
+        environment: Environment<'_>,
     ) -> Result<Self, Vec<String>> {
-        let (document, syntax_errors) = DeTable::parse_recoverable(&text);
-        if !syntax_errors.is_empty() {
-            return Err(syntax_error_lines(name, &text, &syntax_errors));
-        }
-        let mut converter = Converter {
-            text: &text,
-            directory,
-            variable,
-            path: Vec::new(),
-            remaining_bytes: MAX_INCLUDED_BYTES,
-            errors: Vec::new(),
-            secrets: Vec::new(),
+        let mut document = source.parse()?;
+        let mut errors = Vec::new();
+        let mut declarations =
+            document.remove(SECTION).map(|table| Declarations::parse(&source.text, &table, &mut errors));
+        let value_errors = match (&mut declarations, values) {
+            (Some(declarations), Some(values)) => declarations.assign(values, &values.parse()?),
+            (None, Some(values)) => {
+                vec![format!("{}:1: has no [variables] for the values in {}", source.name, values.name)]
+            }
+            (_, None) => Vec::new(),
         };
-        let site = Value::Object(converter.convert_table(document.get_ref()));
-        let Converter { errors, secrets, .. } = converter;
+        let variables = declarations.map(|declarations| declarations.into_variables(environment, &mut errors));
+        let (site, mut findings) =
+            Converter::new(&source.text, directory, environment, variables).convert_site(&document);
+        findings.errors.extend(errors);
         drop(document);
-        Ok(Self { name: name.to_owned(), text, site, errors, secrets })
+        let file = Self { source, site, findings };
+        if value_errors.is_empty() { Ok(file) } else { Err([value_errors, file.error_lines(Vec::new())].concat()) }
     }
 
     /// Whether a value could not be read. The site must then not be applied.
     pub(in crate::cli) fn has_errors(&self) -> bool {
-        !self.errors.is_empty()
+        !self.findings.errors.is_empty()
+    }
+
+    /// Whether a variable could not be substituted. Checking the rest of the site would then give false errors.
+    pub(super) fn lacks_variables(&self) -> bool {
+        !self.findings.unsubstituted.is_empty()
     }
 
     /// Fails, after printing the errors, if a value in the table at `path` could not be read.
     pub(in crate::cli) fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
-        let is_inside = |error: &FieldError| error.path.iter().take(path.len()).eq(path);
-        if self.errors.iter().any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
+        let mut failed = self.findings.errors.iter().map(|error| &error.path).chain(&self.findings.unsubstituted);
+        let is_inside = |failed: &Vec<String>| failed.iter().take(path.len()).eq(path);
+        if failed.any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
     }
 
     /// Describes the gateway's warnings about a file without errors.
@@ -103,98 +119,61 @@ impl SiteFile {
 
     /// Prints the file's own errors and those that the gateway found, and returns the error that ends the command.
     pub(in crate::cli) fn report_errors(&self, gateway_errors: Vec<FieldError>) -> anyhow::Error {
-        print_errors(&self.name, &self.error_lines(gateway_errors))
+        print_errors(self.source.name.clone(), self.error_lines(gateway_errors))
     }
 
-    fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
+    pub(super) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
+        let Findings { errors, secrets, written_keys, .. } = &self.findings;
         for error in &mut gateway_errors {
             if let [.., field] = &mut error.path[..]
                 && field == PLUGIN_CONTENT
             {
                 "file".clone_into(field);
             }
-            for secret in self.secrets.iter().filter(|secret| secret.len() >= MIN_HIDDEN_BYTES) {
+            for secret in secrets.iter().filter(|secret| secret.len() >= MIN_HIDDEN_BYTES) {
                 error.message = error.message.replace(secret, "***");
             }
         }
         // What the gateway says about a stand-in value is of no use.
-        gateway_errors.retain(|error| !self.errors.iter().any(|own| own.path.starts_with(&error.path)));
-        let (document, _) = DeTable::parse_recoverable(&self.text);
+        gateway_errors.retain(|error| !errors.iter().any(|own| own.path.starts_with(&error.path)));
+        let (document, _) = DeTable::parse_recoverable(&self.source.text);
+        let has_variables = document.get_ref().contains_key(SECTION);
         let root = Spanned::new(0..0, DeValue::Table(document.into_inner()));
-        let line_index = LineIndex::new(&self.text);
+        let line_index = LineIndex::new(&self.source.text);
         let describe = |FieldError { path, message }: &FieldError| {
-            let (offset, field, value) = locate(&root, path);
-            let message = in_toml_terms(path, value, message);
+            let (offset, field, value) = locate(&root, path, written_keys);
+            let message = in_toml_terms(path, value, message) + variable_hint(value, message, has_variables);
             let (line, separator) = (line_index.line_of(offset), if field.is_empty() { "" } else { ": " });
-            (line, format!("{}:{line}: {field}{separator}{message}", self.name))
+            (line, format!("{}:{line}: {field}{separator}{message}", self.source.name))
         };
-        let mut lines: Vec<_> = self.errors.iter().chain(&gateway_errors).map(describe).collect();
+        let mut lines: Vec<_> = errors.iter().chain(&gateway_errors).map(describe).collect();
         lines.sort_by_key(|(line, _)| *line);
         lines.into_iter().map(|(_, text)| text).collect()
     }
 }
 
-fn print_errors(name: &str, lines: &[String]) -> anyhow::Error {
-    for line in lines {
+fn print_errors(name: String, lines: Vec<String>) -> anyhow::Error {
+    for line in &lines {
         eprint(line);
     }
-    let count = if lines.len() == 1 { "1 error".to_owned() } else { format!("{} errors", lines.len()) };
-    anyhow!("{name} has {count}; nothing was changed")
-}
-
-/// Describes the first error of each line. The parser's later errors in a line follow from the first.
-fn syntax_error_lines(name: &str, text: &str, errors: &[toml::de::Error]) -> Vec<String> {
-    let line_index = LineIndex::new(text);
-    let mut errors: Vec<_> =
-        errors.iter().map(|error| (line_index.line_of(error.span().map_or(0, |span| span.start)), error)).collect();
-    errors.sort_by_key(|(line, _)| *line);
-    errors.dedup_by_key(|(line, _)| *line);
-    let source_lines: Vec<_> = text.split('\n').collect();
-    let describe = |(line, error): (usize, &toml::de::Error)| {
-        format!("{name}:{line}: {}{}", error.message(), syntax_hint(source_lines[line - 1], error.message()))
-    };
-    errors.into_iter().map(describe).collect()
-}
-
-/// Names the causes that are hard to see in an editor, or that the parser's message does not explain.
-fn syntax_hint(line: &str, message: &str) -> &'static str {
-    if line.starts_with("```") {
-        "; remove this Markdown fence"
-    } else if line.contains(['“', '”', '„', '‘', '’']) {
-        "; this line has typographic quotation marks: use \" or '"
-    } else if line.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}']) {
-        "; this line has a non-breaking or invisible space: retype it"
-    } else if line.contains('\\') && (message.contains("escape") || message.contains("unicode")) {
-        "; put text with backslashes in single quotes"
-    } else {
-        ""
-    }
-}
-
-/// The offsets of a text's line feeds.
-struct LineIndex(Vec<usize>);
-
-impl LineIndex {
-    fn new(text: &str) -> Self {
-        Self(text.match_indices('\n').map(|(offset, _)| offset).collect())
-    }
-
-    fn line_of(&self, offset: usize) -> usize {
-        self.0.partition_point(|&line_feed| line_feed < offset) + 1
-    }
+    InvalidSite { name, lines }.into()
 }
 
 /// Returns the offset of the value at `path`, or else of the nearest value that encloses it, the path as text,
 /// and the value.
-fn locate<'a, 't>(root: &'a Spanned<DeValue<'t>>, path: &[String]) -> (usize, String, Option<&'a DeValue<'t>>) {
+fn locate<'a, 't>(
+    root: &'a Spanned<DeValue<'t>>,
+    path: &[String],
+    written_keys: &BTreeMap<Vec<String>, String>,
+) -> (usize, String, Option<&'a DeValue<'t>>) {
     let (mut value, mut offset, mut field) = (Some(root), 0, String::new());
-    for segment in path {
+    for (depth, segment) in path.iter().enumerate() {
         let parent = value.map(Spanned::get_ref);
         if let (Some(DeValue::Array(items)), Ok(index)) = (parent, segment.parse::<usize>()) {
             value = items.get(index);
             field.push_str(&format!("[{index}]"));
         } else {
-            value = parent.and_then(|parent| parent.get(segment));
+            value = parent.and_then(|parent| parent.get(written_keys.get(&path[..=depth]).unwrap_or(segment)));
             field.push_str(if field.is_empty() { "" } else { "." });
             field.push_str(&format_key(segment));
         }
@@ -203,179 +182,21 @@ fn locate<'a, 't>(root: &'a Spanned<DeValue<'t>>, path: &[String]) -> (usize, St
     (offset, field, value.map(Spanned::get_ref))
 }
 
-/// Converts TOML to JSON, and reads what it refers to.
-struct Converter<'a> {
-    text: &'a str,
-    /// The site file's directory, where relative paths start.
-    directory: &'a Path,
-    variable: &'a dyn Fn(&str) -> Option<String>,
-    /// The path of the value that is being converted.
-    path: Vec<String>,
-    remaining_bytes: usize,
-    errors: Vec<FieldError>,
-    secrets: Vec<String>,
-}
-
-impl Converter<'_> {
-    fn convert_table(&mut self, table: &DeTable<'_>) -> Map<String, Value> {
-        let is_plugin = matches!(&self.path[..], [section, _] if section == "plugins");
-        let (mut fields, errors_before) = (Map::new(), self.errors.len());
-        for (key, value) in table {
-            let key: &str = key.get_ref();
-            fields.insert(key.to_owned(), self.convert_at(key, value));
-        }
-        if matches!(&self.path[..], [section, _, field] if section == "inputs" && field == "driver")
-            && let Err(message) = self.include_driver_secrets(&mut fields)
-        {
-            self.errors.push(FieldError { path: self.path.clone(), message });
-        }
-        // The path of the file may itself be a reference that could not be resolved.
-        if is_plugin
-            && self.errors.len() == errors_before
-            && let Err(message) = self.include_plugin(&mut fields)
-        {
-            self.errors.push(FieldError { path: [&self.path[..], &["file".to_owned()]].concat(), message });
-        }
-        fields
-    }
-
-    fn convert_at(&mut self, segment: &str, value: &Spanned<DeValue<'_>>) -> Value {
-        self.path.push(segment.to_owned());
-        let converted = self.convert(value).unwrap_or_else(|message| {
-            self.errors.push(FieldError { path: self.path.clone(), message });
-            UNRESOLVED.into()
-        });
-        self.path.pop();
-        converted
-    }
-
-    fn convert(&mut self, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
-        Ok(match value.get_ref() {
-            DeValue::String(text) => Value::String(text.to_string()),
-            DeValue::Boolean(flag) => Value::Bool(*flag),
-            // JSON has no dates.
-            DeValue::Datetime(_) => self.text[value.span()].into(),
-            DeValue::Integer(integer) => {
-                let number = i128::from_str_radix(integer.as_str(), integer.radix()).ok().and_then(Number::from_i128);
-                Value::Number(number.ok_or("the number exceeds 64 bits; put it in quotes or in settingsJson")?)
-            }
-            DeValue::Float(float) => {
-                let number = float.as_str().parse().ok().and_then(Number::from_f64);
-                Value::Number(number.ok_or("must be a finite number")?)
-            }
-            DeValue::Array(items) => {
-                let items = items.iter().enumerate();
-                items.map(|(index, item)| self.convert_at(&index.to_string(), item)).collect()
-            }
-            DeValue::Table(table) => {
-                if let Some(file) = self.driver_file(table) {
-                    let text = self.read_file(file, |path| read_spreadsheet_text(path, MAX_FILE_BYTES))?;
-                    self.reserve(text.len())?;
-                    return Ok(text.into());
-                }
-                let may_be_reference = table.len() == 1 && can_be_reference(&self.path);
-                let argument = |key: &str| table.get(key).filter(|_| may_be_reference)?.get_ref().as_str();
-                match (argument("env"), argument("file")) {
-                    (Some(name), _) => self.include_secret(self.read_variable(name)?)?,
-                    (_, Some(file)) => self.include_secret(self.read_file(file, read_text_with_lf)?)?,
-                    (None, None) => Value::Object(self.convert_table(table)),
-                }
-            }
-        })
-    }
-
-    /// The path in a `{ file = "PATH" }` among a driver's settings, such as that of a register map.
-    fn driver_file<'t>(&self, table: &'t DeTable<'_>) -> Option<&'t str> {
-        let [section, _, field, settings, _, ..] = &self.path[..] else { return None };
-        let is_reference = [section, field, settings] == ["inputs", "driver", "settings"] && table.len() == 1;
-        table.get("file").filter(|_| is_reference)?.get_ref().as_str()
-    }
-
-    /// Puts the variables that a driver's settings refer to into its `secrets`. Only the gateway knows which settings
-    /// are secrets, and for any other, `{ env = "NAME" }` is an ordinary table. A missing variable is ignored here; the
-    /// gateway reports it if the setting is a secret.
-    fn include_driver_secrets(&mut self, driver: &mut Map<String, Value>) -> Result<(), String> {
-        let mut found = Map::new();
-        for (name, value) in driver.get("settings").and_then(Value::as_object).into_iter().flatten() {
-            if value.as_object().is_some_and(|table| table.len() == 1)
-                && let Some(Ok(secret)) = value["env"].as_str().map(|variable| self.read_variable(variable))
-            {
-                found.insert(name.clone(), self.include_secret(secret)?);
-            }
-        }
-        if !found.is_empty()
-            && let Value::Object(secrets) = driver.entry("secrets").or_insert_with(|| Map::new().into())
-        {
-            secrets.extend(found);
-        }
-        Ok(())
-    }
-
-    fn read_variable(&self, name: &str) -> Result<String, String> {
-        // Other text is not quoted, because it may be the secret itself.
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-            return Err("env must be the name of an environment variable, of letters, digits and _".to_owned());
-        }
-        (self.variable)(name).ok_or_else(|| format!("the environment variable {name} is not set, or is empty"))
-    }
-
-    fn read_file(&self, file: &str, read: fn(&Path) -> io::Result<String>) -> Result<String, String> {
-        if file.contains('\n') {
-            return Err("file must be the path of a file, not its content".to_owned());
-        }
-        let file = self.directory.join(file);
-        let text = read(&file).map_err(|error| describe_read_error(&file, &error))?;
-        match text.strip_suffix('\n').unwrap_or(&text) {
-            "" => Err(format!("{} is empty", file.display())),
-            text => Ok(text.to_owned()),
-        }
-    }
-
-    fn include_secret(&mut self, secret: String) -> Result<Value, String> {
-        self.reserve(secret.len())?;
-        self.secrets.push(secret.clone());
-        Ok(secret.into())
-    }
-
-    /// Adds the content of a plugin's file, and replaces its path by its name. The gateway reports a missing `file`.
-    fn include_plugin(&mut self, fields: &mut Map<String, Value>) -> Result<(), String> {
-        let Some(Value::String(path)) = fields.get_mut("file") else { return Ok(()) };
-        let (file, mut content) = (self.directory.join(&*path), Vec::new());
-        *path = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        File::open(&file)
-            .and_then(|opened| opened.take(self.remaining_bytes as u64 + 1).read_to_end(&mut content))
-            .map_err(|error| describe_read_error(&file, &error))?;
-        self.reserve(content.len())?;
-        fields.insert(PLUGIN_CONTENT.to_owned(), STANDARD.encode(content).into());
-        Ok(())
-    }
-
-    fn reserve(&mut self, bytes: usize) -> Result<(), String> {
-        self.remaining_bytes = self.remaining_bytes.checked_sub(bytes).ok_or_else(|| {
-            format!("the plugins and files of the site are larger than {} MiB in total", MAX_INCLUDED_BYTES >> 20)
-        })?;
-        Ok(())
-    }
-}
-
-fn describe_read_error(file: &Path, error: &io::Error) -> String {
-    let hint = if file.to_string_lossy().contains('\\') { "; separate folders with /" } else { "" };
-    format!("cannot read {}: {error}{hint}", file.display())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use std::fs;
+    use std::fs::{self, File};
 
-    use serde_json::json;
+    use serde_json::{Map, json};
     use tidegate_admin::site::toml_writer::format_site;
 
     use super::*;
+    use crate::cli::site::converter::MAX_INCLUDED_BYTES;
 
     fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
-        SiteFile::parse("site.toml", text.to_owned(), directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))
+        let source = TomlFile { name: "site.toml".to_owned(), text: text.to_owned() };
+        SiteFile::parse(source, None, directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))
     }
 
     fn parse(text: &str) -> SiteFile {
@@ -422,7 +243,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for bytes in [text.into(), windows.into_bytes(), utf16] {
             fs::write(&file, bytes).unwrap();
-            let will = SiteFile::read(file.path()).unwrap().site["outputs"]["up"]["will"].take();
+            let will = SiteFile::read(file.path(), None).unwrap().site["outputs"]["up"]["will"].take();
             assert_eq!(will, json!({"payload": "ä\nb", "topic": "c\nd"}));
         }
     }
@@ -490,7 +311,7 @@ site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
         let directory = tempfile::tempdir().unwrap();
         let large = directory.path().join("large");
         File::create(&large).unwrap().set_len(MAX_INCLUDED_BYTES as u64 + 1).unwrap();
-        assert!(format!("{:#}", SiteFile::read(&large).err().unwrap()).ends_with("larger than 16 MiB"));
+        assert!(format!("{:#}", SiteFile::read(&large, None).err().unwrap()).ends_with("larger than 16 MiB"));
         let file = parse_in(directory.path(), "plugins.a.file = 'large'\noutputs.a.user.file = 'large'").unwrap();
         let lines = file.error_lines(Vec::new());
         assert!(lines[0].ends_with("larger than 64 MiB in total") && lines[1].ends_with("than 1 MiB"), "{lines:?}");
@@ -498,7 +319,7 @@ site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
 
     #[test]
     fn an_export_reads_back_as_the_same_site() {
-        let texts = ["", "a\"b", "'\\\"", "\"\"\"\n'''\\\r\n\n \u{7f}\u{1b}\u{202e}\t\"", "\nä😀\\"];
+        let texts = ["", "${a} $${b}", "a\"b", "'\\\"", "\"\"\"\n'''\\\r\n\n \u{7f}\u{1b}\u{202e}\t\"", "\nä😀\\"];
         let keys: Map<_, _> = texts.iter().map(|text| ((*text).to_owned(), json!(text))).collect();
         let settings = [
             json!({"big": i64::MAX, "small": i64::MIN}),

@@ -33,6 +33,17 @@ pub(super) fn in_toml_terms(path: &[String], value: Option<&DeValue<'_>>, messag
     message + hint
 }
 
+/// Explains an error about a `value` that has, or seems to have, a variable.
+pub(super) fn variable_hint(value: Option<&DeValue<'_>>, message: &str, has_variables: bool) -> &'static str {
+    match value.and_then(DeValue::as_str) {
+        Some(text) if text.contains("${") && !has_variables => "; only a file with a table [variables] has variables",
+        Some(text) if text.starts_with("${") && message.ends_with("must be a string") => {
+            "; ${NAME:string} gives a variable as a string"
+        }
+        _ => "",
+    }
+}
+
 /// Removes serde's `at line 1 column 7`, which is a position in the JSON.
 fn without_position(message: &str) -> &str {
     match message.rsplit_once(" at line 1 column ") {

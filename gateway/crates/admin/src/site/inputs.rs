@@ -56,6 +56,9 @@ pub(super) async fn plan(
             if let Some((_, instance)) = catalog.check_ref(planner, world, decoder).await? {
                 command_topics = instance.command_topics().to_vec();
                 secret_names = instance.secret_settings().to_vec();
+            } else {
+                // The driver's error is reported, and its secrets are unknown.
+                secret_names.extend(secrets.keys().cloned());
             }
         } else if let Some(active) = existing.as_ref().map(|input| input.active())
             && spec.as_ref().is_some_and(|spec| spec.reads_elsewhere(&active.spec))
@@ -66,6 +69,12 @@ pub(super) async fn plan(
         spec.decoder = named.unwrap_or(spec.decoder);
         if let Some(driver) = decoder.as_ref().filter(|_| world == World::Driver) {
             spec.decoder = driver.named.clone();
+            // The driver would get the asterisks in place of the text.
+            let settings: Value = serde_json::from_str(spec.decoder.settings.as_str()).unwrap_or_default();
+            for name in secrets.keys().filter(|name| settings[name] == "***" && !secret_names.contains(name)) {
+                let field = path.join("driver").join("settings").join(name);
+                planner.errors.add(&field, "cannot take a secret, because the driver does not declare it as one");
+            }
             spec.secrets = secrets;
             if let Err(error) = spec.separate_secrets(&secret_names, None) {
                 planner.errors.add_invalid(&path, error);

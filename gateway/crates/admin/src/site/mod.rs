@@ -47,14 +47,16 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::Actor;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
 use self::apply::ApplyOptions;
 pub use self::document::ItemKind;
+pub(crate) use self::export::setup_hash;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{FieldError, SiteErrors};
-pub use self::references::can_be_reference;
+pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteReport, UndescribedItem};
 use crate::AdminState;
 
@@ -78,7 +80,8 @@ pub fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> BoxFuture<'_, Res
         let tenant = Tenant::from(DEFAULT_TENANT);
         let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
         caller.principal.roles = Roles::all_for_tenant(&tenant);
-        apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
+        let applying = apply::apply(app, &caller, site, ApplyOptions::default());
+        app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteError::Invalid(errors),
             DocumentError::Failed(error) => SiteError::Failed(error.to_string()),
         })

@@ -138,10 +138,18 @@ pub(super) fn prune(planner: &mut Planner<'_>, catalog: &PluginCatalog) {
     }
 }
 
+/// What stands for a plugin's file in an export.
+#[derive(Clone, Copy)]
+pub(super) enum PluginForm {
+    Content,
+    Digest,
+}
+
 /// Exports the versions that inputs, rules and subscriptions use, or else the latest one.
 pub(super) async fn export(
     app: &AdminState,
     caller: &Caller,
+    form: PluginForm,
 ) -> Result<(Vec<(String, Fields)>, PluginLabels), ApiError> {
     let tenant = &caller.principal.tenant;
     let mut refs: Vec<_> =
@@ -169,7 +177,10 @@ pub(super) async fn export(
             for same in versions.iter().filter(|other| other.digest == row.digest) {
                 labels.0.insert((name.clone(), same.version), label.clone());
             }
-            let fields = render(&label, row, &app.registry.body(tenant, row).await?);
+            let fields = match form {
+                PluginForm::Content => render(&label, row, &app.registry.body(tenant, row).await?),
+                PluginForm::Digest => into_fields(json!({"digest": row.digest, "world": row.world.name()})),
+            };
             items.push((label, fields));
         }
     }

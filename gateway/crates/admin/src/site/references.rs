@@ -20,7 +20,7 @@ pub fn can_be_reference(path: &[String]) -> bool {
 
 /// Settings are free-form, and the API shows them. A table in them is therefore never replaced by a secret. Those of a
 /// driver travel in `driver.secrets`.
-fn is_in_plugin_settings(path: &[&str]) -> bool {
+pub fn is_in_plugin_settings(path: &[&str]) -> bool {
     matches!(
         path,
         ["inputs", _, "decoder" | "driver", "settings", ..]

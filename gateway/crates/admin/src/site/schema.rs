@@ -147,17 +147,21 @@ fn adapt_fields(keywords: &mut Map<String, Value>) {
 /// Lets `{ env = "NAME" }` and `{ file = "PATH" }` stand for any string.
 fn allow_text_references(schema: &mut Value) {
     if schema["type"] == "string" || schema["enum"][0].is_string() || schema["oneOf"][0]["const"].is_string() {
-        let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
-        *schema = json!({"anyOf": [schema.take(), {"$ref": "#/definitions/textReference"}]});
-        if let Some(description) = description {
-            schema["description"] = description;
-        }
-        return;
+        return add_alternative(schema, "textReference");
     }
     match schema {
         Value::Object(entries) => entries.values_mut().for_each(allow_text_references),
         Value::Array(alternatives) => alternatives.iter_mut().for_each(allow_text_references),
         _ => {}
+    }
+}
+
+/// Makes a field also accept one of the `definitions`. Its description stays where editors show it.
+pub fn add_alternative(schema: &mut Value, definition: &str) {
+    let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
+    *schema = json!({"anyOf": [schema.take(), {"$ref": format!("#/definitions/{definition}")}]});
+    if let Some(description) = description {
+        schema["description"] = description;
     }
 }
 

@@ -1,4 +1,4 @@
-//! `[site]`: the time zone, the location, and whether problems raise alarms.
+//! `[site]`: the name, the time zone, the location, and whether problems raise alarms.
 
 use serde_json::json;
 use tidegate_base::message::Tenant;

@@ -89,7 +89,7 @@ pub fn format_site(site: &Value) -> anyhow::Result<String> {
             }
         } else if section == "site" || section == "retention" {
             let mut block = format!("[{section}]\n");
-            push_fields("", as_object(content)?, &["timeZone"], &mut block);
+            push_fields("", as_object(content)?, &["name", "timeZone"], &mut block);
             blocks.push(block);
         } else {
             push_section(&format_key(section), content, &mut blocks)?;

@@ -17,6 +17,10 @@ const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(extend("x-suggest" = true))]
 pub struct SiteSettings {
+    /// The name of the site, such as `north`. In a site file with `[variables]`, `${site.name}` stands for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 80))]
+    pub name: Option<String>,
     /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_zone: Option<String>,
@@ -49,8 +53,11 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// Fails for an unknown time zone, and for coordinates that are incomplete or out of range.
+    /// Fails for an invalid name, an unknown time zone, and coordinates that are incomplete or out of range.
     pub fn new(settings: &SiteSettings) -> Result<Self, InvalidInput> {
+        if settings.name.as_deref().is_some_and(|name| name.trim() != name || name.contains(char::is_control)) {
+            return Err(InvalidInput::new("name", "must have no control characters, and no spaces at its ends"));
+        }
         let zone = settings.time_zone.as_deref().map(time_zones::find).transpose();
         let zone = zone.map_err(|reason| InvalidInput::new("timeZone", reason))?;
         let location = match (settings.latitude, settings.longitude) {

@@ -7,7 +7,7 @@ fn calendar(zone: &str, latitude: f64, longitude: f64) -> Calendar {
         time_zone: Some(zone.into()),
         latitude: Some(latitude),
         longitude: Some(longitude),
-        problem_alarms: None,
+        ..SiteSettings::default()
     })
     .unwrap()
 }

@@ -84,7 +84,7 @@ fn new_engine() -> RuleEngine {
         time_zone: Some("Europe/Berlin".into()),
         latitude: Some(52.52),
         longitude: Some(13.4),
-        problem_alarms: None,
+        ..SiteSettings::default()
     };
     RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS)
 }
