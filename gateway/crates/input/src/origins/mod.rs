@@ -33,7 +33,7 @@ use crate::queue::InputQueue;
 use crate::spec::{ActiveInput, InputSpec};
 
 const GRACE_MS: i64 = 30_000;
-/// As many as may fail before an outage.
+/// The number of polls that may fail before an outage is reported.
 const GRACE_POLLS: i64 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DEVICES_PER_COMMIT: usize = 32;
@@ -150,7 +150,7 @@ impl ValueOrigins {
             return;
         }
         let table = self.table.lock();
-        // Only to each device's last one, or a burst of short messages could fill the memory.
+        // Add them only to each device's last report, or a burst of short messages could fill the memory.
         let mut done = BTreeSet::new();
         for (device, report) in reports.iter_mut().rev().filter(|(_, report)| report.is_offline_report()) {
             if done.insert(*device) {
