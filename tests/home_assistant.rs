@@ -146,6 +146,7 @@ async fn meter_is_announced_set_and_withdrawn_at_the_own_broker() {
     home.client.publish("tidegate/box/spare/limit/set", 1, "3").await;
     home.client.publish(command_topic, 1, "450.0").await;
     home.expect("tidegate/box/meter/limit", "450").await;
+    assert_eq!(crate::audit::summaries(&gateway, "action=command").await, ["ha output command device meter"]);
     wait_for_ignored(&gateway, 3.0).await;
     assert_eq!(written(&mock), [450]);
     home.client.retain(command_topic, "").await;

@@ -6,8 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 20] = [
     "base",
+    "ca",
     "store",
     "plugin",
     "client",
@@ -17,7 +18,9 @@ const CRATES: [&str; 17] = [
     "core",
     "input",
     "rules",
+    "audit",
     "homeassistant",
+    "fleet",
     "cumulocity",
     "dsh",
     "ngsi",

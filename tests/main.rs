@@ -13,6 +13,7 @@ macro_rules! repository_root {
 
 mod api_clients;
 mod api_discovery;
+mod audit;
 mod authentication;
 mod availability;
 mod backlog;
@@ -59,6 +60,7 @@ mod json_trees;
 mod kafka;
 mod layout;
 mod limits;
+mod link;
 mod listen_command;
 mod live_stream;
 mod local_plugin_commands;
@@ -103,6 +105,7 @@ mod rules;
 mod script_trials;
 mod shared_consumers;
 mod site_file;
+mod sites;
 mod slow_clients;
 mod small_machines;
 mod smartrest;

@@ -15,11 +15,12 @@ const DECLARED: &str = "declared-s3cret-0123";
 const EMBEDDED: &str = "embedded-s3cret-0123";
 /// Marks a secret in the settings of a plugin. The plugin can write it to the log.
 const SETTING: &str = "setting-s3cret-0123";
-const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n[plugins]\nquarantine_faults = 1";
+pub(crate) const CONFIG: &str =
+    "[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n[plugins]\nquarantine_faults = 1";
 const OUTPUTS: &str = "/tidegate/v1/consumers";
 const READER_ROLES: &str = "ROLE_TIDEGATE_CONFIG_READ,ROLE_TIDEGATE_METRICS_READ,ROLE_TENANT_STATISTICS_READ,\
     ROLE_INVENTORY_READ,ROLE_IDENTITY_READ,ROLE_MEASUREMENT_READ,ROLE_EVENT_READ,ROLE_ALARM_READ,\
-    ROLE_DEVICE_CONTROL_READ";
+    ROLE_DEVICE_CONTROL_READ,ROLE_TIDEGATE_AUDIT_READ";
 
 /// Creates inputs that fail with a secret in the error.
 async fn create_inputs(gateway: &Gateway, url: &str, broker: &str) {
@@ -185,6 +186,8 @@ async fn a_reader_finds_no_secret_in_any_response_and_the_log_has_none() {
         ("/tidegate/v1/inputs/poll", "/status/connectionError", &hidden_reason),
         ("/tidegate/v1/inputs/decoder", "/decoder/plugin", &json!("decoder")),
         ("/tidegate/v1/bridges/bridge", "/out", &json!(["far/#"])),
+        ("/tidegate/v1/audit", "/hasMore", &json!(false)),
+        ("/tidegate/v1/audit?name=proxied", "/entries/0/action", &json!("create")),
         ("/tidegate/v1/rules/rule", "/values/url", &json!("hall/t")),
         (&output(0), "/push/uri", &host),
         (&output(0), "/subscriber", &json!("chat")),

@@ -86,4 +86,7 @@ async fn uplink_sets_values_only_after_opting_in_and_reports_the_result() {
     let newest = text(&gateway.get(&format!("{FAN}/commands")).await.json()["commands"][0]["id"]);
     let cancelled = expect_result(gateway, &format!("{FAN}/commands/{newest}"), "cancelled").await;
     assert_eq!(cancelled["by"], json!({"uplink": "edge/box1"}));
+    let commands = crate::audit::entries(gateway, "action=command").await;
+    assert_eq!(commands.len(), 2);
+    assert_eq!([&commands[0]["via"], &commands[0]["from"]], [&json!("output"), &opted_in["subscriber"]]);
 }

@@ -69,4 +69,6 @@ async fn person_can_switch_on_a_full_store() {
     fan.receive_until("POWER ON").await;
     fan.0.publish("stat/fan/RESULT", 0, r#"{"POWER":"ON"}"#).await;
     expect_result(&gateway, &power, "confirmed").await;
+    let newest = crate::audit::entries(&gateway, "action=command").await.remove(0);
+    assert_eq!(newest["changes"], json!([{"field": "POWER", "new": true}]), "the audit log has its own reserve");
 }

@@ -104,7 +104,7 @@ test("the shell", async (t) => {
   });
 
   await t.test("every page opens, with documented routes only", async () => {
-    assert.equal(await pageLinks(page).count(), 19);
+    assert.equal(await pageLinks(page).count(), 21);
     const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
     assert.deepEqual(folded, ["Subscriptions", "Registrations", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
@@ -165,7 +165,7 @@ test("the shell", async (t) => {
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(),
       ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Sites",
-        "Queues", "Registrations", "NGSI-LD"]);
+        "Audit log", "Queues", "Registrations", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();

@@ -72,5 +72,8 @@ export const DATA_KINDS = /** @type {Record<string, string>} */ ({
   managedobjects: "Device changes",
 });
 
+/** @type {Record<string, string>} */
+export const OUTPUT_DATA = { ...DATA_KINDS, audit: "Audit log" };
+
 /** @type {Record<string, import("./ui.js").Tone>} The most severe is first. */
 export const SEVERITIES = { CRITICAL: "bad", MAJOR: "bad", MINOR: "warning", WARNING: "info" };

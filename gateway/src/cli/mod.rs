@@ -1,8 +1,10 @@
 //! The `tidegate` command line.
 
 mod api_client_commands;
+mod audit;
 mod backup_check_recover;
 mod bridge;
+mod ca;
 mod chart;
 pub(crate) mod client;
 mod compact;
@@ -29,6 +31,7 @@ mod secrets;
 mod serve;
 mod session_commands;
 mod site;
+mod site_commands;
 mod subscription_commands;
 pub(crate) mod terminal;
 mod topic_commands;
@@ -43,8 +46,10 @@ use futures_util::future::LocalBoxFuture;
 use tidegate_plugin::loading::compiler;
 
 use self::api_client_commands::ApiClientArgs;
+use self::audit::AuditArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
 use self::bridge::BridgeArgs;
+use self::ca::CaArgs;
 use self::chart::ChartArgs;
 use self::compact::CompactArgs;
 use self::context_commands::ContextArgs;
@@ -67,6 +72,7 @@ use self::serve::ServeArgs;
 use self::session_commands::SessionArgs;
 use self::site::apply::ApplyArgs;
 use self::site::export::ExportArgs;
+use self::site_commands::SiteArgs;
 use self::subscription_commands::SubscriptionsArgs;
 use self::terminal::{StdoutClosed, eprint};
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
@@ -102,6 +108,8 @@ enum Command {
     User(UserArgs),
     /// List and end the sessions of browsers that stay logged in to the console
     Session(SessionArgs),
+    /// Show who changed the setup, deleted data or sent commands, newest first
+    Audit(AuditArgs),
     /// Add, remove and list tenants
     Tenant(TenantArgs),
     /// Manage the MQTT broker's clients, sessions and permissions, and list retained messages
@@ -124,6 +132,8 @@ enum Command {
     Export(ExportArgs),
     /// Print the JSON Schema of the site file, for completion in editors
     Schema,
+    /// Enrol, list and revoke the sites of a central gateway
+    Site(SiteArgs),
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
     /// Copy streams and Messaging API clients to another gateway
@@ -132,6 +142,8 @@ enum Command {
     Context(ContextArgs),
     /// Show the health of a running gateway; exits with 1 if something needs attention
     Status(StatusArgs),
+    /// Print the certificate of the gateway's local CA, for clients to trust; needs no login
+    Ca(CaArgs),
     /// Show or set whether problems and offline devices raise alarms
     ProblemAlarms(ProblemAlarmsArgs),
     /// List topics and change their settings
@@ -184,6 +196,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::History(args)) => run(history::run(args)),
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Session(args)) => run(session_commands::run(args)),
+        Some(Command::Audit(args)) => run(audit::run(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::Bridge(args)) => run(bridge::run(args)),
@@ -196,11 +209,13 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
-        Some(Command::Schema) => terminal::print_text(&format!("{:#}", tidegate_admin::site::schema::schema())),
+        Some(Command::Schema) => terminal::print_text(&format!("{:#}", site::variables::schema::site_schema())),
+        Some(Command::Site(args)) => run(site_commands::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),
         Some(Command::Status(args)) => run(print_status::run(args)),
+        Some(Command::Ca(args)) => run(ca::run(args)),
         Some(Command::ProblemAlarms(args)) => run(problem_alarms::run(args)),
         Some(Command::Topics(args)) => run(topic_commands::run_topics(args)),
         Some(Command::Subscriptions(args)) => run(subscription_commands::run_subscriptions(args)),

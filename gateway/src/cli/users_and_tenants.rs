@@ -17,6 +17,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::environment;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
+use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_server::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use tidegate_server::http::request::encode_path_segment;
@@ -201,7 +202,7 @@ pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
         }
         OpenTarget::Directory(directory) => {
             let tenant = Tenant::from(args.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
-            let change = prepare_user_change(&directory, &tenant, &args.command).await;
+            let change = directory.audited(&tenant, prepare_user_change(&directory, &tenant, &args.command)).await;
             directory.commit_and_close(change).await
         }
     }
@@ -215,7 +216,8 @@ pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
     match args.target.open().await? {
         OpenTarget::Gateway(client, _) => run_tenant_via_rest(&client, &args.command).await,
         OpenTarget::Directory(directory) => {
-            let change = prepare_tenant_change(&directory, &args.command).await;
+            let preparing = prepare_tenant_change(&directory, &args.command);
+            let change = directory.audited(&DEFAULT_TENANT.into(), preparing).await;
             directory.commit_and_close(change).await
         }
     }
@@ -416,6 +418,7 @@ impl TargetArgs {
 pub(super) struct OfflineStore {
     pub(super) store: Store,
     pub(super) config: Config,
+    data_dir: PathBuf,
     _lock: File,
 }
 
@@ -427,11 +430,26 @@ impl OfflineStore {
         if let Some(loss) = &store.data_loss {
             super::terminal::eprint(&format!("tidegate: {loss}"));
         }
-        Ok(Self { store, config, _lock: lock })
+        Ok(Self { store, config, data_dir: data_dir.to_owned(), _lock: lock })
     }
 
     fn users<'a>(&'a self, tenant: &'a Tenant) -> UserTable<'a> {
         UserTable { store: &self.store.readers, tenant, limit: self.config.limits.users_per_tenant }
+    }
+
+    /// Adds the audit entries to a change, in the name of the system's user.
+    async fn audited(
+        &self,
+        tenant: &Tenant,
+        preparing: impl Future<Output = anyhow::Result<PendingChange>>,
+    ) -> anyhow::Result<PendingChange> {
+        let uid = nix::unistd::getuid();
+        let account = || nix::unistd::User::from_uid(uid).ok().flatten().map_or(uid.to_string(), |user| user.name);
+        let user = std::env::var("SUDO_USER").unwrap_or_else(|_| account());
+        let scope = AuditScope::new(Actor::local(tenant, &user, "offline"), &Clock::for_data_dir(&self.data_dir));
+        let mut change = scope.enter(preparing).await?;
+        change.statements.extend(scope.take_remaining());
+        Ok(change)
     }
 
     /// Commits the change, closes the database and prints the result.

@@ -1,7 +1,7 @@
 // The forms that create and edit an output.
 
 import { path, request, requestExactly } from "../../lib/api.js";
-import { DATA_KINDS } from "../../lib/devices.js";
+import { OUTPUT_DATA } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, folded, form, input } from "../../lib/form.js";
 import { asciiWords, capitalize } from "../../lib/format.js";
@@ -57,7 +57,7 @@ async function ownQueueEditor(current, kindName, signal) {
   return {
     element: card({ title: "What to send" },
       h("fieldset", null, h("legend", null, "Data"),
-        Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api))),
+        Object.entries(OUTPUT_DATA).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api))),
         checkbox("includeStates", STATES_LABEL, current.includeStates === true)),
       problems?.element,
       grid(parts.selection),
@@ -78,7 +78,7 @@ async function ownQueueEditor(current, kindName, signal) {
      * @param {Record<string, string>} values
      */
     read(values) {
-      const apis = Object.keys(DATA_KINDS).filter((api) => values[`api:${api}`]);
+      const apis = Object.keys(OUTPUT_DATA).filter((api) => values[`api:${api}`]);
       if (apis.length === 0) throw new Error("Choose at least one kind of data.");
       const changes = fields.flatMap(({ spec, element }) => {
         const value = parseValue(spec, element.hidden ? "" : values[spec.name]);

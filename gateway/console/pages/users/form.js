@@ -14,7 +14,11 @@ const LIST = "#/users";
 const PERMISSIONS = "/tidegate/v1/mqtt/permissions";
 /** These stand for the clients that have no login, so they have no password. */
 const GUESTS = ["(anonymous)", "(unknown)"];
-const ROLE_PRESETS = { "Read only": /_READ$/, "Read and switch": /_(READ|VALUE_SET)$/, Administrator: /./ };
+const ROLE_PRESETS = {
+  "Read only": /^(?!.*AUDIT).*_READ$/,
+  "Read and switch": /^(?!.*AUDIT).*_(READ|VALUE_SET)$/,
+  Administrator: /./,
+};
 
 export const usersPath = () => `/user/${currentLogin()?.tenant}/users`;
 

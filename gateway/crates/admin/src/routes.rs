@@ -5,6 +5,8 @@ use std::sync::Arc;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
+use tidegate_audit::api::AuditApi;
+use tidegate_audit::audited;
 use tidegate_core::error::ApiError;
 use tidegate_influx::routes as influx;
 use tidegate_server::http::methods::{delete, get, post, put};
@@ -36,19 +38,26 @@ impl RouteFamily {
                 .iter()
                 .map(|route| (route.path.to_string(), route.allowed.clone(), route.description.clone()))
                 .collect(),
-            router: Box::new(move |app| routes::router(routes, state(app))),
+            router: Box::new(move |app| {
+                let routes = routes.into_iter().map(|route| audited(route, &app.core.shared));
+                routes::router(routes.collect(), state(app))
+            }),
         }
     }
 }
 
 /// All routes that [`router`] serves.
-pub(super) fn families() -> [RouteFamily; 5] {
+pub(super) fn families() -> [RouteFamily; 6] {
     let admin = tidegate_routes().chain(account_routes()).chain(messaging_routes());
     let admin = admin.chain(stateless_routes().map(HttpRoute::stateless));
     let cumulocity = tidegate_cumulocity::routes::stateless_routes().map(HttpRoute::stateless);
     let cumulocity = cumulocity.chain(tidegate_cumulocity::routes::stateful_routes());
     [
         RouteFamily::new(admin.collect(), Arc::clone),
+        RouteFamily::new(tidegate_audit::api::routes(), |app| AuditApi {
+            app: app.core.clone(),
+            rules: app.rules.clone(),
+        }),
         RouteFamily::new(cumulocity.collect(), |app| app.core.clone()),
         RouteFamily::new(tidegate_dsh::routes::routes(), |app| app.dsh.clone()),
         RouteFamily::new(tidegate_ngsi::routes::stateful_routes().collect(), |app| app.ngsi.clone()),
@@ -98,12 +107,14 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::inputs::drivers::routes(),
         api::inputs::handlers::routes(),
         api::inputs::serial_ports::routes(),
+        api::link::routes(),
         api::live::mqtt_topics::routes(),
         api::live::stream::routes(),
         api::live::topic_messages::routes(),
         api::live::value_changes::routes(),
         api::login::routes(),
         api::sessions::routes(),
+        api::sites::routes(),
         api::mqtt::bridges::routes(),
         api::mqtt::broker::routes(),
         api::mqtt::permissions::routes(),
@@ -183,6 +194,7 @@ fn stateless_routes() -> impl Iterator<Item = AdminRoute> {
         route("/user/roles", "GET", get(users::list_roles)),
         route("/user/roles/{id}", "GET", get(users::get_role)),
         route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),
+        route("/ca.pem", "GET", get(api::ca_certificate::get)),
         route("/health/live", "GET", get(health::live)),
         route("/health/ready", "GET", get(health::ready)),
         route("/metrics", "GET", get(metrics::get)),

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde_json::json;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use tidegate_server::mqtt::message::ApplicationMessage;
@@ -229,6 +231,9 @@ impl Broker {
     ) -> Result<(), WriteError> {
         users.retain(|(_, permissions)| *permissions != TopicPermissions::default());
         rows.extend(users.iter().map(|(user, permissions)| statements::put_permissions(tenant, user, permissions)));
+        for (user, permissions) in &users {
+            audit::change("mqttPermissions", user, || (None, Some(audit_view(permissions))));
+        }
         self.writer.commit_rows(rows).await?;
         let mut state = self.state.lock();
         for (user, permissions) in users {
@@ -248,6 +253,11 @@ impl Broker {
         permissions: TopicPermissions,
     ) -> Result<(), WriteError> {
         let is_empty = permissions == TopicPermissions::default();
+        audit::change("mqttPermissions", user, || {
+            let state = self.state.lock();
+            let before = state.tenants.get(tenant).and_then(|tenant| tenant.permissions.get(user));
+            (before.map(audit_view), (!is_empty).then(|| audit_view(&permissions)))
+        });
         if is_empty {
             self.writer.delete_rows(vec![statements::delete_permissions(tenant, user)]).await?;
         } else {
@@ -328,4 +338,8 @@ impl Broker {
         all.sort_by(|left, right| left.tenant.cmp(&right.tenant));
         all
     }
+}
+
+fn audit_view(permissions: &TopicPermissions) -> View {
+    View::public(json!(permissions))
 }

@@ -1,6 +1,7 @@
 //! The kinds of objects that produce notifications, under the names that subscriptions use.
 
 use tidegate_base::message::ApiName;
+use tidegate_engine::audit::AUDIT;
 use tidegate_engine::state_message::STATES;
 
 /// An API that produces notifications. Its name appears in subscriptions and in line 2 of a notification frame.
@@ -18,6 +19,8 @@ pub enum Api {
     Operations,
     /// `states`: on/off values, texts and availability. Only outputs can select it, and it has no objects.
     States,
+    /// `audit`: the entries of the audit log. Only outputs can select it.
+    Audit,
 }
 
 impl Api {
@@ -38,6 +41,7 @@ impl Api {
             Self::Alarms => "alarms",
             Self::Operations => "operations",
             Self::States => STATES,
+            Self::Audit => AUDIT,
         }
     }
 
@@ -47,14 +51,14 @@ impl Api {
         match self {
             Self::Events => Some("eventsWithChildren"),
             Self::Alarms => Some("alarmsWithChildren"),
-            Self::Measurements | Self::ManagedObjects | Self::Operations | Self::States => None,
+            Self::Measurements | Self::ManagedObjects | Self::Operations | Self::States | Self::Audit => None,
         }
     }
 
     /// Returns the API with this name, or `None` if the name belongs to another protocol family.
     #[must_use]
     pub(crate) fn from_name(name: &ApiName) -> Option<Self> {
-        Self::WITH_STATES.into_iter().find(|api| api.as_str() == name.as_str())
+        Self::WITH_STATES.into_iter().chain([Self::Audit]).find(|api| api.as_str() == name.as_str())
     }
 }
 

@@ -8,10 +8,12 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::allowed_range;
 use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_store::{Statement, StoreError, Value};
 use tokio::sync::Notify;
@@ -132,6 +134,8 @@ impl RetentionSetting {
             },
             None => Statement { sql: "DELETE FROM meta WHERE k = 'retention_days'", values: Vec::new() },
         };
+        let view = |days| Some(View::public(json!({"measurementsDays": days})));
+        audit::change("retention", "settings", || (view(self.operator_days()), view(days)));
         // A full store must accept this, because a shorter time is the way to empty it.
         writer.commit_bookkeeping(vec![statement]).await?;
         *self.operator_days.lock() = days;

@@ -9,10 +9,12 @@
 //! - [`pipeline`] and [`writer`]: from a request to its commit.
 //! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
+//! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
 //! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
 //! - [`plugin_registry`], [`plugin_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
 
+pub mod audit;
 pub mod backlog;
 pub mod canary;
 pub mod consumer;
@@ -25,6 +27,7 @@ pub mod pipeline;
 pub mod plugin_registry;
 pub mod plugin_state;
 pub mod quarantine_storage;
+pub mod redaction;
 pub mod routing_table;
 pub mod state_message;
 pub mod stateful_calls;

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::writer::{WriteError, Writer};
+use crate::audit;
 
 /// Number of ids per reservation. A restart skips the rest of a block.
 const BLOCK_SIZE: u64 = 1 << 16;
@@ -50,7 +51,7 @@ impl ObjectIds {
             let end = start + count + BLOCK_SIZE;
             let values = vec![Value::Int(end.cast_signed())];
             let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
-            writer.commit_bookkeeping(vec![statement]).await?;
+            audit::suspended(writer.commit_bookkeeping(vec![statement])).await?;
             *self.block.lock() = IdBlock { next: start + count, end };
             Ok(start)
         })

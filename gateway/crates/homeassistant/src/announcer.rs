@@ -43,7 +43,7 @@ impl Announcer<'_> {
         };
         let issuer = Issuer { tenant: tenant.clone(), output: name.clone() };
         let topics = Topics { prefix: config.discovery_prefix().to_owned(), id: self.destination.id.clone() };
-        let inbox = Inbox::start(issuer, topics.birth(), commands.clone());
+        let inbox = Inbox::start(issuer, topics.birth(), app.clone(), commands.clone());
         let mut reconnection = Reconnection::new(&app.config.push);
         loop {
             let opened_at = Instant::now();

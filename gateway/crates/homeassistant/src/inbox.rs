@@ -9,6 +9,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_broker::{DurableSubscriber, Handover, Publisher};
+use tidegate_core::App;
+use tidegate_engine::audit::Actor;
 use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, Commands, convert_value};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::mqtt::message::ApplicationMessage;
@@ -56,11 +58,12 @@ impl Issuer {
     }
 
     /// Runs as a task of its own, because creating a command must not be cancelled.
-    async fn execute(self, commands: Arc<Commands>, mut waiting: mpsc::Receiver<WaitingCommand>) {
+    async fn execute(self, app: Arc<App>, commands: Arc<Commands>, mut waiting: mpsc::Receiver<WaitingCommand>) {
         while let Some(WaitingCommand { topic, action, .. }) = self.next_command(&mut waiting).await {
             let origin = CommandIssuer::Uplink(self.output.clone());
             let request = CommandRequest { action, timeout_ms: None, origin, options: CommandOptions::default() };
-            if let Err(error) = commands.set(&self.tenant, request).await {
+            let actor = Actor::output(&self.tenant, &self.output, None);
+            if let Err(error) = app.audited(actor, commands.set(&self.tenant, request)).await {
                 self.refuse(&topic, b"", &error.message);
             }
         }
@@ -76,9 +79,9 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub(crate) fn start(issuer: Issuer, birth_topic: String, commands: Arc<Commands>) -> Arc<Self> {
+    pub(crate) fn start(issuer: Issuer, birth_topic: String, app: Arc<App>, commands: Arc<Commands>) -> Arc<Self> {
         let (inbox, receiver) = Self::new(issuer.clone(), birth_topic);
-        tokio::spawn(supervised("commands from Home Assistant", issuer.execute(commands, receiver)));
+        tokio::spawn(supervised("commands from Home Assistant", issuer.execute(app, commands, receiver)));
         Arc::new(inbox)
     }
 

@@ -57,6 +57,7 @@ pub use self::reads::read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use self::reads::snapshot::Snapshot;
 use self::wal::inspection::WalInspection;
 pub use self::wal::unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
+pub use self::writes::audit_rows;
 pub use self::writes::transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
 pub use self::writes::write_connection::WriteConnection;
 

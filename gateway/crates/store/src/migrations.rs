@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 50] = files![
+const FILES: [(&str, &str); 53] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -65,6 +65,9 @@ const FILES: [(&str, &str); 50] = files![
     "0049_home_assistant",
     "0050_influx_catalog",
     "0051_input_identity",
+    "0052_audit",
+    "0053_sites",
+    "0054_value_origins",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -100,7 +103,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 50] = [
+    const RELEASED: [(i64, &str); 53] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -151,5 +154,8 @@ mod tests {
         (49, "77250020368e"),
         (50, "d988aa0cb92c"),
         (51, "be8ea9aefcef"),
+        (52, "27d629ece79f"),
+        (53, "5e592c08c2cf"),
+        (54, "ed3466ee641f"),
     ];
 }

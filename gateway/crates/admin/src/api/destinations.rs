@@ -7,10 +7,12 @@ use axum::response::Response;
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::net::allowed_destinations::{AllowedDestinations, Destination};
 use tidegate_base::net::outgoing_connections::{is_private, lookup};
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -130,6 +132,7 @@ async fn delete(
         return Err(ApiError::not_found("general", format!("{destination} is not an allowed destination.")));
     }
     let sql = "DELETE FROM allowed_destination WHERE destination = ?";
+    audit::action("delete", "destination", &destination.to_string(), || json!({}));
     app.writer.delete_rows(vec![statement(sql, &destination)]).await?;
     allowed(&app).remove(&destination);
     tracing::info!(%destination, user = &*caller.principal.user, "removed an allowed destination");
@@ -186,6 +189,7 @@ pub(crate) async fn store(app: &AdminState, caller: &Caller, destination: &Desti
         )));
     }
     let sql = "INSERT OR IGNORE INTO allowed_destination(destination) VALUES(?)";
+    audit::action("create", "destination", &destination.to_string(), || json!({}));
     app.writer.commit_rows(vec![statement(sql, destination)]).await?;
     allowed(app).insert(destination.clone());
     tracing::info!(%destination, user = &*caller.principal.user, "allowed a destination");

@@ -8,6 +8,7 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_audit::check_output_access;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::parameters::reject_unknown_parameters;
@@ -190,6 +191,7 @@ async fn discard(
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
+    check_output_access(app, &caller.principal, parse_id(id).unwrap_or_default())?;
     let route = parse_id(id).and_then(|id| app.routes.get(tenant, id));
     route.filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)
 }

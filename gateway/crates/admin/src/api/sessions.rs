@@ -6,10 +6,12 @@ use hyper::StatusCode;
 use hyper::header::CACHE_CONTROL;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::clock::Clock;
 use tidegate_base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
@@ -132,6 +134,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let (parts, body) = request.into_parts();
     let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
     let NewSession { name } = NewSession::parse(&body, &json_limits(&app.config))?;
+    audit::action("create", "session", &name, || json!({}));
     let (session, secret) = login_sessions::create(&app, &caller.principal, name).await?;
     let location = format!("{}{SESSIONS_PATH}/{}", caller.base_url, session.id);
     let body = CreatedSession { session: SessionResponse::new(session, &app.clock), secret };
@@ -167,6 +170,7 @@ async fn end(
 ) -> Result<StatusCode, ApiError> {
     let session = login_sessions::find(&app, &id).await?.filter(|session| may_manage(&caller.principal, session));
     let session = session.ok_or_else(|| ApiError::not_found("session", "There is no such session."))?;
+    audit::action("delete", "session", &session.name, || json!({"user": session.user}));
     login_sessions::end(&app, &session).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -30,6 +30,7 @@ use tidegate_core::fields::scalar_text;
 use tidegate_core::paging::{PageRequest, render_json_page};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_cumulocity::mqtt::DeviceRegistrar;
+use tidegate_engine::audit;
 use tidegate_server::access::accounts::{Account, AccountError, LOCKED_OUT, device_user_name};
 use tidegate_server::access::{Role, Roles, check_user_name, generate_password, unusable_password_hash};
 use tidegate_server::http::caller::Caller;
@@ -105,6 +106,7 @@ pub(crate) async fn create(
         Bound::Int(created_ms),
         text(&stored_body),
     ];
+    audit::action("create", "registration", &id, || json!({}));
     // Replaces the row of a locked-out device, if there is one.
     let sql = "INSERT OR REPLACE INTO new_device(tenant, id, status, owner, created, body) VALUES (?, ?, ?, ?, ?, ?)";
     commit(&app, sql, values).await?;
@@ -190,6 +192,7 @@ pub(crate) async fn accept(
         return Err(InvalidInput::new("securityToken", "does not match the token that the device sent").into());
     }
     ACCEPTED.clone_into(&mut device.status);
+    audit::action("accept", "registration", &id, || json!({}));
     set_status(&app, tenant, &device).await?;
     let write_response = WriteResponse { status: StatusCode::OK, location: None, media_name: "newdevicerequest" };
     Ok(write_response.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
@@ -206,6 +209,9 @@ pub(crate) async fn accept_all(State(app): AdminStateExtractor, caller: Caller) 
             .bind(PENDING)
             .fetch_all(&app.store)
             .await?;
+    for (id, _) in pending.iter().filter(|(_, token)| token.is_none()) {
+        audit::action("accept", "registration", id, || json!({}));
+    }
     let sql = "UPDATE new_device SET status = ? WHERE tenant = ? AND status = ? AND token IS NULL";
     commit(&app, sql, vec![text(ACCEPTED), text(tenant.as_str()), text(PENDING)]).await?;
     let render_outcome = |(id, token): (String, Option<String>)| match token {

@@ -12,22 +12,19 @@ use tidegate_base::config::Config;
 use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_base::time::timestamps;
 use tidegate_core::retention_period::{DEFAULT_DAYS, GUARANTEED_DAYS, RETENTION_KEY};
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::Writer;
 use tidegate_store::{Installation, StoreError};
 
 /// After this time, a setting that is still missing counts as dropped on purpose.
 const REPORT_MS: i64 = 7 * 86_400_000;
 
-/// Describes the gateway that is starting.
-pub fn describe(
-    config: &Config,
-    data_dir: &Path,
-    config_file: Option<&Path>,
-    site_file: Option<&Path>,
-) -> Installation {
+/// Describes the gateway that is starting. `given_files` are its configuration, its site file and the site's variables.
+pub fn describe(config: &Config, data_dir: &Path, given_files: [Option<&Path>; 3]) -> Installation {
     let mut files = config.named_files();
-    files.insert("keys that sign tokens".to_owned(), data_dir.join(KEYS_DIR));
-    for (purpose, file) in [("configuration file", config_file), ("site file, with the files it names", site_file)] {
+    files.insert("keys that sign tokens and certificates".to_owned(), data_dir.join(KEYS_DIR));
+    let purposes = ["configuration file", "site file, with the files it names", "variables of the site file"];
+    for (purpose, file) in purposes.into_iter().zip(given_files) {
         if let Some(file) = file {
             files.insert(purpose.to_owned(), file.to_owned());
         }
@@ -47,6 +44,8 @@ pub struct RestoreCheck {
     restored_ms: Option<i64>,
     /// The record to store, unless the database has it already.
     update: Option<Installation>,
+    /// The settings of the previous start, if it has recorded them.
+    previous: Option<BTreeMap<String, String>>,
 }
 
 impl RestoreCheck {
@@ -64,7 +63,8 @@ impl RestoreCheck {
         // The next start, and the next backup, must still know what is missing.
         current.settings.extend(missing.clone());
         let update = (current != stored || restored_ms != stored_marker).then_some(current);
-        let check = Self { missing, restored_ms, update };
+        let previous = (!stored.files.is_empty()).then_some(stored.settings);
+        let check = Self { missing, previous, restored_ms, update };
         if let Some(problem) = check.problem(clock) {
             tracing::warn!("{problem}");
         }
@@ -85,6 +85,8 @@ impl RestoreCheck {
             ("retention.events_days", &mut config.retention.events_days),
             ("retention.alarms_days", &mut config.retention.alarms_days),
             ("retention.operations_days", &mut config.retention.operations_days),
+            ("retention.audit_days", &mut config.retention.audit_days),
+            ("retention.audit_bytes", &mut config.retention.audit_bytes),
             ("backlog.ttl_seconds", &mut config.backlog.ttl_seconds),
         ];
         for (key, limit) in limits {
@@ -97,6 +99,9 @@ impl RestoreCheck {
     /// Stores the record of this start. A failure does not stop the gateway, and the next start tries again.
     pub async fn store(&mut self, writer: &Writer) {
         let Some(installation) = self.update.take() else { return };
+        audit::change("configuration", "settings", || {
+            (self.previous.as_ref().map(audit_view), Some(audit_view(&installation.settings)))
+        });
         if let Err(error) = writer.commit_bookkeeping(installation.statements(self.restored_ms)).await {
             tracing::warn!(%error, "cannot record the settings for backups");
         }
@@ -115,6 +120,11 @@ impl RestoreCheck {
     }
 }
 
+fn audit_view(settings: &BTreeMap<String, String>) -> View {
+    let parse = |text| serde_json::from_str::<serde_json::Value>(text).unwrap_or_default();
+    View::public(settings.iter().map(|(key, text)| (key, parse(text))).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,7 +139,7 @@ mod tests {
         ] {
             let missing = [(key.to_owned(), value.to_owned())].into();
             let mut config = Config::default();
-            RestoreCheck { missing, restored_ms: None, update: None }.keep_restored_data(&mut config);
+            RestoreCheck { missing, restored_ms: None, update: None, previous: None }.keep_restored_data(&mut config);
             assert_eq!(config.retention.measurements_days, expected_days, "{key} = {value}");
         }
     }

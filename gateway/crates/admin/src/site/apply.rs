@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteItem};
@@ -75,6 +76,9 @@ async fn plan_and_run(
             tracing::info!(%tenant, user, change = describe(&change), "applied a change of the site file");
         }
         changes.push(change);
+    }
+    if dry_run || changes.is_empty() {
+        audit::skip();
     }
     Ok(SiteReport { changes, unchanged, not_in_file: undescribed, warnings: warnings.into_vec() })
 }

@@ -77,6 +77,7 @@ impl PlannedQueue {
         current: Option<&PushConsumer>,
         change: &mut SiteChange,
     ) -> Result<(), ApiError> {
+        self.spec.check_access(planner.app, &planner.caller.principal, current)?;
         let (subscription, _) = self.spec.to_subscription(0, queue);
         let [_, transforms] = &self.plugins;
         check_built_in_plugins(planner, path, &subscription, transforms).await?;

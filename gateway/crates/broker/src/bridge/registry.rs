@@ -11,6 +11,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_client::mqtt::random_client_id;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, StoreError, Value};
@@ -201,6 +202,9 @@ impl Bridges {
         let sql = "INSERT OR REPLACE INTO mqtt_bridge(tenant, name, definition, state) VALUES (?, ?, ?, ?)";
         let values =
             [tenant.to_string(), definition.name.clone(), definition.fields.to_string(), json!(record).to_string()];
+        audit::change("bridge", &definition.name, || {
+            (previous.as_ref().map(|previous| audit_view(&previous.definition)), Some(audit_view(&definition)))
+        });
         self.broker.writer.commit_rows(vec![Statement { sql, values: values.map(Value::Text).into() }]).await?;
         if let Some(previous) = &previous {
             previous.stop().await;
@@ -217,6 +221,7 @@ impl Bridges {
         let Some(bridge) = self.find(tenant, name) else { return Ok(false) };
         let sql = "DELETE FROM mqtt_bridge WHERE tenant = ? AND name = ?";
         let values = vec![Value::Text(tenant.to_string()), Value::Text(name.to_owned())];
+        audit::change("bridge", name, || (Some(audit_view(&bridge.definition)), None));
         self.broker.writer.delete_rows(vec![Statement { sql, values }]).await?;
         self.remove(&bridge).await;
         Ok(true)
@@ -243,4 +248,8 @@ impl Bridges {
             bridge.stop().await;
         }
     }
+}
+
+fn audit_view(definition: &BridgeDefinition) -> View {
+    View::connection(definition.fields.clone(), definition.redacted_fields())
 }

@@ -24,7 +24,7 @@ pub fn message_from_body(tenant: &Tenant, api: Api, action: Action, body: &[u8])
 pub fn message_from_fields(tenant: &Tenant, api: Api, action: Action, body: &str, fields: &JsonFields<'_>) -> Message {
     let text = |name: &str| fields.get(name).and_then(|raw| json::string(raw, name).ok());
     let (source, time) = match api {
-        Api::Measurements | Api::Events | Api::Alarms | Api::States => {
+        Api::Measurements | Api::Events | Api::Alarms | Api::States | Api::Audit => {
             (fields.get("source").and_then(|source| raw_field(source, "id")), "time")
         }
         Api::ManagedObjects => (fields.get("id"), "lastUpdated"),

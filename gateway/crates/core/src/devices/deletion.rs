@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_base::message::{Action, Tenant};
+use tidegate_engine::audit;
 use tidegate_engine::writer::Change;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -109,6 +110,7 @@ async fn delete_objects(
     let mut messages = Vec::with_capacity(to_delete.len());
     for id in to_delete.iter().copied().filter(|id| *id != root).chain([root]) {
         let object = load(app, tenant, Some(id)).await?;
+        audit::change("device", &app.inventory.audit_name(id), || (Some(object.audit_view()), None));
         messages.push(build_message(tenant, &object, Action::Delete, deletion_body(id)));
     }
     let _subscription_guard = app.subscription_lock.lock().await;

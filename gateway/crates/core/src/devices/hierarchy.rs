@@ -94,6 +94,11 @@ impl InventoryIndex {
         self.read().by_id.get(&id)?.name.clone()
     }
 
+    /// The name of a device in the audit log: its external id, which still means something after its deletion.
+    pub fn audit_name(&self, id: u64) -> String {
+        self.read().external_ids.main_id(id).map_or_else(|| format!("id:{id}"), str::to_owned)
+    }
+
     /// Returns the number of objects and links of a tenant.
     #[must_use]
     pub fn counts(&self, tenant: &Tenant) -> InventoryCounts {

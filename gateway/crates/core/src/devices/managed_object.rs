@@ -10,6 +10,7 @@ use sqlx::{Row as _, SqliteExecutor, SqlitePool};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::View;
 use tidegate_store::{Statement, Value};
 
 use super::external_id::ExternalId;
@@ -184,6 +185,11 @@ impl ManagedObject {
     #[must_use]
     pub fn name(&self) -> Option<Box<str>> {
         stored_text(&self.body, "name")
+    }
+
+    /// The fields that belong to the set-up. The others are data, and may have secrets.
+    pub(crate) fn audit_view(&self) -> View {
+        View::public(serde_json::json!({"id": self.id, "name": self.name(), "owner": stored_text(&self.body, "owner")}))
     }
 
     /// Replaces the name, or appends it.

@@ -10,6 +10,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_base::time::timestamps;
+use tidegate_engine::audit::{self, View};
 use tidegate_store::{Statement, Value};
 
 use super::address::split_value_address;
@@ -148,6 +149,7 @@ pub async fn load(
 
 /// Commits a chart, replacing any with the same name.
 pub async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -> Result<(), ApiError> {
+    audit_change(app, tenant, &name, Some(View::public(serde_json::json!(chart)))).await?;
     let sql = "INSERT OR REPLACE INTO pinned_chart(tenant, name, spec) VALUES (?, ?, ?)";
     let spec = serde_json::to_string(&chart).expect("invariant: all keys are text");
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name), Value::Text(spec)];
@@ -156,9 +158,16 @@ pub async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -
 
 /// Deletes a chart. A missing one is not an error.
 pub async fn remove(app: &App, tenant: &Tenant, name: String) -> Result<(), ApiError> {
+    audit_change(app, tenant, &name, None).await?;
     let sql = "DELETE FROM pinned_chart WHERE tenant = ? AND name = ?";
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name)];
     Ok(app.writer.delete_rows(vec![Statement { sql, values }]).await?)
+}
+
+async fn audit_change(app: &App, tenant: &Tenant, name: &str, after: Option<View>) -> sqlx::Result<()> {
+    let before = load(app, tenant).await?.remove(name);
+    audit::change("chart", name, || (before.map(|fields| View::public(fields.into())), after));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::time::timestamps;
+use tidegate_engine::audit;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -117,10 +118,19 @@ pub async fn submit(
     let mut request = PipelineRequest { messages, ..mode.into_request() };
     if stored {
         request.change = change;
+    } else {
+        audit::skip();
     }
     match app.pipeline.submit(tenant, request).await {
         Ok(()) => Ok(SubmitOutcome { stored, published: Ok(()) }),
         Err(error @ WriteError::Rejected(_)) => Ok(SubmitOutcome { stored, published: Err(error.into()) }),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Describes a new name or owner for the audit log.
+pub fn audit_update(app: &App, before: &ManagedObject, after: &ManagedObject) {
+    audit::change("device", &app.inventory.audit_name(after.id), || {
+        (Some(before.audit_view()), Some(after.audit_view()))
+    });
 }

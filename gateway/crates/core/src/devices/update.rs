@@ -8,7 +8,9 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
 use super::managed_object::ManagedObject;
-use super::storage::{build_message, load, prepare_update, render, submit, update_index, update_statement};
+use super::storage::{
+    audit_update, build_message, load, prepare_update, render, submit, update_index, update_statement,
+};
 use crate::App;
 use crate::error::ApiError;
 use crate::processing_mode::ProcessingOptions;
@@ -39,6 +41,7 @@ pub fn update_object<'a>(
             return Ok(UpdateOutcome::Heartbeat(before));
         };
         prepare_update(app, tenant, &mut after);
+        audit_update(app, &before, &after);
         let messages = vec![build_message(tenant, &after, Action::Update, render(&after, caller))];
         let outcome = submit(app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
         if outcome.stored {

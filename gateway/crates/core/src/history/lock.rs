@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use tidegate_engine::audit::AuditScope;
 use tidegate_engine::writer::{Change, WriteError, Writer};
 use tidegate_store::{LongReads, StoreError};
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
@@ -62,11 +63,11 @@ impl HistoryLock {
     /// Commits a change. The lock is held until the commit has ended, even if the caller is cancelled.
     pub async fn commit(&self, change: Change) -> Result<(), WriteError> {
         let lock = self.clone();
-        let commit = tokio::spawn(async move {
+        let commit = tokio::spawn(AuditScope::inherit(async move {
             let committed = lock.history.writer.commit(change).await;
             drop(lock);
             committed
-        });
+        }));
         commit.await.unwrap_or(Err(WriteError::Stopping))
     }
 

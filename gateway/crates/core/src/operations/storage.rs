@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use tidegate_base::json::InvalidInput;
+use serde_json::json;
+use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::time::timestamps;
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
@@ -16,6 +18,7 @@ use tokio::sync::broadcast::Sender;
 use super::executor::{COMMAND_FRAGMENT, Requester, SET_VALUE_FRAGMENT, executor};
 use super::operation;
 use super::operation::Operation;
+use crate::device_data::object::with_braces;
 use crate::device_data::object_kind::DeviceObject;
 use crate::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::error::ApiError;
@@ -81,6 +84,7 @@ pub async fn store_new(
     check_device(app, tenant, operation.device)?;
     reject_command_fragment(operation)?;
     statements.push(insert_statement(tenant, operation));
+    audit_command(app, operation);
     submit(app, caller, mode, operation, Action::Create, statements).await
 }
 
@@ -119,6 +123,7 @@ fn reject_command_fragment(operation: &Operation) -> Result<(), InvalidInput> {
 pub async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Result<(), ApiError> {
     let principal = caller.require(Role::TidegateValueSet)?;
     if executor(app)?.cancel(&[id], &principal.user).await? {
+        audit::action("cancel", "command", &id.to_string(), || json!({}));
         return Ok(());
     }
     Err(command_conflict("The command has already finished."))
@@ -191,4 +196,18 @@ pub fn update_statement(after: &Operation) -> Statement {
 
 fn type_value(operation: &Operation) -> Value {
     operation.kind.as_deref().map_or(Value::Null, |kind| Value::Text(kind.to_owned()))
+}
+
+/// Describes an operation for the audit log. It can carry a configuration file or a shell command, so the entry has
+/// only the names of its fields.
+pub fn audit_command(app: &App, operation: &Operation) {
+    let body = with_braces(&operation.body);
+    let fields = JsonFields::parse(&body, &json_limits(&app.config));
+    let names: Vec<_> = fields.iter().flatten().map(|field| &*field.name).filter(|name| *name != "status").collect();
+    audit::action(
+        "command",
+        "device",
+        &app.inventory.audit_name(operation.device),
+        || json!({"operation": operation.id, "fields": names}),
+    );
 }

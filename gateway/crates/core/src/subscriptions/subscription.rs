@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Action;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::owning_output;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::access::Role;
@@ -164,7 +165,7 @@ impl Subscription {
     ///
     /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
     /// creation, unless `inventoryUpdates` is set. Tenant-wide measurements must be named explicitly, because `*` does
-    /// not include them. Neither does it include states.
+    /// not include them. Neither does it include states or the audit log.
     pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
         let includes_all = self.includes_all_apis();
         let is_forwardable = match (self.context, api, action) {
@@ -172,7 +173,7 @@ impl Subscription {
             (SubscriptionContext::Tenant, Api::ManagedObjects, action) => {
                 action == Action::Create || self.inventory_updates
             }
-            (SubscriptionContext::Tenant, Api::Measurements, _) | (_, Api::States, _) => !includes_all,
+            (SubscriptionContext::Tenant, Api::Measurements, _) | (_, Api::States | Api::Audit, _) => !includes_all,
             _ => true,
         };
         let plain = Some(api.as_str()).filter(|_| is_forwardable && is_own_source);
@@ -201,6 +202,26 @@ impl Subscription {
     /// Whether the subscription feeds an output's own queue. Users see and change it only as a part of that output.
     pub fn belongs_to_output(&self) -> bool {
         owning_output(&self.subscription).is_some()
+    }
+
+    /// The subscription for the audit log.
+    pub fn audit_view(&self, extension: &SubscriptionExtension) -> View {
+        let fields = serde_json::json!({
+            "source": self.source,
+            "device": self.device,
+            "nonPersistent": self.non_persistent.then_some(true),
+            "apis": self.apis,
+            "typeFilter": self.type_filter,
+            "fragmentsToCopy": self.fragments_to_copy,
+        });
+        View::public(fields).with_extension(extension)
+    }
+
+    /// Describes a change for the audit log, as one of the output if the subscription belongs to one.
+    pub fn audit_change(&self, before: Option<View>, after: Option<View>) {
+        let output = owning_output(&self.subscription);
+        let kind = if output.is_some() { "output" } else { "subscription" };
+        audit::change(kind, output.unwrap_or(&self.subscription), || (before, after));
     }
 
     /// Whether both have the same context, source and topic. Filters are not compared.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::View;
 use tidegate_engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
 use tidegate_engine::subscription_extension::{PluginPosition, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
@@ -105,6 +106,7 @@ pub fn create<'a>(
                 Value::Text(subscription.to_row(&route.extension)),
             ],
         };
+        subscription.audit_change(None, Some(subscription.audit_view(&route.extension)));
         app.writer.commit_rows(vec![statement]).await?;
         let created = (subscription.clone(), route.extension.clone());
         app.activate_subscription(subscription, route);
@@ -130,10 +132,11 @@ pub fn update<'a>(
         let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
         let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
         let (id, extension) = (route.id, route.extension.clone());
-        let statement = update_statement(tenant, &subscription, &extension);
+        let statements = vec![update_statement(tenant, &subscription, &extension)];
+        subscription.audit_change(active_view(app, tenant, id), Some(subscription.audit_view(&extension)));
         let (index, owner) = (app.subscription_index.clone(), tenant.clone());
         let update_selector = Box::new(move || index.replace(&owner, subscription));
-        app.pipeline.change_route(RouteChange { route, statement, orphaned_state, update_selector }).await?;
+        app.pipeline.change_route(RouteChange { route, statements, orphaned_state, update_selector }).await?;
         let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
         tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
         Ok(extension)
@@ -156,6 +159,9 @@ pub async fn delete(
         sql: "DELETE FROM subscription WHERE id = ?",
         values: vec![Value::Int(subscription.id.cast_signed())],
     };
+    for subscription in &subscriptions {
+        subscription.audit_change(active_view(app, tenant, subscription.id), None);
+    }
     app.writer.delete_rows(subscriptions.iter().map(deletion).collect()).await?;
     for subscription in &subscriptions {
         app.deactivate_subscription(tenant, subscription.id);
@@ -173,6 +179,11 @@ pub fn update_statement(tenant: &Tenant, subscription: &Subscription, extension:
             Value::Text(tenant.to_string()),
         ],
     }
+}
+
+/// An active subscription for the audit log.
+pub fn active_view(app: &App, tenant: &Tenant, id: u64) -> Option<View> {
+    Some(app.subscription_index.get(tenant, id)?.audit_view(&app.routes.get(tenant, id)?.extension))
 }
 
 fn strict_loader<'a>(app: &'a App, tenant: &'a Tenant) -> SubscriptionPluginLoader<'a> {

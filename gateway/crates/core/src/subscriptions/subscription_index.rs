@@ -204,7 +204,7 @@ impl TenantSubscriptions {
             None => {
                 // If a tenant-wide subscription matches any action of an API, it matches CREATE.
                 let matches = |api: &Api| subscription.frame_types(*api, Action::Create, true).next().is_some();
-                for api in Api::WITH_STATES.into_iter().filter(matches) {
+                for api in Api::WITH_STATES.into_iter().chain([Api::Audit]).filter(matches) {
                     let by_filter = self.tenant_wide.entry(api).or_default();
                     let group = by_filter.entry(subscription.type_filter.clone()).or_default();
                     group.subscriptions.push((subscription.clone(), group.dropped_count.load(Relaxed)));

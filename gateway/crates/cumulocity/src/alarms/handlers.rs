@@ -153,6 +153,7 @@ pub(crate) async fn delete_all(
     let tenant = &caller.require(API.admin_role)?.tenant;
     let mode = API.mode(&headers, &extensions)?;
     let filter = API.parse_delete_filter(&app, &query(&uri))?;
+    API.audit_deletion(&app, tenant, &mode, filter.source);
     let mut chunks = AlarmChunks::new(&app, tenant, filter).await?;
     while mode.stores()
         && let Some(alarms) = chunks.next().await?

@@ -23,6 +23,7 @@ pub(crate) async fn delete<T: ApiObject + DeletableObject>(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(T::API.admin_role)?.tenant;
     let mode = T::API.mode(&headers, &extensions)?;
+    T::API.audit_deletion(&app, tenant, &mode, None);
     T::delete_one(&app, tenant, mode, T::API.id(id)?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -38,6 +39,7 @@ pub(crate) async fn delete_all<T: ApiObject + DeletableObject>(
     let principal = caller.require(T::API.admin_role)?;
     let mode = T::API.mode(&headers, &extensions)?;
     let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
+    T::API.audit_deletion(&app, &principal.tenant, &mode, filter.source);
     T::delete_matching(&app, &principal.tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

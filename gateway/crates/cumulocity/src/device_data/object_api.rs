@@ -9,6 +9,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
+use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
@@ -20,6 +21,7 @@ use tidegate_core::paging::PageEnvelope;
 use tidegate_core::parameters::{QueryParameters, reject_unknown_parameters};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_core::response::WriteResponse;
+use tidegate_engine::audit;
 use tidegate_server::http::body_budget::BodyReservation;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{json_limits, read_body, read_with_reservation};
@@ -71,6 +73,16 @@ pub(crate) struct WriteRequest<T> {
 }
 
 impl ObjectApi {
+    /// Describes a deletion for the audit log. The entry's request has the id or the rest of the filter.
+    pub(crate) fn audit_deletion(&self, app: &App, tenant: &Tenant, mode: &ProcessingOptions, source: Option<u64>) {
+        if !mode.stores() {
+            return audit::skip();
+        }
+        let device = source.filter(|id| app.inventory.exists(tenant, *id)).map(|id| app.inventory.audit_name(id));
+        let data = self.names.plural;
+        audit::action("delete", "history", device.as_deref().unwrap_or(data), || json!({"data": data}));
+    }
+
     /// Returns the request's processing mode.
     pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
         parse_processing_options(headers, extensions)

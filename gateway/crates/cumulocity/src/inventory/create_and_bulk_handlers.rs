@@ -13,7 +13,7 @@ use tidegate_core::device_data::list::ListResult;
 use tidegate_core::devices::creation::{create_object, create_objects};
 use tidegate_core::devices::managed_object::{ManagedObject, parse_fields};
 use tidegate_core::devices::storage::{
-    build_message, load, not_found, prepare_update, render, submit, update_index, update_statement,
+    audit_update, build_message, load, not_found, prepare_update, render, submit, update_index, update_statement,
 };
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_value;
@@ -89,6 +89,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         let mut after = after.map_err(|error| ApiError::from(error.within(&item_path(index))).at_index(index))?;
         if let Some(after) = &mut after {
             prepare_update(&app, tenant, after);
+            audit_update(&app, &before, after);
             messages.push(build_message(tenant, after, Action::Update, render(after, &caller)));
             statements.push(update_statement(after));
         }

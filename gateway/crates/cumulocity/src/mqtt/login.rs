@@ -14,6 +14,7 @@ use tidegate_base::message::Tenant;
 use tidegate_broker::{BrokerSession, RefusingSession};
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit::Actor;
 use tidegate_server::access::accounts::device_user_name;
 use tidegate_server::access::limits::ConnectionOwner;
 use tidegate_server::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENANT, Principal, SessionLogin};
@@ -115,7 +116,13 @@ impl CumulocitySessionFactory {
         if self.app.auth.is_mqtt_only(&principal.tenant, &principal.user) {
             return Box::new(RefusingSession::new(principal.tenant, login.client_id.clone()));
         }
-        let rest_client = RestClient::new(self.app.clone(), self.router.clone(), user.clone(), self.base_url.clone());
+        let rest_client = RestClient::new(
+            self.app.clone(),
+            self.router.clone(),
+            user.clone(),
+            login.peer.address(),
+            self.base_url.clone(),
+        );
         Box::new(ClientSession::for_user(self.app.clone(), login, principal.tenant, rest_client))
     }
 
@@ -191,9 +198,12 @@ impl CumulocitySessionFactory {
         if let Some(principal) = self.app.auth.principal(&tenant, &user) {
             return Ok(principal);
         }
-        self.registrar.register(&tenant, name).await.map_err(|error| match error.is_temporary() {
-            true => Reason::new(ReasonCode::ServerUnavailable, error.to_string()),
-            false => refuse(error.to_string()),
+        let actor = Actor::client(&tenant, &user, "mqtt", login.peer.address());
+        self.app.audited(actor, self.registrar.register(&tenant, name)).await.map_err(|error| {
+            match error.is_temporary() {
+                true => Reason::new(ReasonCode::ServerUnavailable, error.to_string()),
+                false => refuse(error.to_string()),
+            }
         })?;
         self.app.auth.principal(&tenant, &user).ok_or_else(|| refuse("the user of the device was removed".into()))
     }

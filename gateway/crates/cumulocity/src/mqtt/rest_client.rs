@@ -6,6 +6,7 @@
 //! which the backlog records the full topics that it skips instead of failing.
 
 use std::future::pending;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
@@ -20,6 +21,7 @@ use tidegate_base::telemetry::{RefusalReason, RefusedPublication, requests_refus
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::{ProcessingMode, ProcessingOptions};
+use tidegate_engine::audit::Actor;
 use tidegate_engine::backlog::{MissedTopics, QuotaExceeded};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::access::SessionLogin;
@@ -45,6 +47,7 @@ pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
 /// Calls the REST API on behalf of one user.
 #[derive(Clone)]
 pub(super) struct RestClient {
+    address: IpAddr,
     app: Arc<App>,
     router: Router,
     pub(super) login: SessionLogin,
@@ -164,9 +167,10 @@ fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<Request
 
 impl RestClient {
     /// `base_url` is the prefix of links in created objects.
-    pub(super) fn new(app: Arc<App>, router: Router, login: SessionLogin, base_url: String) -> Self {
+    pub(super) fn new(app: Arc<App>, router: Router, login: SessionLogin, address: IpAddr, base_url: String) -> Self {
         let tenant = login.principal().map(|principal| principal.tenant);
         Self {
+            address,
             app,
             router,
             login,
@@ -267,6 +271,7 @@ impl RestClient {
         }
         let request = request
             .header("X-Cumulocity-Processing-Mode", mode)
+            .extension(Actor::client(&caller.principal.tenant, &caller.principal.user, "mqtt", self.address))
             .extension(caller)
             .extension(self.missed_topics.clone());
         // Only the path can be invalid, and the client chose the ids in it.

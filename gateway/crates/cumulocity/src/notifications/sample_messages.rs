@@ -60,7 +60,7 @@ pub fn newest_matching<'a>(
                 Api::Events => newest_messages::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
                 Api::Alarms => newest_messages::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
                 Api::Operations => newest_messages::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
-                Api::States => continue,
+                Api::States | Api::Audit => continue,
                 Api::ManagedObjects => {
                     managed_object_messages(app, caller, subscription, selection.action, (max_count, bytes_left)).await
                 }

@@ -5,12 +5,14 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
+use serde_json::json;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_core::{App, AppState};
+use tidegate_engine::audit;
 use tidegate_server::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
 use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{json_limits, parameter, query, read_body};
@@ -84,6 +86,8 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
         Err(error) => return Err(error.refuse(&app, client_connection(&request.extensions)?).await),
     };
     let topic = token_topic(&claims);
+    audit::identify(&topic.tenant, "(token)");
+    audit::action("delete", "consumer", &claims.subscriber, || json!({"subscription": topic.name}));
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {
         Ok(([(CONTENT_TYPE, "application/json")], r#"{"result":"DONE"}"#).into_response())
     } else {

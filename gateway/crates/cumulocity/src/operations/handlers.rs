@@ -12,8 +12,10 @@ use tidegate_core::device_data::list::matching_ids;
 use tidegate_core::device_data::object_kind::DeviceObject;
 use tidegate_core::error::ApiError;
 use tidegate_core::operations::executor::{COMMAND_FRAGMENT, SET_VALUE_FRAGMENT, executor};
-use tidegate_core::operations::operation::{FAILED, Operation};
-use tidegate_core::operations::storage::{cancel_command, command_conflict, create_operation, store_update};
+use tidegate_core::operations::operation::{FAILED, Operation, PENDING};
+use tidegate_core::operations::storage::{
+    audit_command, cancel_command, command_conflict, create_operation, store_update,
+};
 use tidegate_core::response::WriteResponse;
 use tidegate_core::{App, AppState, ownership};
 use tidegate_server::access::Role;
@@ -79,6 +81,7 @@ pub(crate) async fn delete_all(
     if mode.stores() {
         cancel_matching_commands(&app, &caller, &filter).await?;
     }
+    API.audit_deletion(&app, tenant, &mode, filter.source);
     Operation::delete_matching(&app, tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -122,6 +125,10 @@ pub(crate) async fn update(
         caller.require(Role::TidegateValueSet)?;
     }
     let body = if before.fragment(COMMAND_FRAGMENT).is_none() {
+        // The device will execute it, so this is not a report of progress.
+        if &*after.status == PENDING {
+            audit_command(&app, &after);
+        }
         store_update(&app, &caller, mode, &after, Vec::new()).await?
     } else if &*after.status == FAILED && mode.stores() {
         cancel_command(&app, &caller, before.id).await?;

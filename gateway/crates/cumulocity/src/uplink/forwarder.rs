@@ -45,7 +45,7 @@ impl BatchTransport for Forwarder {
             _ if message.action() == "DELETE" => false,
             Api::Measurements | Api::Events | Api::Alarms => true,
             Api::ManagedObjects => self.devices.is_device(source, &message.body),
-            Api::Operations | Api::States => false,
+            Api::Operations | Api::States | Api::Audit => false,
         }
     }
 
@@ -114,7 +114,7 @@ impl Forwarder {
                 }
                 Api::ManagedObjects => self.devices.update(source, &item, marker).await?,
                 Api::Measurements => self.forward_measurements(agent, std::slice::from_ref(message)).await?,
-                Api::Operations | Api::States => return Err(not_device_data()),
+                Api::Operations | Api::States | Api::Audit => return Err(not_device_data()),
             }
         }
         Ok(())

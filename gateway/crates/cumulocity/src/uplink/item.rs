@@ -22,7 +22,7 @@ pub(super) const UNLIMITED: JsonLimits = JsonLimits { depth: usize::MAX, fields:
 /// Whether a field has a meaning on only one side: an id, a link, or a value that each side computes for itself.
 fn is_side_specific(api: Api, name: &str) -> bool {
     let is_specific_to_api = match api {
-        Api::Measurements | Api::States => name == "source",
+        Api::Measurements | Api::States | Api::Audit => name == "source",
         // Attachments are not forwarded.
         Api::Events => matches!(name, "source" | "c8y_IsBinary"),
         Api::Alarms => matches!(name, "source" | "count" | "firstOccurrenceTime" | "history"),

@@ -26,6 +26,7 @@ use tidegate_core::operations::operation;
 use tidegate_core::operations::operation::{FAILED, Operation, PENDING};
 use tidegate_core::operations::storage::{store_new, store_update};
 use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_engine::audit::Actor;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
@@ -260,10 +261,13 @@ impl OperationRelay {
         let mapping = Mapping { local: id.cast_signed(), cloud: pending.id.clone(), sent };
         let statements = vec![self.mappings.save_statement(MappingKind::Operation, &mapping)];
         let (task_app, caller) = (app.clone(), self.caller.clone());
+        let tenant = &caller.principal.tenant;
+        let output = app.push_manager.get(tenant, self.push_id);
+        let actor = Actor::output(tenant, output.as_ref().map_or("uplink", |output| &output.consumer), None);
         // In its own task, so that the lock is held and the device is notified even if this future is dropped.
         let task = app.tasks.spawn(async move {
             let _guard = guard;
-            store_local(&task_app, &caller, &operation, requester, statements).await
+            task_app.audited(actor, store_local(&task_app, &caller, &operation, requester, statements)).await
         });
         match task.await.map_err(|error| UplinkError::unavailable(error.to_string()))? {
             Ok(()) => {

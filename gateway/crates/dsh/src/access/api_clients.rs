@@ -14,6 +14,7 @@ use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::random::random;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_server::access::generate_password;
 use tidegate_store::{Statement, Value};
@@ -230,6 +231,7 @@ impl ApiClients {
         let _guard = self.change_lock.lock().await;
         let client = self.get(id).ok_or(ApiClientError::NotFound)?;
         let values = vec![Value::Text(id.to_owned())];
+        audit::change("apiClient", id, || (Some(audit_view(&client)), None));
         writer.delete_rows(vec![Statement { sql: "DELETE FROM api_client WHERE id = ?", values }]).await?;
         self.write().remove(&client.id);
         Ok(())
@@ -244,6 +246,9 @@ impl ApiClients {
             Value::Int(client.created_ms),
         ];
         let sql = "INSERT OR REPLACE INTO api_client(id, generation, acl, key_hash, created) VALUES (?, ?, ?, ?, ?)";
+        audit::change("apiClient", &client.id, || {
+            (self.get(&client.id).as_deref().map(audit_view), Some(audit_view(&client)))
+        });
         writer.commit_rows(vec![Statement { sql, values }]).await?;
         let client = Arc::new(client);
         self.write().insert(client.id.clone(), client.clone());
@@ -280,6 +285,10 @@ fn check_id(id: &str) -> Result<(), InvalidInput> {
         "id",
         "must have 1 to 64 lowercase letters, digits and - _ . and begin with a letter or a digit",
     ))
+}
+
+fn audit_view(client: &ApiClient) -> View {
+    View::public(serde_json::json!({"acl": client.acl.to_entries()})).with_secret("key", client.key_hash.as_deref())
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use parking_lot::RwLock;
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::{BackgroundJobError, WriteError, Writer};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::{Problem, ProblemKind};
@@ -216,12 +217,14 @@ impl StreamRegistry {
     ) -> Result<(), WriteError> {
         let body = settings.to_json().to_string();
         let values = vec![Value::Int(row), Value::Text(name.to_owned()), Value::Int(created_ms), Value::Text(body)];
+        audit::change("stream", name, || (None, audit_view(settings)));
         let sql = "INSERT INTO stream(id, name, created, body) VALUES (?, ?, ?, ?)";
         self.writer.commit_rows(vec![Statement { sql, values }]).await
     }
 
     async fn update_settings(&self, stream: &Stream, settings: StreamSettings) -> Result<(), WriteError> {
         let values = vec![Value::Text(settings.to_json().to_string()), Value::Int(stream.row)];
+        audit::change("stream", &stream.name, || (audit_view(&stream.settings()), audit_view(&settings)));
         self.writer.commit_rows(vec![Statement { sql: "UPDATE stream SET body = ? WHERE id = ?", values }]).await?;
         *stream.settings.write() = settings;
         Ok(())
@@ -229,7 +232,8 @@ impl StreamRegistry {
 
     /// Removes a stream immediately. Its stored data is deleted gradually in the background.
     async fn remove(&self, stream: &Stream) -> Result<(), WriteError> {
-        stream.log.close().await;
+        audit::suspended(stream.log.close()).await;
+        audit::change("stream", &stream.name, || (audit_view(&stream.settings()), None));
         let values = vec![Value::Int(stream.row)];
         self.writer.delete_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
         self.by_name.write().remove(&stream.name);
@@ -260,4 +264,8 @@ impl StreamRegistry {
         }
         Ok(())
     }
+}
+
+fn audit_view(settings: &StreamSettings) -> Option<View> {
+    Some(View::public(settings.to_json()))
 }

@@ -220,9 +220,10 @@ impl Pipeline {
     pub async fn submit_in_order(
         &self,
         tenant: &Tenant,
-        request: PipelineRequest,
+        mut request: PipelineRequest,
         guard: impl Send,
     ) -> Result<(), WriteError> {
+        request.change.attach_audit_entries();
         let (reply, outcome) = oneshot::channel();
         self.queue(tenant).push(QueuedRequest { request, reply }).await;
         drop(guard);
@@ -233,7 +234,8 @@ impl Pipeline {
     pub async fn queue_all(&self, tenant: &Tenant, requests: Vec<PipelineRequest>) -> PendingReplies {
         let queue = self.queue(tenant);
         let mut outcomes = Vec::with_capacity(requests.len());
-        for request in requests {
+        for mut request in requests {
+            request.change.attach_audit_entries();
             let (reply, outcome) = oneshot::channel();
             queue.push(QueuedRequest { request, reply }).await;
             outcomes.push(outcome);

@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_store::{Statement, Value};
+use tidegate_store::{Statement, Value, WriteEffect};
 use tokio::sync::oneshot;
 
 use super::{Pipeline, PipelineState};
+use crate::audit;
 use crate::plugin_state::StateChanges;
 use crate::routing_table::SubscriptionRoute;
 use crate::subscription_extension::PluginRef;
@@ -30,7 +31,7 @@ pub struct RouteChange {
     /// The new route, with the id and topic of the old one.
     pub route: Arc<SubscriptionRoute>,
     /// Stores the changed subscription.
-    pub statement: Statement,
+    pub statements: Vec<Statement>,
     /// See [`OrphanedState`].
     pub orphaned_state: OrphanedState,
     /// Updates the selector. It is called after the commit, before the next message is routed.
@@ -64,7 +65,8 @@ impl Pipeline {
     ///
     /// # Errors
     /// See [`RouteChangeError`].
-    pub async fn change_route(&self, change: RouteChange) -> Result<(), RouteChangeError> {
+    pub async fn change_route(&self, mut change: RouteChange) -> Result<(), RouteChangeError> {
+        audit::attach(&mut change.statements, WriteEffect::Grows);
         let (reply, result) = oneshot::channel();
         let changes = self.queue(&change.route.topic.tenant).route_changes.clone();
         // If the queue is closed, dropping the request also drops its reply channel.
@@ -84,7 +86,7 @@ impl Pipeline {
 
 impl PipelineState {
     pub(super) async fn apply_route_change(&self, change: RouteChange) -> Result<(), RouteChangeError> {
-        let RouteChange { route, statement, orphaned_state, update_selector } = change;
+        let RouteChange { route, mut statements, orphaned_state, update_selector } = change;
         let tenant = &route.topic.tenant;
         // Messages held by earlier batches only appear in memory once they are committed.
         self.writer.wait_until_written().await;
@@ -93,7 +95,6 @@ impl PipelineState {
         if orphaned_state == OrphanedState::Refuse {
             self.check_state_is_kept(&old, &positions)?;
         }
-        let mut statements = vec![statement];
         if self.topics.held_statistics(&route.topic, route.id).messages > 0 {
             statements.extend(renumber_held_messages(&old, &route));
         }

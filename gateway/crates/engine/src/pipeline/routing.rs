@@ -9,6 +9,7 @@ use tidegate_base::message::Message;
 use tidegate_plugin::{CachedVerdicts, World};
 
 use super::{PipelineLimits, PipelineRequest, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
+use crate::audit::AUDIT;
 use crate::consumer;
 use crate::routing_table::SubscriptionRoute;
 use crate::state_message::STATES;
@@ -71,7 +72,7 @@ impl PipelineState {
             let drops = |subscription, count| self.is_dropped_for(message, subscription, count, &cached_verdicts);
             let selected = self.routes.get_many(&message.tenant, (self.selector)(message, &drops)?).into_iter();
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
-            let catch_all = self.routes.catch_all().filter(|_| message.api.as_str() != STATES);
+            let catch_all = self.routes.catch_all().filter(|_| !matches!(message.api.as_str(), STATES | AUDIT));
             let catch_all = catch_all.map(|route| (route, message.api.as_str().to_owned().into()));
             for (route, kind) in selected.chain(catch_all) {
                 let Some(topic) = self.topics.get_including_idle(&route.topic) else {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::IgnoredAny;
+use serde_json::json;
 use sqlx::SqlitePool;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
@@ -23,6 +24,7 @@ use tidegate_store::{Statement, StoreError, Value};
 
 pub use self::source::{PluginLanguage, plugin_source, script_world};
 use super::writer::{WriteError, Writer};
+use crate::audit::{self, View};
 
 const MAX_NAME_CHARS: usize = 64;
 /// Limit on the names that a tenant ever uses, because a name's version counter outlives its versions.
@@ -84,6 +86,10 @@ pub struct PluginVersion {
 }
 
 impl PluginVersion {
+    fn audit_view(&self) -> View {
+        View::public(json!({"version": self.version, "world": self.world.name(), "digest": self.digest}))
+    }
+
     /// The id of this version in the sandbox.
     #[must_use]
     pub fn id(&self, tenant: &Tenant) -> PluginId {
@@ -251,6 +257,7 @@ impl PluginRegistry {
         let PluginUpload { name, language, author, body, .. } = upload;
         let (world, version, size) = (plugin.world(), plugin.id().version, body.len() as u64);
         let version = PluginVersion { name, version, world, language, digest, size, author, created_ms: now_ms };
+        audit::change("plugin", &version.name, || (None, Some(version.audit_view())));
         self.writer.commit_rows(version.insert_statements(tenant, body)).await?;
         Ok(UploadResult { version, settings_error })
     }
@@ -448,6 +455,9 @@ impl PluginRegistry {
                 Value::Int(row.version.into()),
             ],
         };
+        for version in versions {
+            audit::change("plugin", &version.name, || (Some(version.audit_view()), None));
+        }
         let statements = versions.iter().map(delete).collect();
         self.writer.delete_rows(statements).await?;
         self.release_resources(tenant, versions).await

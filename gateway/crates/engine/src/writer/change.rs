@@ -5,6 +5,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::chain::ChainLink;
+use crate::audit;
 use crate::backlog::{QuotaExceeded, TopicMessage};
 use crate::consumer::JoinError;
 
@@ -180,6 +181,13 @@ impl Change {
     #[must_use]
     pub fn expediting() -> Self {
         Self { defer_until: Some(Instant::now()), ..Self::default() }
+    }
+
+    /// Takes along the audit entries that the current task has described.
+    pub(crate) fn attach_audit_entries(&mut self) {
+        if self.has_rows() {
+            audit::attach(&mut self.statements, self.effect);
+        }
     }
 
     /// Whether this updates an object, so that the object's next update waits for this commit.

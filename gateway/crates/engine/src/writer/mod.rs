@@ -73,6 +73,7 @@ use super::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
 };
 use super::consumer::GroupLimits;
+use crate::audit;
 
 /// When the queue is full, senders wait.
 const QUEUE_CAPACITY: usize = 1024;
@@ -86,6 +87,7 @@ pub struct Writer {
     health: WriterHealth,
     full_topics: FullTopics,
     growth: Arc<Notify>,
+    pub(crate) audit_entries: Arc<Notify>,
     schedule: DeferredSchedule,
 }
 
@@ -93,13 +95,37 @@ pub struct Writer {
 pub type CommitReply = oneshot::Sender<Result<(), WriteError>>;
 
 enum WriterCommand {
-    Changes { changes: Vec<(Change, CommitReply)>, permit: Option<OwnedSemaphorePermit> },
+    Changes {
+        changes: Vec<(Change, CommitReply)>,
+        permit: Option<OwnedSemaphorePermit>,
+    },
     Acknowledge(AckBatch),
-    Attach { request: AttachRequest, reply: oneshot::Sender<Result<ConsumerConnection, AttachError>> },
-    Unsubscribe { key: Arc<TopicKey>, consumer: Box<str>, reply: oneshot::Sender<Result<bool, WriteError>> },
-    StoreSettings { scope: SettingsScope, settings: TopicSettings, reply: CommitReply },
-    Release { topic: Arc<Topic>, releases: Vec<HeldRelease>, statements: Vec<Statement>, reply: CommitReply },
-    ManageSpace { request: SpaceRequest, reply: oneshot::Sender<Result<bool, WriteError>> },
+    Attach {
+        request: AttachRequest,
+        reply: oneshot::Sender<Result<ConsumerConnection, AttachError>>,
+    },
+    Unsubscribe {
+        key: Arc<TopicKey>,
+        consumer: Box<str>,
+        statements: Vec<Statement>,
+        reply: oneshot::Sender<Result<bool, WriteError>>,
+    },
+    StoreSettings {
+        scope: SettingsScope,
+        settings: TopicSettings,
+        statements: Vec<Statement>,
+        reply: CommitReply,
+    },
+    Release {
+        topic: Arc<Topic>,
+        releases: Vec<HeldRelease>,
+        statements: Vec<Statement>,
+        reply: CommitReply,
+    },
+    ManageSpace {
+        request: SpaceRequest,
+        reply: oneshot::Sender<Result<bool, WriteError>>,
+    },
     Stop,
 }
 
@@ -158,7 +184,7 @@ impl Writer {
         };
         let runtime = Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
-        (Self { commands, health, full_topics, growth, schedule }, task)
+        (Self { commands, health, full_topics, growth, audit_entries: Arc::default(), schedule }, task)
     }
 
     /// Whether the writer can commit, based on its latest attempts.
@@ -194,6 +220,11 @@ impl Writer {
         self.growth.notified().await;
     }
 
+    /// Resolves once the audit log may have grown since the last call. Supports only one caller.
+    pub async fn wait_for_audit_entries(&self) {
+        self.audit_entries.notified().await;
+    }
+
     /// Number of queued commands.
     #[must_use]
     pub fn queue_len(&self) -> usize {
@@ -217,8 +248,9 @@ impl Writer {
     }
 
     /// Commits one change.
-    pub fn commit(&self, change: Change) -> BoxFuture<'_, Result<(), WriteError>> {
+    pub fn commit(&self, mut change: Change) -> BoxFuture<'_, Result<(), WriteError>> {
         Box::pin(async move {
+            change.attach_audit_entries();
             let (reply, result) = oneshot::channel();
             self.submit(vec![(change, reply)], None).await;
             result.await.unwrap_or(Err(WriteError::Stopping))
@@ -280,7 +312,9 @@ impl Writer {
 
     async fn store_settings(&self, scope: SettingsScope, settings: TopicSettings) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::StoreSettings { scope, settings, reply }).await;
+        let mut statements = Vec::new();
+        audit::attach(&mut statements, WriteEffect::Grows);
+        let _ = self.commands.send(WriterCommand::StoreSettings { scope, settings, statements, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 
@@ -335,7 +369,13 @@ impl Writer {
     /// Removes a consumer and its backlog, and closes its connections. Returns false if the consumer does not exist.
     pub async fn unsubscribe(&self, key: Arc<TopicKey>, consumer: &str) -> Result<bool, WriteError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::Unsubscribe { key, consumer: consumer.into(), reply }).await;
+        let mut statements = Vec::new();
+        // A non-persistent topic has no commit.
+        if !key.non_persistent {
+            audit::attach(&mut statements, WriteEffect::Frees);
+        }
+        let _ =
+            self.commands.send(WriterCommand::Unsubscribe { key, consumer: consumer.into(), statements, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 }

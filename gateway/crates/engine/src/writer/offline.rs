@@ -25,6 +25,7 @@ impl Writer {
             health: WriterHealth::default(),
             full_topics: FullTopics::default(),
             growth: Arc::default(),
+            audit_entries: Arc::default(),
             schedule: DeferredSchedule::new(Instant::now(), Duration::ZERO),
         };
         (writer, execute(connection, queue))

@@ -191,6 +191,8 @@ impl Commands {
 
     fn audit(&self, command: &Command) {
         if let CommandAction::Set { device, name, value } = &command.body.action {
+            // The converted value, so that `off` and `false` read the same.
+            let value = command.body.value.as_ref().unwrap_or(value);
             audit::action("command", "device", &self.app.inventory.audit_name(*device), || json!({name: value}));
         }
     }

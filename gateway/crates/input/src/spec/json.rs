@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::spec;
+use tidegate_engine::audit::View;
 use tidegate_engine::subscription_extension::PluginRef;
 
 use super::InputSpec;
-use super::schema_fields::{retain_configured, retain_readable, writable_text};
+use super::schema_fields::{replace_secrets, retain_configured, retain_readable, writable_text};
 use crate::sources;
 use crate::sources::{GeneratedSecret, InputAddress, KINDS, SourceRequest, SpecOrigin};
 
@@ -107,6 +108,18 @@ impl InputSpec {
         }
         retain_configured(&mut fields, &SCHEMA);
         fields
+    }
+
+    /// The input for the audit log.
+    pub(crate) fn audit_view(&self) -> View {
+        let complete = self.to_site();
+        let mut redacted = complete.clone();
+        replace_secrets(&mut redacted, &SCHEMA, &[], |_| Value::Null);
+        View::connection(complete, redacted)
+            .with_public("enabled", self.enabled)
+            .with_plugin(self.world().name(), Some(&self.decoder))
+            .with_canary(self.canary.as_ref())
+            .with_secret("driver.secrets", (!self.secrets.is_empty()).then(|| json!(self.secrets)))
     }
 
     fn fields_with_source(&self, source: Value) -> Value {

@@ -8,6 +8,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, string};
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, json_limits};
 
@@ -86,6 +87,10 @@ pub(crate) async fn batch_operation(
     }
     let tenant = caller.existing_tenant(&app)?;
     let _locks = app.entities.lock(tenant, items.iter().map(|item| &*item.id)).await;
+    if operation == BatchOperation::Delete {
+        let ids: Vec<_> = items.iter().map(|item| &item.id).collect();
+        audit::action("delete", "entity", ids[0], || json!({"count": ids.len(), "ids": ids}));
+    }
     let mut rest = items.into_iter().peekable();
     while rest.peek().is_some() {
         // An entity that occurs twice causes two notifications, so split the batch at each repeated id.

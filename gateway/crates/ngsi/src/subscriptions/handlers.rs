@@ -11,6 +11,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_base::time::timestamps;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_engine::subscription_plugin_loader::{
@@ -99,6 +100,7 @@ pub(crate) async fn create(
     let settings = subscription.settings();
     let (context, mut statements) = context_rows(&settings);
     statements.push(insert_statement(&subscription, &settings, context, &route.extension));
+    audit::change("ngsiSubscription", &id, || (None, Some(audit_view(&settings.fields, Some(&route)))));
     let commit_result = app.writer.commit_rows(statements).await;
     if let Err(error) = commit_result {
         // Without the subscription's row, the consumer would be orphaned.
@@ -235,6 +237,11 @@ pub(crate) async fn update(
         sql: "UPDATE ngsi_subscription SET plugins = ? WHERE id = ?",
         values: vec![Column::Text(extension_json(&route.extension)), Column::Int(subscription.row_id.cast_signed())],
     }));
+    let active = app.routes.get(&caller.tenant, subscription.row_id);
+    audit::change("ngsiSubscription", &id, || {
+        let after = audit_view(&settings.fields, route.as_ref().or(active.as_deref()));
+        (Some(audit_view(&old.fields, active.as_deref())), Some(after))
+    });
     app.writer.commit_rows(statements).await?;
     if let Some(route) = route {
         app.routes.replace(Arc::new(route));
@@ -277,6 +284,10 @@ pub(crate) async fn delete(
     let _guard = app.subscription_lock.lock().await;
     let subscription = find_or_404(&app, &caller, &id)?;
     let values = vec![Column::Int(subscription.row_id.cast_signed())];
+    let active = app.routes.get(&caller.tenant, subscription.row_id);
+    audit::change("ngsiSubscription", &id, || {
+        (Some(audit_view(&subscription.settings().fields, active.as_deref())), None)
+    });
     app.writer.delete_rows(vec![Statement { sql: "DELETE FROM ngsi_subscription WHERE id = ?", values }]).await?;
     app.subscriptions.remove(&subscription);
     app.routes.remove(&caller.tenant, subscription.row_id);
@@ -483,4 +494,14 @@ fn render(
         rendered.insert("@context".to_owned(), context.reference().into());
     }
     Value::Object(rendered)
+}
+
+fn audit_view(fields: &Map<String, Value>, route: Option<&SubscriptionRoute>) -> View {
+    let mut masked = fields.clone();
+    secrets::mask_secrets(&mut masked);
+    let view = View::redacted(fields.clone().into(), masked.into());
+    match route {
+        Some(route) => view.with_extension(&route.extension),
+        None => view,
+    }
 }

@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_store::WriteEffect;
 
@@ -108,10 +110,24 @@ impl TenantRules {
             request.change.effect = WriteEffect::Grows;
         }
         let reaction = self.finish_step(steps, live, after, rows, &mut request, Vec::new()).await?;
+        audit_edit(before, after, changed);
         let stored = store_reaction(&self.context.app, &self.caller, request, reaction).await;
         if stored.is_err() {
             steps.live = None;
         }
         stored
+    }
+}
+
+fn audit_edit(before: &RuleSet, after: &RuleSet, changed: &[Name]) {
+    let settings = |set: &RuleSet| Some(View::public(json!(set.settings)));
+    audit::change("siteSettings", "settings", || (settings(before), settings(after)));
+    for name in changed {
+        let view = |set: &RuleSet| {
+            let mut spec = RuleSpec::clone(&set.definitions.get(name)?.spec);
+            let plugin = spec.plugin.take();
+            Some(View::public(json!(spec)).with_public("enabled", spec.enabled).with_plugin("plugin", plugin.as_ref()))
+        };
+        audit::change("rule", name, || (view(before), view(after)));
     }
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
+use tidegate_engine::audit;
 use tidegate_input::command::CommandState;
 use tidegate_server::access::Principal;
 use tidegate_server::http::problem::Problem;
@@ -70,6 +72,9 @@ impl TenantRules {
         let mut request = own_request();
         let mut reaction = self.finish_step(&mut steps, live, &set, Vec::new(), &mut request, Vec::new()).await?;
         let run = steps.live.as_mut().and_then(|live| live.run.take()).expect("invariant: a step keeps its run");
+        if run.result.is_ok() {
+            audit::action("command", "rule", &rule.name, || json!({}));
+        }
         if request.change.link.is_some() {
             reaction.order_guard = Some(Box::new(steps));
             store_reaction(app, &self.caller, request, reaction).await?;

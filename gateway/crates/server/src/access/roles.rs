@@ -93,6 +93,7 @@ roles! {
     TidegateRuleAdmin = "ROLE_TIDEGATE_RULE_ADMIN", "Manage and try rules, and set the site's time zone and location.";
     TidegateConfigRead = "ROLE_TIDEGATE_CONFIG_READ",
         "See inputs, rules, outputs, bridges and plugins, without their secrets.";
+    TidegateAuditRead = "ROLE_TIDEGATE_AUDIT_READ", "Read the audit log, and send it to outputs.";
 }
 
 /// The error for an unknown role name.

@@ -10,6 +10,7 @@ use hyper::http::uri::Scheme;
 use hyper::{HeaderMap, Method};
 use tidegate_base::config::Config;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit;
 
 use super::problem::{Problem, ProblemKind};
 use super::shared_state::HandlerState;
@@ -76,6 +77,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         };
         match &verified {
             Ok(Principal { tenant, user, .. }) => {
+                audit::identify(tenant, user);
                 // Over the limit, the request is still served, and the listener then closes the connection.
                 peer.log_in(|| ConnectionOwner::User(tenant.clone(), user.clone()), false);
                 app.refused_logins.record_login(peer, Some((tenant.as_str(), user)), "");

@@ -12,7 +12,12 @@ use axum::routing::{MethodFilter, MethodRouter};
 use futures_util::future::BoxFuture;
 
 /// The handlers of one path.
-pub struct Methods<S>(MethodRouter<S>);
+pub struct Methods<S>(Vec<(MethodFilter, BoxedHandler<S>)>);
+
+/// Runs around the handler of one method.
+pub type Interceptor = Arc<dyn Fn(Request, NextHandler) -> BoxFuture<'static, Response> + Send + Sync>;
+/// Calls the handler that an [`Interceptor`] wraps.
+pub type NextHandler = Box<dyn FnOnce(Request) -> BoxFuture<'static, Response> + Send>;
 
 /// An async function whose arguments are extractors.
 pub trait HandlerFn<T, S>: Handler<T, S, Future = BoxFuture<'static, Response>> {}
@@ -49,7 +54,7 @@ pub fn delete<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl Handle
 
 impl<S: Clone + Send + Sync + 'static> Methods<S> {
     pub(super) fn none() -> Self {
-        Self(MethodRouter::new())
+        Self(Vec::new())
     }
 
     /// Also handles GET and HEAD.
@@ -78,12 +83,24 @@ impl<S: Clone + Send + Sync + 'static> Methods<S> {
     }
 
     pub(super) fn into_router(self) -> MethodRouter<S> {
-        self.0
+        self.0.into_iter().fold(MethodRouter::new(), |router, (filter, handler)| router.on(filter, handler))
     }
 
-    fn on<T: 'static>(self, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
+    pub(super) fn intercept(&mut self, select: &dyn Fn(MethodFilter) -> Option<Interceptor>) {
+        for (filter, handler) in &mut self.0 {
+            let Some(interceptor) = select(*filter) else { continue };
+            let inner = handler.0.clone();
+            handler.0 = Arc::new(move |request, state| {
+                let inner = inner.clone();
+                interceptor(request, Box::new(move |request| inner(request, state)))
+            });
+        }
+    }
+
+    fn on<T: 'static>(mut self, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
         let handler = BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state)));
-        Self(self.0.on(filter, handler))
+        self.0.push((filter, handler));
+        self
     }
 }
 

@@ -7,8 +7,9 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::Response;
+use axum::routing::MethodFilter;
 
-use super::methods::{HandlerFn, Methods};
+use super::methods::{HandlerFn, Interceptor, Methods};
 use super::openapi::{Operation, Parameter};
 use super::problem::Problem;
 use super::shared_state::HandlerState;
@@ -100,6 +101,12 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
     /// Declares that the handlers neither take locks nor change in-memory state, and so need no task of their own.
     pub fn stateless(self) -> Self {
         Self { is_stateless: true, ..self }
+    }
+
+    /// Wraps each handler for whose path and method `select` returns an interceptor.
+    pub fn intercept(mut self, select: &dyn Fn(&str, MethodFilter) -> Option<Interceptor>) -> Self {
+        self.methods.intercept(&|method| select(&self.path, method));
+        self
     }
 
     fn add_operation(mut self, method: &'static str, describe: impl Fn() -> Operation + Send + Sync + 'static) -> Self {

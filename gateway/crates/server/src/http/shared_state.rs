@@ -6,6 +6,7 @@ use axum::response::IntoResponse;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
+use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_engine::backlog::{BodyCache, TopicRegistry};
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::object_ids::ObjectIds;
@@ -71,6 +72,16 @@ pub struct SharedState {
     pub tasks: TaskTracker,
     /// The memory budget for large request bodies.
     pub body_budget: BodyBudget,
+}
+
+impl SharedState {
+    /// Runs work that no HTTP request has started, and records what it describes in the audit log.
+    pub async fn audited<T, E>(&self, actor: Actor, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let scope = AuditScope::new(actor, &self.clock);
+        let result = scope.enter(work).await;
+        scope.finish(&self.writer, result.is_ok()).await;
+        result
+    }
 }
 
 /// The state of a family's handlers: the shared part, and the family's error type.

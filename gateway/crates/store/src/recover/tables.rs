@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 74] = [
+pub(super) const TABLES: [TableSpec; 78] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -73,6 +73,14 @@ pub(super) const TABLES: [TableSpec; 74] = [
         advice: "Add lost API clients again with `tidegate api-client add`.",
         ..table("api_client", "API clients", "json_valid(acl)")
     },
+    TableSpec {
+        recognizes: |values| starts_with(&values[4], "{\"maxDevices\":"),
+        grants_access: true,
+        advice: "Enrol lost sites again with `tidegate site enrol`. They keep their devices.",
+        ..table("site", "sites", "json_valid(limits)")
+    },
+    // A site adopts its devices again.
+    TableSpec { recognizes: |_| false, ..table("site_device", "", ANY) },
     table("managed_object", "managed objects", FIELDS_BODY),
     table("external_id", "external ids", ANY),
     TableSpec {
@@ -118,6 +126,10 @@ pub(super) const TABLES: [TableSpec; 74] = [
         },
         advice: "InfluxQL finds a lost field again once a point with that field is written.",
         ..table("influx_field", "InfluxDB fields", ANY)
+    },
+    TableSpec {
+        recognizes: |values| starts_with(&values[4], "{\"user\":"),
+        ..table("audit", "audit entries", JSON_BODY)
     },
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
@@ -263,6 +275,10 @@ pub(super) const TABLES: [TableSpec; 74] = [
         grants_access: true,
         advice: "Such an input gets a new certificate. Trust it on the equipment, and run `tidegate input trust`.",
         ..table("input_identity", "keys of inputs", ANY)
+    },
+    TableSpec {
+        recognizes: |values| starts_with(&values[1], "{\"origins\":"),
+        ..table("value_origin", "origins of values", JSON_BODY)
     },
     TableSpec {
         // A withdrawn announcement must not regain its approval.

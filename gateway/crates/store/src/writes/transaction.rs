@@ -125,7 +125,7 @@ pub enum WriteEffect {
 }
 
 /// The rows of one commit.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Transaction {
     /// Decides whether the limits of the store apply.
     pub effect: WriteEffect,

@@ -13,6 +13,7 @@ use tidegate_core::devices::pinned_charts::{ChartSpec, MAX_CHARTS};
 use tidegate_core::devices::pins::MAX_PINS;
 use tidegate_core::devices::{listing, pinned_charts, pins};
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit::{self, View};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -126,6 +127,10 @@ async fn replace(State(app): AdminStateExtractor, caller: Caller, request: Reque
         let device = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?;
         pinned.push((device.id, name));
     }
+    let before = pins::load(&app.store, tenant).await?;
+    let label = |(device, name): &(u64, String)| format!("{} {name}", app.inventory.audit_name(*device));
+    let view = |pins: &[_]| Some(View::public(json!({"pins": pins.iter().map(label).collect::<Vec<_>>()})));
+    audit::change("pins", "home", || (view(&before), view(&pinned)));
     app.writer.commit_rows(pins::replace_statements(tenant, pinned)).await?;
     pins_response(&app, &caller).await
 }

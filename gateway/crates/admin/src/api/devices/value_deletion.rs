@@ -14,6 +14,7 @@ use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue};
 use jiff::tz::TimeZone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::time_input::parse_bound;
 use tidegate_base::time::timestamps::{END_MS, write_local};
@@ -24,6 +25,7 @@ use tidegate_core::measurements::value_search::ValueData;
 use tidegate_core::parameters::{QueryParameters, parameter, parse_flag, reject_unknown_parameters};
 use tidegate_core::value_deletion::tally::{DeletedReading, DeletionTally};
 use tidegate_core::value_deletion::{DeletionScope, StoredName, ValueDeletion};
+use tidegate_engine::audit::{self, AuditScope};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -192,9 +194,15 @@ async fn start(app: Arc<AdminState>, caller: &Caller, deletion: ValueDeletion) -
     let permit = app.history_queries.acquire_within(principal, &QUERY_LIMITS, app.long_reads.time_limit()).await?;
     let zone = app.rules.calendar(&principal.tenant).zone().clone();
     let user = principal.user.to_string();
+    let StoredName { device, name, .. } = &deletion.value;
+    if deletion.is_preview {
+        audit::skip();
+    } else {
+        audit::action("delete", "history", &app.inventory.audit_name(*device), || json!({"value": name}));
+    }
     let (sender, tally) = watch::channel(DeletionTally::default());
     // A task of its own, because a step must not be cancelled between its commit and the update of the caches.
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(AuditScope::inherit(async move {
         let result = deletion.run(&app, &sender).await;
         drop(permit);
         if !deletion.is_preview {
@@ -203,7 +211,7 @@ async fn start(app: Arc<AdminState>, caller: &Caller, deletion: ValueDeletion) -
             tracing::info!(user, device, value = name, readings, changes, "deleted history of a value");
         }
         result
-    });
+    }));
     let mut running = RunningDeletion { task, tally, zone, shows_examples: principal.allows(Role::MeasurementRead) };
     let mut response = match running.wait().await {
         Some(Err(error)) => return Err(error),

@@ -5,9 +5,11 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::config::FullStorePolicy;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_engine::audit;
 use tidegate_influx::import::document::{FieldTypes, PointImport, PointImportResult};
 use tidegate_influx::import::{import_points, max_series, stored_types};
 use tidegate_server::access::Role;
@@ -125,5 +127,6 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let (parts, body) = request.into_parts();
     reject_unknown_parameters(&query(&parts.uri), &[])?;
     let body = read_body(&app, &parts.headers, body, request_limit(&app)).await?;
+    audit::action("import", "history", "influx", || json!({"bytes": body.len()}));
     Ok(ok(&import_points(&app.influx, &caller, &body).await?))
 }

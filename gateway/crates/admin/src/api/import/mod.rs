@@ -14,9 +14,11 @@ mod users;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::http::request::Parts;
+use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -64,6 +66,11 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     }
 
     let _guard = app.site_locks.lock(tenant.clone()).await;
+    if is_dry_run {
+        audit::skip();
+    } else {
+        audit::action("import", "broker", "mqtt", || json!({"retained": request.retained.len()}));
+    }
     // Devices subscribe as soon as they can log in, and must then find the retained messages.
     let retained = retained::import(&app, tenant, request.retained, is_dry_run).await?;
     let users = users::import(&app, &caller, request.users, is_dry_run).await?;

@@ -31,6 +31,7 @@ use tidegate_core::history_query::series_set::SeriesName;
 use tidegate_core::measurements::measurement;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_engine::audit;
 use tidegate_input::generated_device;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -127,6 +128,11 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let import: ReadingImport =
         serde_json::from_slice(&body).map_err(|error| InvalidInput::new("", error.to_string()))?;
     check(&import)?;
+    if is_dry_run {
+        audit::skip();
+    } else {
+        audit::action("import", "history", &import.device, || json!({"readings": import.reading_count()}));
+    }
 
     let is_new = creates_device && candidates(&app, tenant, &import.device).await?.is_empty();
     let device = if is_new && !import.device.starts_with("id:") {

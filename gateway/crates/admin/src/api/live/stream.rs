@@ -233,7 +233,7 @@ impl LiveStream {
         loop {
             self.app.dsh.closing.run_until_cancelled(sleep(interval)).await?;
             let user = self.current_user()?;
-            let mut lines = self.mqtt_lines() + &self.topic_lines();
+            let mut lines = self.mqtt_lines() + &self.topic_lines(&user);
             lines += &self.value_lines(&user).await.ok()?;
             if self.next_overview.is_some_and(|due| due <= Instant::now()) {
                 self.next_overview = Some(Instant::now() + OVERVIEW_INTERVAL);
@@ -273,12 +273,14 @@ impl LiveStream {
         Ok(skipped_line(skipped).into_iter().chain(lines).collect())
     }
 
-    fn topic_lines(&self) -> String {
+    fn topic_lines(&self, user: &Principal) -> String {
         let watched = self.topic.as_ref().map(TopicWatcher::take).unwrap_or_default();
         let messages = watched.messages.iter().map(|message| RenderedMessage::new(message.id, &message.stored));
         skipped_line(watched.skipped)
             .into_iter()
-            .chain(messages.map(|message| Line::Message(&message).render()))
+            .chain(
+                messages.filter(|message| message.is_visible_to(user)).map(|message| Line::Message(&message).render()),
+            )
             .collect()
     }
 }

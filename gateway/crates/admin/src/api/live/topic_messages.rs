@@ -14,6 +14,7 @@ use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -72,7 +73,8 @@ async fn list(
     };
     let stored =
         stored.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))?;
-    let messages = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored)).collect();
+    let messages = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored));
+    let messages = messages.filter(|message| message.is_visible_to(&caller.principal)).collect();
     Ok(ok(&BacklogMessages { messages }))
 }
 
@@ -116,6 +118,10 @@ pub(super) struct RenderedMessage {
 }
 
 impl RenderedMessage {
+    pub(super) fn is_visible_to(&self, user: &Principal) -> bool {
+        self.path.split('/').nth(2) != Some(AUDIT) || user.allows(Role::TidegateAuditRead)
+    }
+
     pub(super) fn new(id: Option<u64>, stored: &Bytes) -> Self {
         let body_start = find_blank_line(stored).end;
         let ParsedNotification { description, action, media_type, .. } =

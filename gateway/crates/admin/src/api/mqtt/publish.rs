@@ -5,11 +5,12 @@ use axum::response::Response;
 use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_broker::check_ordinary_topic;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
@@ -66,6 +67,7 @@ pub(crate) async fn publish(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let message = parse_message(&JsonFields::parse(&body, &json_limits(&app.config))?)?;
+    audit::action("command", "topic", &message.topic, || json!({"retain": message.retain}));
     let receivers = app.broker.publish_as(&caller.principal, message).await?;
     Ok(ok(&PublishReceipt { receivers }))
 }

@@ -8,6 +8,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
+use tidegate_audit::check_output_access;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
@@ -109,6 +110,7 @@ fn define_queue(
     spec: OutputQueueSpec,
     target: &PushTarget,
 ) -> Result<OwnQueue, ApiError> {
+    spec.check_access(app, &caller.principal, None)?;
     let mut settings = queue_settings(app, caller, topic, &spec)?;
     if let Some(field) = protect_backlog(app, topic, &mut settings).first() {
         let message = format!("{field}: this value would drop waiting messages; lower it after they have been sent");
@@ -299,7 +301,9 @@ async fn delete(
 }
 
 pub(crate) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
-    find_in_tenant(app, &caller.require(ROLE)?.tenant, id)
+    let output = find_in_tenant(app, &caller.require(ROLE)?.tenant, id)?;
+    check_output_access(app, &caller.principal, output.id)?;
+    Ok(output)
 }
 
 fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<PushConsumer>, ApiError> {

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
+use tidegate_audit::check_output_access;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
@@ -20,7 +21,8 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::subscription::ROLE;
-use tidegate_core::subscriptions::subscription_changes::update_statement;
+use tidegate_core::subscriptions::subscription_changes::{active_view, update_statement};
+use tidegate_engine::audit::Actor;
 use tidegate_engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
@@ -211,7 +213,8 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
     }
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    match store_and_activate(app, tenant, failing_route.without_canary(Some(rolled_back))).await {
+    let rollback = store_and_activate(app, tenant, failing_route.without_canary(Some(rolled_back)));
+    match app.audited(Actor::gateway(tenant), rollback).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
             tracing::error!(%tenant, subscription = failing_route.id, plugin, version, reason, "canary rolled back");
@@ -223,6 +226,7 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
+    check_output_access(app, &caller.principal, parse_id(id).unwrap_or_default())?;
     parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
 }
 
@@ -239,6 +243,7 @@ async fn store_and_activate(
     let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
     let route = Arc::new(route);
     let statement = update_statement(tenant, &subscription, &route.extension);
+    subscription.audit_change(active_view(app, tenant, route.id), Some(subscription.audit_view(&route.extension)));
     fault_points::point("canary-changing");
     app.writer.commit_rows(vec![statement]).await?;
     fault_points::point("canary-changed");

@@ -9,6 +9,7 @@ use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::telemetry::canaries_rolled_back;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit::Actor;
 use tidegate_engine::canary::{StartCanaryRequest, check_shared_state};
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
@@ -148,7 +149,8 @@ pub(super) async fn roll_back(app: Arc<AdminState>, input: Arc<Input>, failing: 
     let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.spec.canary else { return };
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    match app.inputs.change_canary(&input, &failing, failing.without_canary(Some(rolled_back))).await {
+    let rollback = app.inputs.change_canary(&input, &failing, failing.without_canary(Some(rolled_back)));
+    match app.audited(Actor::gateway(&input.queue.tenant), rollback).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
             let (tenant, input) = (&input.queue.tenant, &input.queue.name);

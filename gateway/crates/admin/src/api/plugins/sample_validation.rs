@@ -82,7 +82,7 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
         }
         Api::Operations => check_device(app, &principal.tenant, operation::parse(body, 0, 0, &limits)?.device),
         // No API accepts states; they come from inputs and rules.
-        Api::States => Ok(()),
+        Api::States | Api::Audit => Ok(()),
         Api::ManagedObjects => {
             check_new_object(app, &principal.tenant, managed_object::parse(body, &principal.user, &limits)?).await
         }

@@ -12,6 +12,7 @@ use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
+use tidegate_engine::audit;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_rules::runtime::RuleStatus;
@@ -206,6 +207,7 @@ async fn put(
     let candidate = Candidate { path: SitePath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
+        audit::skip();
         return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings, safe })));
     }
     app.rules.apply(principal, vec![(name.clone(), spec)], Vec::new()).await?;

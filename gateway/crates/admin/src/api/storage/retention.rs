@@ -12,6 +12,7 @@ use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_core::retention_period::{RETENTION_KEY, RetentionOrigin, RetentionPeriod};
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -160,6 +161,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let mut body = Retention::of_period(app.retention.period_with(spec.measurements_days));
     if is_dry_run {
+        audit::skip();
         body.deletes = Some(preview(&app, spec).await?);
     } else {
         apply(&app, &caller, spec).await?;

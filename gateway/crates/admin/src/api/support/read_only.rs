@@ -1,33 +1,9 @@
 //! What a user with only `ROLE_TIDEGATE_CONFIG_READ` sees of an input, output, bridge, rule or plugin.
-//!
-//! Passwords and keys are redacted for everyone. But secrets also stand in fields that administrators need to see: a
-//! chat service has its token in the URI's path or the body, a broker takes one as the user name, and a decoder has its
-//! key in its settings. The error of a peer or a plugin can repeat any of these.
-//!
-//! So a reader sees numbers and flags, and only the texts that are listed here. A new text field is hidden until it is
-//! added to the list.
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_client::target_secrets::REDACTED;
+use tidegate_engine::redaction::{HIDDEN_REASON, hide_texts};
 use tidegate_server::access::{Principal, Role};
-
-/// What a reader sees in place of an error text.
-const HIDDEN_REASON: &str = "only administrators can see the reason";
-
-/// The fields of inputs, outputs and bridges whose text, or list of texts, a reader sees.
-const VISIBLE_TEXTS: &[&[&str]] = &[
-    // What the item is.
-    &["id", "self", "name", "subscription", "subscriber", "plugin", "discovery", "stream", "connect", "gatewayId"],
-    // Which messages it takes.
-    &["topic", "sourceKey", "apis", "device", "deviceIdType", "typeFilter"],
-    &["in", "out", "direction", "filter", "localPrefix", "remotePrefix", "notificationTopic"],
-    // How it sends and stores them.
-    &["format", "contentType", "encoding", "markup", "onFault", "onFull"],
-    &["version", "mqttVersion", "clientId", "headerNames", "alpn", "ca", "certificate"],
-    // Its status. The last three are those of a bridge, which never quotes the other broker.
-    &["creationTime", "failingSince", "state", "protocol", "error", "primaryError", "lastDrop"],
-];
 
 /// Renders an input, an output or a bridge for a viewer.
 pub(crate) fn visible_json(viewer: &Principal, admin_role: Role, item: &impl Serialize) -> String {
@@ -62,29 +38,4 @@ fn render(viewer: &Principal, admin_role: Role, item: &impl Serialize, hide: imp
     let mut item = serde_json::to_value(item).unwrap_or_else(|_| json!({}));
     hide(&mut item);
     item.to_string()
-}
-
-/// Hides what a reader may not see in the value of the field `name`.
-fn hide_texts(name: &str, value: &mut Value) {
-    match (name, value) {
-        // Users choose the names within these two, so the list does not apply.
-        ("settings", settings) => *settings = json!({}),
-        ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = REDACTED.into()),
-        (_, Value::Object(fields)) => fields.iter_mut().for_each(|(name, value)| hide_texts(name, value)),
-        (_, Value::Array(elements)) => elements.iter_mut().for_each(|element| hide_texts(name, element)),
-        ("uri" | "url" | "fallbackUris" | "activeUri", Value::String(uri)) => *uri = without_path(uri),
-        (_, Value::String(text)) if !VISIBLE_TEXTS.iter().any(|names| names.contains(&name)) => {
-            let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { REDACTED };
-            replacement.clone_into(text);
-        }
-        _ => {}
-    }
-}
-
-/// Keeps the scheme, host and port.
-fn without_path(uri: &str) -> String {
-    let Some((scheme, rest)) = uri.split_once("://") else { return REDACTED.to_owned() };
-    let (authority, path) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    if path.is_empty() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/{REDACTED}") }
 }

@@ -19,6 +19,7 @@ use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::{OnFull, TopicKey, TopicSettings, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_server::access::{AuthError, Role};
@@ -193,6 +194,7 @@ pub(crate) async fn store_settings(
         let message = format!("A tenant may have settings for at most {limit} topics (limits.topics_per_tenant).");
         return Err(ApiError::unprocessable(message));
     }
+    audit_change("queue", &key.name, app.topics.topic_settings(key), settings);
     Ok(app.writer.set_topic_settings(key.clone(), settings).await?)
 }
 
@@ -213,6 +215,7 @@ async fn delete(
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let _guard = app.account_locks.lock(tenant).await;
     let settings = complete_for_output(&app, &key, TopicSettings::default())?;
+    audit_change("queue", &key.name, app.topics.topic_settings(&key), settings);
     app.writer.set_topic_settings(key, settings).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -249,6 +252,7 @@ async fn update_defaults(
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;
+    audit_change("tenant", tenant.as_str(), app.topics.tenant_settings(&tenant), settings);
     app.writer.set_tenant_settings(tenant.clone(), settings).await?;
     Ok(ok(&BacklogDefaults::new(&app, &caller, &tenant)))
 }
@@ -264,6 +268,7 @@ async fn delete_defaults(
 ) -> Result<Response, ApiError> {
     let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
+    audit_change("tenant", tenant.as_str(), app.topics.tenant_settings(&tenant), TopicSettings::default());
     app.writer.set_tenant_settings(tenant, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -391,4 +396,9 @@ pub(crate) fn subscriptions_for(app: &AdminState, key: &TopicKey) -> Vec<Arc<Sub
 /// Rounds a rate or percentage to two decimal places.
 pub(crate) fn round_to_hundredths(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
+}
+
+fn audit_change(kind: &'static str, name: &str, before: TopicSettings, after: TopicSettings) {
+    let view = |settings| Some(View::public(serde_json::json!(settings)));
+    audit::change(kind, name, || (view(before), view(after)));
 }

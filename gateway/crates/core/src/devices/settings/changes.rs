@@ -1,8 +1,10 @@
 //! Stores and deletes settings. Callers make one change of a tenant's settings at a time.
 
 use futures_util::future::BoxFuture;
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::{self, View};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
@@ -80,6 +82,10 @@ impl SettingsTarget {
             counted.map_err(|reason| ApiError::unprocessable(format!("These settings {reason}.")))?;
             let mut statements: Vec<_> = self.replaced.iter().map(|other| delete_statement(tenant, other)).collect();
             statements.push(insert_statement(tenant, &self.address, &settings));
+            for other in &self.replaced {
+                audit_change(app, tenant, other, None);
+            }
+            audit_change(app, tenant, &self.address, Some(&settings));
             app.writer.commit_rows(statements).await?;
             app.device_settings.insert(tenant, &self.address, settings);
             for other in &self.replaced {
@@ -97,6 +103,7 @@ impl SettingsTarget {
 
 /// Deletes the settings under this address. The device keeps its current name.
 pub async fn remove(app: &App, tenant: &Tenant, address: String) -> Result<(), ApiError> {
+    audit_change(app, tenant, &address, None);
     app.writer.delete_rows(vec![delete_statement(tenant, &address)]).await?;
     app.device_settings.remove(tenant, &address);
     Ok(())
@@ -110,4 +117,10 @@ fn insert_statement(tenant: &Tenant, address: &str, settings: &DeviceSettings) -
 fn delete_statement(tenant: &Tenant, address: &str) -> Statement {
     let sql = "DELETE FROM device_settings WHERE tenant = ? AND address = ?";
     Statement { sql, values: [tenant.to_string(), address.to_owned()].map(Value::Text).into() }
+}
+
+fn audit_change(app: &App, tenant: &Tenant, address: &str, after: Option<&DeviceSettings>) {
+    let view = |settings: &DeviceSettings| View::public(json!(settings));
+    let before = app.device_settings.get(tenant, address);
+    audit::change("deviceSettings", address, || (before.as_deref().map(view), after.map(view)));
 }

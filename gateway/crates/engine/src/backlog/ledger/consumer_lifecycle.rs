@@ -104,6 +104,7 @@ impl Ledger {
         write_connection: &mut WriteConnection,
         key: &TopicKey,
         name: &str,
+        audit_entries: Vec<Statement>,
     ) -> Result<bool, StoreError> {
         if key.non_persistent {
             return Ok(self.topics.remove_non_persistent(key, name));
@@ -121,6 +122,7 @@ impl Ledger {
             Statement { sql: "DELETE FROM gap WHERE consumer = ?", values: vec![Value::Int(consumer_row_id)] },
             id_watermark_statement(self.next_id),
         ];
+        statements.extend(audit_entries);
         if is_last {
             statements.push(Statement { sql: "DELETE FROM topic WHERE id = ?", values: vec![Value::Int(topic.id)] });
         }

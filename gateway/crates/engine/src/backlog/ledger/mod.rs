@@ -343,8 +343,9 @@ impl Ledger {
         write_connection: &mut WriteConnection,
         scope: SettingsScope,
         settings: TopicSettings,
+        mut statements: Vec<Statement>,
     ) -> Result<(), StoreError> {
-        let statements = vec![topic_settings::save_statement(&scope, settings)];
+        statements.push(topic_settings::save_statement(&scope, settings));
         let effect = if settings == TopicSettings::default() { WriteEffect::Frees } else { WriteEffect::Grows };
         write_connection.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.topics.apply_settings(scope, settings);

@@ -77,12 +77,14 @@ impl CommitLoop {
                 Some(WriterCommand::Attach { request, reply }) => {
                     let _ = reply.send(self.attach(&request).await);
                 }
-                Some(WriterCommand::Unsubscribe { key, consumer, reply }) => {
-                    let removed = self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer).await;
+                Some(WriterCommand::Unsubscribe { key, consumer, statements, reply }) => {
+                    let removed =
+                        self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer, statements).await;
                     let _ = reply.send(removed.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::StoreSettings { scope, settings, reply }) => {
-                    let stored = self.ledger.store_settings(&mut self.write_connection, scope, settings).await;
+                Some(WriterCommand::StoreSettings { scope, settings, statements, reply }) => {
+                    let stored =
+                        self.ledger.store_settings(&mut self.write_connection, scope, settings, statements).await;
                     let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
                 Some(WriterCommand::Release { topic, releases, statements, reply }) => {

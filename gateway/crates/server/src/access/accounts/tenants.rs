@@ -3,10 +3,12 @@
 //! The name of a removed tenant is never reused, because old tokens contain it and would give access to the new
 //! tenant's topics.
 
+use serde_json::json;
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_store::{Statement, StoreError, Value};
+use tidegate_engine::audit;
+use tidegate_store::{Statement, StoreError, Value, audit_rows};
 
 use super::{Account, AccountError};
 use crate::access::DEFAULT_TENANT;
@@ -96,6 +98,7 @@ impl TenantTable<'_> {
                 limit: self.limit,
             });
         }
+        audit::action("create", "tenant", name.as_str(), || json!({"adminName": admin.row.name}));
         let values = vec![Value::Text(name.to_string()), Value::Int(now_ms)];
         Ok(vec![Statement { sql: "INSERT INTO tenant(name, created) VALUES (?, ?)", values }, admin.insert_statement()])
     }
@@ -118,8 +121,14 @@ impl TenantTable<'_> {
         if removal_time.is_some() && !purge {
             return Err(AccountError::NoSuchTenant);
         }
+        audit::action("delete", "tenant", name.as_str(), || json!({"purge": purge}));
         let tenant = || Value::Text(name.to_string());
         Ok(vec![
+            audit_rows::keep_ids_statement(),
+            Statement {
+                sql: "DELETE FROM audit WHERE tenant = ? AND ?",
+                values: vec![tenant(), Value::Int(purge.into())],
+            },
             Statement { sql: "DELETE FROM user WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM new_device WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM input WHERE tenant = ?", values: vec![tenant()] },

@@ -3,11 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use serde_json::json;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, short_string};
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::{self, View};
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::{AccountError, TenantTable};
@@ -137,6 +139,9 @@ impl UserTable<'_> {
                 limit: self.limit,
             });
         }
+        for account in accounts {
+            audit::change("user", &account.row.name, || (None, Some(account.audit_view())));
+        }
         Ok(accounts.iter().map(Account::insert_statement).collect())
     }
 
@@ -150,6 +155,8 @@ impl UserTable<'_> {
         if !row.roles.contains(Role::UserManagementAdmin) {
             self.require_other_admin(&row.name).await?;
         }
+        let stored = self.get(&row.name).await?;
+        audit::change("user", &row.name, || (Some(stored.audit_view()), Some(updated.audit_view())));
         let text = |text: &str| Value::Text(text.to_owned());
         let values = vec![
             text(&row.hash),
@@ -168,8 +175,9 @@ impl UserTable<'_> {
     /// # Errors
     /// If the user does not exist, or no user would be left who can manage users.
     pub async fn remove(&self, name: &str) -> Result<Vec<Statement>, AccountError> {
-        self.get(name).await?;
+        let stored = self.get(name).await?;
         self.require_other_admin(name).await?;
+        audit::change("user", name, || (Some(stored.audit_view()), None));
         let key_values = |name: &str| vec![Value::Text(self.tenant.to_string()), Value::Text(name.to_owned())];
         let sql = "DELETE FROM user WHERE tenant = ? AND name = ?";
         let mut statements = vec![Statement { sql, values: key_values(name) }];
@@ -307,6 +315,15 @@ impl Account {
         ];
         let sql = "INSERT INTO user(tenant, name, hash, roles, profile, mqtt_only) VALUES (?, ?, ?, ?, ?, ?)";
         Statement { sql, values }
+    }
+
+    /// The account for the audit log.
+    pub fn audit_view(&self) -> View {
+        let roles: Vec<_> = self.row.roles.iter().map(Role::as_str).collect();
+        View::public(json!(self.profile))
+            .with_public("roles", roles)
+            .with_public("mqttOnly", self.row.is_mqtt_only.then_some(true))
+            .with_secret("password", self.row.hash.as_str())
     }
 
     fn profile_json(&self) -> String {

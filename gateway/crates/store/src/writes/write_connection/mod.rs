@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use self::wal_maintenance::{
     BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_BACKLOG, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
 };
+use super::audit_rows;
 use crate::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };
@@ -31,6 +32,8 @@ use crate::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transact
 
 /// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
 const FULL_STORE_RESERVE_PAGES: u64 = 1024;
+/// The part of that reserve that audit entries may use.
+const AUDIT_RESERVE_PAGES: u64 = FULL_STORE_RESERVE_PAGES / 4;
 /// Free pages that a vacuum leaves in the file for future messages.
 const MIN_FREE_PAGES: u64 = 1024;
 /// Pages released for one [`SpaceRequest::Vacuum`]. Other commits wait for it.
@@ -193,8 +196,10 @@ impl WriteConnection {
         }
         if grows {
             self.try_commit(transaction).await?;
+        } else if transaction.statements.iter().any(|statement| statement.sql == audit_rows::INSERT) {
+            self.commit_with_optional_audit(transaction).await?;
         } else {
-            self.commit_using_reserve(transaction).await?;
+            self.commit_using_reserve(transaction, FULL_STORE_RESERVE_PAGES).await?;
         }
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
@@ -214,10 +219,23 @@ impl WriteConnection {
         Ok(())
     }
 
+    /// Leaves out the audit entries if they would use up the space that deletions need.
+    async fn commit_with_optional_audit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        let result = self.commit_using_reserve(transaction, AUDIT_RESERVE_PAGES).await;
+        if !matches!(result, Err(StoreError::Full)) {
+            return result;
+        }
+        let mut essential = transaction.clone();
+        essential.statements.retain(|statement| statement.sql != audit_rows::INSERT);
+        self.commit_using_reserve(&essential, FULL_STORE_RESERVE_PAGES).await?;
+        audit_rows::report_lost(&transaction.statements);
+        Ok(())
+    }
+
     /// Commits a transaction that a full store must not refuse.
-    async fn commit_using_reserve(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+    async fn commit_using_reserve(&mut self, transaction: &Transaction, reserve_pages: u64) -> Result<(), StoreError> {
         let available = self.measure_free_space(transaction.max_disk_bytes());
-        let mut max_pages = self.max_pages + FULL_STORE_RESERVE_PAGES;
+        let mut max_pages = self.max_pages + reserve_pages;
         if let Some(available) = available.filter(|_| self.disk_is_low) {
             // Pages that no checkpoint can write would keep the WAL from restarting, and so block all later commits.
             max_pages = max_pages.min((self.database_length() + available) / PAGE_BYTES);
