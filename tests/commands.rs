@@ -42,7 +42,7 @@ impl Fan {
         Self(Mqtt5Login::new("plug").persistent(86_400).connect(gateway.listener_addr("mqtt")).await)
     }
 
-    pub(crate) async fn report(&mut self, values: Value) {
+    async fn report(&mut self, values: Value) {
         self.0.publish("stat/fan/RESULT", 1, values.to_string()).await;
     }
 
@@ -66,7 +66,7 @@ impl Fan {
     }
 
     /// The different commands that arrive before a new press of a button, sorted.
-    pub(crate) async fn drain(&mut self, gateway: &Gateway) -> Vec<String> {
+    async fn drain(&mut self, gateway: &Gateway) -> Vec<String> {
         let marker = set(gateway, "Beep", json!(true)).await;
         let mut received = self.receive_until("Beep 1").await;
         expect_result(gateway, &marker, "sent").await;

@@ -58,9 +58,13 @@ impl Site {
         cli(&self.gateway, &["apply", "site.toml", "--variables", "variables.toml"]).await;
     }
 
+    async fn publish(&mut self, values: Value) {
+        self.fan.0.publish("home/fan/values", 1, values.to_string()).await;
+    }
+
     /// Has the fan report, and waits until the site has stored its numbers.
     async fn report(&mut self, values: Value) {
-        self.fan.report(values.clone()).await;
+        self.publish(values.clone()).await;
         for (name, value) in values.as_object().unwrap().iter().filter(|(_, value)| value.is_number()) {
             wait_for_json(&self.gateway, "/tidegate/v1/devices/fan", "/values", &json!({name: {"value": value}})).await;
         }

@@ -55,6 +55,14 @@ async fn a_command_is_never_late_and_never_doubled() {
     expect_result(&centre, &unconfirmed, "unknown").await;
     wait_for_json(&site.gateway, SITE_COMMANDS, "/commands/0", &json!({"name": "White", "state": "discarded"})).await;
     site.expect_no_command(&centre).await;
+
+    // Revoking the site ends what the centre could no longer cancel.
+    site.set(&centre, "White", json!(6), "10m").await;
+    assert_eq!(site.fan.receive().await, "White 6");
+    centre.delete("/tidegate/v1/sites/north/key").await.expect(204);
+    wait_for_json(&site.gateway, SITE_COMMANDS, "/commands/0", &json!({"name": "White", "state": "cancelled"})).await;
+    site.wait_for_output("403 Forbidden: This key was revoked").await;
+    site.put_value(&centre, "White", &json!(7), "10m").await.expect_error(422, "the site 'north' is revoked");
 }
 
 #[tokio::test]
@@ -113,6 +121,10 @@ async fn a_central_rule_acts_on_live_readings_but_not_on_a_backlog() {
     clock.advance(MINUTE_MS);
     site.report(json!({"Heat": 35})).await;
     clock.advance(10 * MINUTE_MS);
+    // This ends a request that was built before the clock advanced.
+    site.gateway.restart().await;
+    site.fan = Fan::connect(&site.gateway).await;
+    site.fan.0.subscribe("cmnd/fan/+", 1).await;
     site.network.set(Condition::Up);
     site.wait_for(&centre, json!({"values": {"Heat": {"value": 35}}})).await;
     central_clock.advance(MINUTE_MS);
@@ -130,9 +142,9 @@ async fn a_central_rule_acts_on_live_readings_but_not_on_a_backlog() {
     site.wait_for(&centre, json!({"values": {"White": {"value": 1}}})).await;
     site.expect_no_command(&centre).await;
 
-    site.fan.report(json!({"Heat": 37})).await;
+    site.publish(json!({"Heat": 37})).await;
     assert_eq!(site.fan.receive().await, "POWER ON");
-    site.fan.report(json!({"POWER": "ON"})).await;
+    site.publish(json!({"POWER": "ON"})).await;
     wait_for_json(&centre, "/alarm/alarms?type=rule-command:cool", "/alarms/0", &json!({"status": "CLEARED"})).await;
     let by_rule = json!({"by": {"uplink": "central, for rule cool"}});
     wait_for_json(&site.gateway, SITE_COMMANDS, "/commands/0", &by_rule).await;

@@ -18,7 +18,7 @@ const ALARMS: &str = "/alarm/alarms?status=ACTIVE";
 async fn report_counts(sites: &mut [Site], counts: Range<u64>) {
     for (index, site) in (0..).zip(sites) {
         for count in counts.clone() {
-            site.fan.report(json!({"Count": 1000 * index + count})).await;
+            site.publish(json!({"Count": 1000 * index + count})).await;
         }
     }
 }
@@ -51,9 +51,9 @@ async fn three_sites_lose_no_reading_switch_nothing_late_and_are_missed_when_dea
 
     // Without its link, a site's rule still acts, and a setpoint fails at its deadline.
     let south = &mut sites[1];
-    south.fan.report(json!({"POWER": "ON", "Heat": 95})).await;
+    south.publish(json!({"POWER": "ON", "Heat": 95})).await;
     assert_eq!(south.fan.receive().await, "POWER OFF");
-    south.fan.report(json!({"POWER": "OFF"})).await;
+    south.publish(json!({"POWER": "OFF"})).await;
     let asked = Instant::now();
     let missed = south.set(&centre, "White", json!(13), "1s").await;
     let failure = expect_result(&centre, &missed, "failed").await;
@@ -67,13 +67,18 @@ async fn three_sites_lose_no_reading_switch_nothing_late_and_are_missed_when_dea
         assert_eq!(stored_counts(&centre, &site.path).await, expected);
     }
     wait_for_json(&centre, ALARMS, "/alarms/0", &json!({"text": "south is too hot", "count": 1})).await;
+    let alarm = format!("/alarm/alarms/{}", text(&sites[1].gateway.get(ALARMS).await.json()["alarms"][0]["id"]));
+    for change in [json!({"status": "ACKNOWLEDGED"}), json!({"severity": "CRITICAL"})] {
+        sites[1].gateway.put(&alarm, &change).await.expect(200);
+    }
+    wait_for_json(&centre, ALARMS, "/alarms/0", &json!({"severity": "CRITICAL", "count": 2})).await;
     sites[1].report(json!({"Heat": 20})).await;
     wait_for_json(&centre, "/alarm/alarms?status=CLEARED", "/alarms/0", &json!({"text": "south is too hot"})).await;
 
     let north = &mut sites[0];
     let obey = async {
         assert_eq!(north.fan.receive().await, "White 40");
-        north.fan.report(json!({"White": 40})).await;
+        north.publish(json!({"White": 40})).await;
     };
     let (printed, ()) = tokio::join!(cli(&centre, &["device", "set", "north:device:fan", "White", "40"]), obey);
     assert!(printed.contains("confirmed"), "{printed}");

@@ -20,6 +20,7 @@ async fn the_centre_gets_what_precedes_the_link_and_what_it_has_lost() {
     let expected = json!({
         "name": "north: fan",
         "values": {
+            "POWER": {"value": false},
             "White": {"value": 0, "unit": "%"},
             "Mode": {"value": "eco", "time": "2027-01-05T12:00:00.000Z"},
             "Heat": {"value": 20, "quality": "unavailable"},
@@ -48,6 +49,7 @@ async fn the_centre_gets_what_precedes_the_link_and_what_it_has_lost() {
     site.report(json!({"Count": 2})).await;
     let local = site.gateway.get("/tidegate/v1/devices/fan").await.json();
     site.gateway.delete(&format!("/inventory/managedObjects/{}", text(&local["objectId"]))).await.expect(204);
+    site.gateway.restart().await;
     site.network.set(Condition::Up);
     site.wait_for(&centre, json!({"values": {"Count": {"value": 2}}, "settable": null})).await;
     site.put_value(&centre, "POWER", &json!(true), "1m").await.expect_error(422, "no longer has this device");
@@ -81,7 +83,7 @@ async fn traffic_is_small_and_one_device_too_many_stops_nothing() {
 
     let set_limit = |devices: u32| centre.put("/tidegate/v1/sites/north/limits", &json!({"maxDevices": devices}));
     set_limit(1).await.expect(200);
-    site.fan.0.publish("stat/lamp/RESULT", 1, r#"{"Count":7}"#).await;
+    site.fan.0.publish("home/lamp/values", 1, r#"{"Count":7}"#).await;
     site.report(json!({"White": 2})).await;
     site.wait_for(&centre, json!({"values": {"White": {"value": 2}}})).await;
     site.wait_for_output("the central gateway refuses the device 'lamp': The site has reached its limit").await;

@@ -15,7 +15,7 @@
 //! - The site makes every request, and each one can be repeated.
 //! - No deadline and no delay is computed from a wall clock. See [`wire::Stamp`] and `input/command/link/`.
 //! - Values travel only through the queue, even current ones that are sent again. So none overtakes an older one.
-//! - The site stores nothing about the centre. When either restarts, the site describes everything again.
+//! - The site does not store what it has described. When either end restarts, it describes everything again.
 
 mod centre;
 mod site;

@@ -10,7 +10,7 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_input::command::link::{SiteResult, SiteSettable};
 
-use crate::report::SiteReport;
+use crate::report::SiteHealth;
 
 /// Where sites send their requests.
 pub const PATH: &str = "/tidegate/v1/link";
@@ -20,8 +20,8 @@ pub(super) const MAX_ITEMS: usize = 1000;
 /// A site splits its requests at this size, because all sites catch up at once after an outage of the centre.
 pub(super) const SPLIT_BYTES: usize = 128 << 10;
 
-/// A moment on the centre's monotonic clock. A response has the present one. A request has the earliest one at which
-/// it can have been sent, which tells the centre how long the link may have held it up.
+/// A time on the centre's monotonic clock. A response carries the current time, and a request a lower bound of its
+/// send time, which tells the centre how long the link may have delayed it.
 ///
 /// The centre answers a request of another epoch with 412, and does nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,8 @@ impl fmt::Display for Stamp {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(super) enum LinkRequest {
-    /// Messages of an output's queue.
+    /// Messages of an output's queue. `output` combines its id and creation time, because a replacement box has the
+    /// same ids for its output and its messages.
     Data {
         output: u64,
         items: Vec<DataItem>,
@@ -59,7 +60,7 @@ pub(super) enum LinkRequest {
     Existing(Vec<String>),
     Report {
         heartbeat_seconds: u32,
-        report: Box<SiteReport>,
+        report: Box<SiteHealth>,
     },
     /// The response is a [`SiteOffer`](tidegate_input::command::link::SiteOffer).
     Poll(Poll),
@@ -73,6 +74,9 @@ pub(super) type Refusals = BTreeMap<String, String>;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Poll {
+    /// Random for each start of the output. It lets the centre notice two gateways with one key.
+    #[serde(default)]
+    pub(super) instance: u32,
     /// Random. It changes when the site forgets which commands it has had.
     pub(super) session: u64,
     /// The commands that the site has got, and whose end the centre has not confirmed.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch_queues::BatchQueues;
 use super::encoding::{EncodingJob, EncodingResult};
 use super::lifecycle::NextStep;
-use super::link::messages::{SiteCommand, SiteResult};
+use super::link::messages::{LinkCommand, SiteResult};
 use super::model::{Command, CommandAction, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::routes::SitePath;
@@ -256,7 +256,7 @@ impl Dispatcher<'_> {
 
     fn offer_to_site(&mut self, path: &SitePath, pending: &mut PendingCommand, now: Instant) {
         let id = pending.command.id;
-        let command = SiteCommand::new(&pending.command, &path.address);
+        let command = LinkCommand::new(&pending.command, &path.address);
         let (transmission, result) = path.queue.push(command, pending.lifecycle.deadline, &self.commands.app.clock);
         self.site_results.push(result.map(move |result| Some((id, result.ok()?))).boxed());
         pending.transmission = Some(transmission);

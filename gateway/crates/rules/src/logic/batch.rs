@@ -230,6 +230,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::CommandFinished(finished) => {
                 self.engine.environment.reconciler.on_result(finished, self.engine.environment.now_ms);
                 self.engine.step(&finished.owner, &[], |step| {
+                    if finished.casts_doubt_on_readings() {
+                        step.await_live_reading();
+                    }
                     step.confirm_state_if_current();
                 });
             }

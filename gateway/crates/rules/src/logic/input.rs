@@ -53,6 +53,13 @@ pub(crate) struct FinishedCommand {
     pub(crate) traits: Option<TargetTraits>,
 }
 
+impl FinishedCommand {
+    /// Whether newer readings, which would keep the rule from repeating the command, may be waiting at a site.
+    pub(super) fn casts_doubt_on_readings(&self) -> bool {
+        matches!(self.result, CommandResult::LinkLost(_)) && !self.command.options().is_safe
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) enum CommandResult {
     /// A command that is sent at most once is not repeatable.

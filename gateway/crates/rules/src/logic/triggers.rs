@@ -152,6 +152,13 @@ impl InstanceStep<'_> {
         }
     }
 
+    /// Treats the instance's values as after a restart, if its state follows from them.
+    pub(super) fn await_live_reading(&mut self) {
+        if !self.rule.sources.is_empty() && !matches!(self.rule.trigger, Trigger::Silence { .. }) {
+            self.instance.is_live = false;
+        }
+    }
+
     /// Lets the reconciler send the values that wait for proof that the rule still wants them.
     pub(super) fn confirm_state_if_current(&mut self) {
         if self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. }) {

@@ -46,8 +46,7 @@ impl FormatConfig for TidegateConfig {
                 "is required for the format tidegate; `tidegate site enrol` prints it",
             ));
         }
-        // `maxMessageBytes` would leave gaps in a batch, whose whole range of ids counts as delivered.
-        if let Some(name) = ["gzip", "token", "maxMessageBytes"].into_iter().find(|name| target.get(name).is_some()) {
+        if let Some(name) = ["gzip", "token"].into_iter().find(|name| target.get(name).is_some()) {
             return Err(InvalidInput::new(name, "is not available for the format tidegate"));
         }
         Ok(Arc::new(LinkOptions {

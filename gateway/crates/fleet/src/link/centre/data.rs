@@ -6,6 +6,7 @@
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
 use tidegate_core::api::Api;
+use tidegate_core::device_data::object::raw_field;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject, store_posted};
@@ -124,8 +125,12 @@ impl Centre {
             let devices = self.sites.devices(sender, &addresses).await?;
             let mut batch = DataBatch::default();
             for ((item, parsed), device) in new.into_iter().zip(devices) {
+                let device = device?;
+                if self.is_only_acknowledgement(&batch, device, item).await? {
+                    continue;
+                }
                 let max_delay_ms = (u64::from(item.waited_seconds) * 1000 + transit_ms).try_into().unwrap_or(u32::MAX);
-                batch.push(device?, parsed, Arrival { received_ms: now_ms, max_delay_ms, ..Arrival::default() });
+                batch.push(device, parsed, Arrival { received_ms: now_ms, max_delay_ms, ..Arrival::default() });
             }
             self.sites.admit(sender, &batch.objects, &batch.reports).await?;
             delivered.add(output, &keys);
@@ -137,6 +142,23 @@ impl Centre {
         }
         *cached = Some(delivered);
         Ok(())
+    }
+
+    /// An alarm that is acknowledged at the site matters only if it changes the text or severity of an open one.
+    async fn is_only_acknowledgement(&self, batch: &DataBatch, device: u64, item: &DataItem) -> sqlx::Result<bool> {
+        let body = item.body.get();
+        if item.api != Api::Alarms.as_str() || raw_field(body, "status") != Some("\"ACKNOWLEDGED\"") {
+            return Ok(false);
+        }
+        let is_alarm_of_device =
+            |(id, object): &(u64, ParsedObject)| *id == device && matches!(object, ParsedObject::Alarm(_));
+        // The store does not show what this batch raises.
+        if batch.objects.iter().any(is_alarm_of_device) {
+            return Ok(false);
+        }
+        let sql = "SELECT NOT EXISTS (SELECT 1 FROM alarm WHERE source = ?1 AND type = ?2 ->> 'type' AND status <> 'CLEARED'
+                   AND (severity, ('{' || CAST(body AS TEXT) || '}') ->> 'text') != (?2 ->> 'severity', ?2 ->> 'text'))";
+        sqlx::query_scalar(sql).bind(device.cast_signed()).bind(body).fetch_one(&self.sites.app.store).await
     }
 
     async fn load_delivered(&self, site: &Site) -> sqlx::Result<DeliveredBatches> {

@@ -62,7 +62,7 @@ async fn receive(centre: Arc<Centre>, request: Request) -> Result<Response, ApiE
 fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {
     let request = serde_json::from_slice(text).map_err(|error| {
         let message = format!(
-            "This is no request of a site: {}. If the site has a newer version, upgrade the central gateway.",
+            "Invalid link request: {}. If the site has a newer version, upgrade the central gateway.",
             shorten(&error.to_string(), MAX_ECHO_CHARS)
         );
         ApiError::new(StatusCode::BAD_REQUEST, "link/Bad Request", message)
@@ -129,6 +129,7 @@ impl Centre {
         received: Instant,
     ) -> Result<SiteOffer, ApiError> {
         self.sites.record_heartbeat(sender, check_heartbeat(poll.heartbeat_seconds)?, None);
+        self.sites.record_instance(sender, poll.instance);
         let superseded = CancellationToken::new();
         std::mem::replace(&mut *link.poll.lock(), superseded.clone()).cancel();
         let hold_seconds = if poll.wait { poll.heartbeat_seconds } else { 0 };

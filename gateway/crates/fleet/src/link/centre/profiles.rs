@@ -151,6 +151,7 @@ impl SiteDirectory for Centre {
             let Some(address) = self.sites.local_id(&site, device) else { return Ok(None) };
             let name = &site.name;
             let settable = match self.load_profile(device).await? {
+                _ if site.is_revoked() => Err(format!("the site '{name}' is revoked")),
                 None => Err(format!("the site '{name}' no longer has this device, or has not described it yet")),
                 Some(profile) => profile.settable.ok_or_else(|| {
                     format!("the site '{name}' does not allow that; add `setValues = true` to its output")

@@ -21,8 +21,7 @@ const MIN_GZIP_BYTES: usize = 256;
 const DRIFT_DIVISOR: u64 = 1000;
 /// How often in a row the centre may ignore a request.
 pub(super) const MAX_ATTEMPTS: usize = 3;
-const NOT_A_CENTRE: &str =
-    "the endpoint is no Tidegate that takes sites; check the URI, or upgrade the central gateway";
+const NOT_A_CENTRE: &str = "the endpoint is not a central Tidegate; check the URI, or upgrade the central gateway";
 
 pub(super) struct LinkClient {
     client: EndpointClient,
@@ -85,18 +84,22 @@ impl LinkClient {
         let response = self.client.request(builder.body(body).map_err(|_| not_a_centre())?).await?;
         let is_ignored = response.status() == StatusCode::PRECONDITION_FAILED;
         if !response.status().is_success() && !is_ignored {
-            return Err(self.failure(&response));
+            return Err(self.failure(response));
         }
         // The login page of a mobile network also answers 200.
         self.record_stamp(Stamp::from_headers(response.headers()).ok_or_else(not_a_centre)?);
         Ok((!is_ignored).then(|| response.into_body()))
     }
 
-    fn failure(&self, response: &Response<Bytes>) -> PushFailure {
+    fn failure(&self, mut response: Response<Bytes>) -> PushFailure {
+        let error: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if let Some(message) = error["message"].as_str() {
+            *response.body_mut() = message.trim_end_matches('.').to_owned().into();
+        }
         match response.status() {
             StatusCode::NOT_FOUND => not_a_centre(),
-            StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => self.client.failure(response),
-            _ => self.client.failure(response).with_message_specific(false),
+            StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => self.client.failure(&response),
+            _ => self.client.failure(&response).with_message_specific(false),
         }
     }
 }

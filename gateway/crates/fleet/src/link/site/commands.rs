@@ -1,7 +1,7 @@
 //! Fetches the centre's commands, relays them, and sends their results.
 //!
 //! There is one poll at a time, and it lists the commands that the site has. A command leaves that list only when the
-//! centre says that it has ended. So the site never starts one twice.
+//! centre says that it has ended, or with the whole session. So the site never starts one twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tidegate_base::text::shorten;
 use tidegate_client::failure::{PushFailure, PushFailureKind, without_response_body};
 use tidegate_core::devices::address::candidates;
 use tidegate_engine::audit::Actor;
-use tidegate_input::command::link::{MAX_OPEN_COMMANDS, RelayedCommand, SiteCommand, SiteOffer, SiteResult};
+use tidegate_input::command::link::{LinkCommand, MAX_OPEN_COMMANDS, RelayedCommand, SiteOffer, SiteResult};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -69,7 +69,7 @@ impl SiteLink {
     }
 
     async fn keep_polling(&self, open: &Arc<OpenCommands>) {
-        let session = u64::from_be_bytes(random());
+        let mut session = u64::from_be_bytes(random());
         let mut backoff = self.retry_backoff();
         let mut is_connected = false;
         loop {
@@ -88,8 +88,14 @@ impl SiteLink {
                 let reason = without_response_body(&failure.reason);
                 tracing::warn!(id = self.output, reason, "cannot fetch commands from the central gateway");
             }
-            // A refusal needs a person, and each attempt costs traffic.
-            let delay = if failure.kind == PushFailureKind::Refused { self.heartbeat() } else { backoff.delay() };
+            let mut delay = backoff.delay();
+            if failure.kind == PushFailureKind::Refused {
+                // The centre can no longer withdraw its commands, for example because it has revoked the key.
+                open.by_id.lock().clear();
+                session = u64::from_be_bytes(random());
+                // A refusal needs a person, and each attempt costs traffic.
+                delay = self.heartbeat();
+            }
             sleep(equal_jitter(delay, random_fraction())).await;
             backoff.grow();
         }
@@ -100,7 +106,8 @@ impl SiteLink {
             let ids = open.by_id.lock().keys().copied().collect();
             // The other tasks must learn at once that the centre is back, or has a new epoch.
             let wait = is_connected && attempt == 0;
-            let poll = Poll { session, open: ids, heartbeat_seconds: self.options.heartbeat_seconds, wait };
+            let heartbeat_seconds = self.options.heartbeat_seconds;
+            let poll = Poll { instance: self.instance, session, open: ids, heartbeat_seconds, wait };
             let asked = Instant::now();
             let Some(body) = self.client.try_send(&LinkRequest::Poll(poll)).await? else { continue };
             let SiteOffer { commands, ended } = parse_response(&body)?;
@@ -114,7 +121,7 @@ impl SiteLink {
         Err(unstable_epoch())
     }
 
-    async fn start(&self, open: &Arc<OpenCommands>, command: SiteCommand, deadline: Instant) {
+    async fn start(&self, open: &Arc<OpenCommands>, command: LinkCommand, deadline: Instant) {
         let id = command.id;
         let withdrawn = CancellationToken::new();
         {
@@ -137,7 +144,7 @@ impl SiteLink {
         });
     }
 
-    async fn relay(&self, command: SiteCommand, deadline: Instant) -> Result<RelayedCommand, String> {
+    async fn relay(&self, command: LinkCommand, deadline: Instant) -> Result<RelayedCommand, String> {
         if !self.options.sets_values {
             return Err("its output may not set values; add `setValues = true`".to_owned());
         }
@@ -148,10 +155,10 @@ impl SiteLink {
         };
         let output = self.app.push_manager.get(&self.tenant, self.output).ok_or("its output was deleted")?;
         let by = shorten(&command.by, MAX_AUTHOR_CHARS);
-        let kind = if command.is_of_rule { "rule " } else { "" };
+        let kind = if command.is_from_rule { "rule " } else { "" };
         let author = format!("{}, for {kind}{by}", output.consumer);
         // As with local rules, the audit log has only the commands of people.
-        let actor = (!command.is_of_rule).then(|| Actor::output(&self.tenant, &output.consumer, Some(&by)));
+        let actor = (!command.is_from_rule).then(|| Actor::output(&self.tenant, &output.consumer, Some(&by)));
         let app = self.app.clone();
         let commands = self.commands.clone();
         let tenant = self.tenant.clone();

@@ -59,7 +59,7 @@ impl SiteLink {
         Ok(())
     }
 
-    /// Current numbers would pass whatever selects or changes measurements.
+    /// Current numbers would bypass the filters and transforms of measurements.
     fn sends_all_numbers(&self) -> bool {
         let subscription = self.app.subscription_index.get(&self.tenant, self.output);
         subscription.zip(self.app.routes.get(&self.tenant, self.output)).is_some_and(|(subscription, route)| {

@@ -9,7 +9,6 @@ use tidegate_base::reading::for_each_value;
 use tidegate_client::failure::{PushFailure, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
-use tidegate_core::devices::address::address_of;
 use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output::transport::OutgoingMessage;
 
@@ -22,16 +21,10 @@ const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: usize::MAX, ele
 /// The fields that each gateway sets for itself. Attachments stay at the site.
 const LOCAL_FIELDS: [&str; 6] = ["id", "self", "source", "creationTime", "lastUpdated", "c8y_IsBinary"];
 
-/// Acknowledging an alarm, editing an event and deleting anything concern only the gateway where they happen.
+/// Edits of events, and deletions, concern only the gateway where they happen.
 pub(super) fn accepts(message: &OutgoingMessage) -> bool {
-    match (api_of(message), message.action()) {
-        (Some(_), "CREATE") => true,
-        (Some(Api::Alarms), "UPDATE") => {
-            let fields = JsonFields::parse(&message.body, &BODY_LIMITS);
-            !fields.is_ok_and(|fields| fields.get("status") == Some("\"ACKNOWLEDGED\""))
-        }
-        _ => message.is_test(),
-    }
+    matches!((api_of(message), message.action()), (Some(_), "CREATE") | (Some(Api::Alarms), "UPDATE"))
+        || message.is_test()
 }
 
 fn api_of(message: &OutgoingMessage) -> Option<Api> {
@@ -56,17 +49,19 @@ impl SiteLink {
     pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), PushFailure> {
         // A test only logs in.
         batch.retain(|message| !message.is_test());
+        let output = self.app.push_manager.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
+        let output = output.created_ms.cast_unsigned().rotate_left(u32::BITS) ^ output.id;
         for _ in 0..MAX_ATTEMPTS {
             let items = self.to_items(&batch).await?;
             let last_id = items.last().map_or(0, |item| item.id);
-            match self.client.try_send(&LinkRequest::Data { output: self.output, items }).await {
+            match self.client.try_send(&LinkRequest::Data { output, items }).await {
                 Ok(None) => {}
                 Ok(Some(_)) => {
                     self.delivered.send_modify(|id| *id = last_id.max(*id));
                     self.set_epoch(self.client.epoch());
                     return Ok(());
                 }
-                // The centre says what it refuses. So a bad link may shrink a batch, but must not get a message blamed.
+                // Network errors may shrink a batch, but must not create dead letters.
                 Err(failure) if batch.len() == 1 => return Err(failure.with_suspicion(Suspicion::None)),
                 Err(failure) => return Err(failure),
             }
@@ -101,15 +96,6 @@ impl SiteLink {
             });
         }
         Ok(items)
-    }
-
-    async fn address_of(&self, device: u64) -> sqlx::Result<String> {
-        if !self.app.inventory.exists(&self.tenant, device)
-            && let Some(address) = self.addresses.lock().get(&device)
-        {
-            return Ok(address.clone());
-        }
-        address_of(&self.app, &self.tenant, device).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! The site's end of the link: the transport of an output with the format `tidegate`.
 
+mod addresses;
 mod client;
 mod commands;
 mod current_values;

@@ -100,7 +100,6 @@ impl SiteLink {
             items += devices.iter().map(|device| 1 + values_of(device).len()).sum::<usize>();
             devices.retain(|device| self.includes(device.id, &device.address));
             existing.extend(devices.iter().map(|device| device.address.clone()));
-            self.addresses.lock().extend(devices.iter().map(|device| (device.id, device.address.clone())));
             devices.retain(is_ready);
             self.send_changes(&devices, sent).await?;
         }
@@ -111,11 +110,6 @@ impl SiteLink {
             sent.has_sent_list = true;
         }
         sent.refusals.retain(|address, _| existing.contains(address));
-        let is_queue_empty = self.queue().is_none_or(|queue| queue.bytes() == 0);
-        let mut addresses = self.addresses.lock();
-        if is_queue_empty || addresses.len() > 2 * MAX_DEVICES as usize {
-            addresses.retain(|device, _| self.app.inventory.exists(&self.tenant, *device));
-        }
         Ok(items.try_into().unwrap_or(u32::MAX))
     }
 
@@ -135,6 +129,7 @@ impl SiteLink {
         }
         let mut refusals = self.send_profiles(profiles).await?;
         let mut accepted: Vec<_> = changed.iter().map(|(device, _)| *device).collect();
+        self.save_addresses(&accepted).await.map_err(local_failure)?;
         accepted.retain(|device| !refusals.contains_key(&device.address));
         self.queue_current_values(&accepted).await.map_err(local_failure)?;
         for (DeviceStatus { address, .. }, fingerprint) in changed {
@@ -211,6 +206,7 @@ fn descriptions_of(device: &DeviceStatus) -> BTreeMap<String, ValueDescription> 
 /// Covers everything about a device that can change without a message in the queue.
 fn fingerprint(profile: &DeviceProfile, device: &DeviceStatus) -> u64 {
     let mut hasher = DefaultHasher::new();
+    device.id.hash(&mut hasher);
     to_json(profile).hash(&mut hasher);
     derived_online(device).hash(&mut hasher);
     device.values.as_ref().map(|found| found.is_complete).hash(&mut hasher);

@@ -1,11 +1,11 @@
 //! What the tasks of one link share.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
 use tidegate_core::App;
 use tidegate_engine::backlog::Topic;
 use tidegate_engine::output::formats::tidegate::{LinkOptions, LinkSpec};
@@ -25,14 +25,13 @@ pub(super) struct SiteLink {
     pub(super) tenant: Tenant,
     /// The id of the output, and of the subscription that feeds its queue.
     pub(super) output: u64,
+    pub(super) instance: u32,
     pub(super) options: LinkOptions,
     pub(super) client: LinkClient,
     /// The centre's epoch, or `None` while it does not answer.
     pub(super) epoch: watch::Sender<Option<u64>>,
     /// The highest id among the messages that the centre has confirmed.
     pub(super) delivered: watch::Sender<u64>,
-    /// The last known addresses, for devices that are deleted while their messages wait.
-    pub(super) addresses: Mutex<HashMap<u64, String>>,
     pub(super) poll_error: Mutex<Option<String>>,
     pub(super) device_error: Mutex<Option<String>>,
 }
@@ -46,11 +45,11 @@ impl SiteLink {
             commands,
             tenant: spec.tenant,
             output: spec.push_id,
+            instance: u32::from_be_bytes(random()),
             client: LinkClient::new(spec.client, &spec.options.base_url),
             options: spec.options,
             epoch: watch::Sender::default(),
             delivered: watch::Sender::default(),
-            addresses: Mutex::default(),
             poll_error: Mutex::default(),
             device_error: Mutex::default(),
         }

@@ -18,7 +18,7 @@ pub struct SiteSettable {
 /// A command for a device of a site.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SiteCommand {
+pub struct LinkCommand {
     /// Its id at the centre.
     pub id: u64,
     /// The device's address at the site.
@@ -31,7 +31,7 @@ pub struct SiteCommand {
     /// The name of the user, rule or output that has asked for it.
     pub by: String,
     /// Whether `by` names a rule.
-    pub is_of_rule: bool,
+    pub is_from_rule: bool,
     pub(crate) is_safe: bool,
     /// If false, the centre may ask again, so the site refuses a value that has become at-most-once.
     pub(crate) at_most_once: bool,

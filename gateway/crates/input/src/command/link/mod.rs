@@ -8,6 +8,6 @@ pub(super) mod messages;
 mod relay;
 pub(crate) mod site_queue;
 
-pub use self::messages::{SiteCommand, SiteResult, SiteSettable};
+pub use self::messages::{LinkCommand, SiteResult, SiteSettable};
 pub use self::relay::RelayedCommand;
 pub use self::site_queue::{MAX_OPEN_COMMANDS, SiteDevice, SiteDirectory, SiteOffer, SiteQueue};

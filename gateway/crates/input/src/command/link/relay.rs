@@ -8,7 +8,7 @@ use tidegate_core::error::ApiError;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::messages::{SiteCommand, SiteResult};
+use super::messages::{LinkCommand, SiteResult};
 use crate::command::model::{
     CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState, Relay,
 };
@@ -44,7 +44,7 @@ impl Commands {
         &'a self,
         tenant: &'a Tenant,
         device: u64,
-        command: SiteCommand,
+        command: LinkCommand,
         author: String,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<RelayedCommand, ApiError>> {

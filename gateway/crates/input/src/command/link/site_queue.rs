@@ -18,7 +18,7 @@ use tidegate_store::StoreError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::messages::{SiteCommand, SiteResult, SiteSettable};
+use super::messages::{LinkCommand, SiteResult, SiteSettable};
 use crate::command::model::{Command, CommandIssuer, CommandState};
 
 /// How many commands a site has at a time. Further ones wait at the centre.
@@ -48,14 +48,14 @@ pub struct SiteDevice {
 pub struct SiteOffer {
     /// Those that the site does not have, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub commands: Vec<SiteCommand>,
+    pub commands: Vec<LinkCommand>,
     /// Those that the site has, and must now cancel and forget.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ended: Vec<u64>,
 }
 
 struct QueueEntry {
-    command: SiteCommand,
+    command: LinkCommand,
     site_deadline: Instant,
     ticket: Arc<Ticket>,
     /// The session that it was offered to.
@@ -90,7 +90,7 @@ impl SiteQueue {
 
     pub(in crate::command) fn push(
         self: &Arc<Self>,
-        command: SiteCommand,
+        command: LinkCommand,
         deadline: Instant,
         clock: &Clock,
     ) -> (Transmission, oneshot::Receiver<SiteResult>) {
@@ -139,7 +139,7 @@ impl SiteQueue {
                 entry.session = Some(session);
                 entry.ticket.record_sending();
                 let timeout_ms = (entry.site_deadline - received).as_millis().try_into().unwrap_or(u32::MAX);
-                offer.commands.push(SiteCommand { timeout_ms, ..entry.command.clone() });
+                offer.commands.push(LinkCommand { timeout_ms, ..entry.command.clone() });
             }
         }
         offer
@@ -154,7 +154,7 @@ impl SiteQueue {
     }
 }
 
-impl SiteCommand {
+impl LinkCommand {
     /// Its timeout is set when it is offered.
     pub(in crate::command) fn new(command: &Command, address: &str) -> Self {
         let Command { id, body, .. } = command;
@@ -167,7 +167,7 @@ impl SiteCommand {
             value: body.value.clone().unwrap_or(DeviceValue::OnOff(true)),
             timeout_ms: 0,
             by: by.clone(),
-            is_of_rule: matches!(body.origin, CommandIssuer::Rule { .. }),
+            is_from_rule: matches!(body.origin, CommandIssuer::Rule { .. }),
             is_safe: body.policy.is_safe,
             at_most_once: body.policy.at_most_once,
             lease_ms: body.policy.lease_ms,
@@ -185,7 +185,7 @@ mod tests {
 
     fn push(queue: &Arc<SiteQueue>, id: u64, deadline: Instant) -> (Transmission, oneshot::Receiver<SiteResult>) {
         let command = json!({
-            "id": id, "device": "gate", "name": "open", "value": true, "timeoutMs": 0, "by": "ann", "isOfRule": false,
+            "id": id, "device": "gate", "name": "open", "value": true, "timeoutMs": 0, "by": "ann", "isFromRule": false,
             "isSafe": false, "atMostOnce": true,
         });
         queue.push(serde_json::from_value(command).unwrap(), deadline, &Clock::system())

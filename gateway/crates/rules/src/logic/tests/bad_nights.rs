@@ -299,6 +299,7 @@ fn a_disabled_limit_is_noticed_although_a_persons_command_has_replaced_the_rules
         was_received: false,
         was_overridden: false,
         needs_read_back: false,
+        has_lost_link: false,
         step: None,
         enabled_by: Some("enabled".to_owned()),
         state: CommandState::Replaced,
