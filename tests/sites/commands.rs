@@ -1,6 +1,7 @@
 //! `tidegate site`, and the guide's set-up with a real site.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use serde_json::json;
 
@@ -40,8 +41,13 @@ async fn wait_for_readings(centre: &Gateway, expected: u64) {
 #[tokio::test]
 async fn enrolled_site_connects_and_its_replacement_continues_the_history() {
     let mut centre = Gateway::with_config(TLS).await;
-    let enrol = format!("site enrol north --central https://{}", centre.listener_addr("https"));
-    let old_box = start_box(&run(&centre, &enrol)).await;
+    let file = centre.path("north.toml");
+    let out = file.to_str().unwrap();
+    run(&centre, &format!("site enrol north --out {out} --central https://{}", centre.listener_addr("https")));
+    assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
+    assert!(centre.run(&["site", "enrol", "south", "--out", out], "").2.contains("north.toml exists"));
+    assert!(centre.run(&["site", "enrol", "south", "--replace", "--out", out], "").2.contains("has no key of south"));
+    let old_box = start_box(&fs::read_to_string(&file).unwrap()).await;
     wait_for_readings(&centre, 1).await;
     let report = wait_for_json(&centre, &format!("{SITES}/north"), "/report", &json!({"backlogMessages": 0})).await;
     assert!(report["diskPercent"].is_u64(), "{report}");
@@ -53,7 +59,8 @@ async fn enrolled_site_connects_and_its_replacement_continues_the_history() {
     run(&centre, "site revoke north");
     let knows_why = async || old_box.run(&["status"], "").1.contains("This key was revoked").then_some(());
     eventually("the revocation in the site's status", knows_why).await;
-    let _new_box = start_box(&run(&centre, &format!("{enrol} --replace"))).await;
+    run(&centre, &format!("site enrol north --replace --out {out}"));
+    let _new_box = start_box(&fs::read_to_string(&file).unwrap()).await;
     wait_for_readings(&centre, 2).await;
     centre.stop().await;
 }
@@ -67,11 +74,13 @@ async fn bad_input_names_its_cause() {
         ("enrol north:device", "name: must have 1 to 48"),
         ("enrol ..", "begin with a letter"),
         ("enrol south --central central.example", "give a URL"),
+        ("enrol south --central https://a:b@central.example", "without a login"),
+        ("enrol south --out missing/south.toml", "cannot write"),
         ("enrol south --replace", "no such site"),
         ("enrol north --replace --max-devices 5", "cannot be used with"),
         ("enrol south --max-devices 251", "maxDevices: all sites together may have 450, and would have 451"),
         ("set north --max-values 9001", "maxValues: all sites together may have 9000"),
-        ("set north --disk-shares 0", "diskShares"),
+        ("set north --disk-weight 0", "diskWeight"),
         ("set north", "nothing to change"),
     ] {
         let (succeeded, stdout, stderr) =

@@ -88,3 +88,22 @@ async fn hundred_sites_connect_at_once_beside_a_stuck_one() {
     }
     assert_eq!(centre.metric("tidegate_site_connected").await, 101.0);
 }
+
+#[tokio::test]
+async fn two_gateways_with_one_key_are_a_problem_but_restarts_are_not() {
+    let centre = Gateway::start().await;
+    let north = MockSite::enrol(&centre, "north").await;
+    let has_conflict_after = async |instances: &[u64]| {
+        for instance in instances {
+            let poll = json!({"poll": {
+                "instance": instance, "session": 1, "open": [], "heartbeatSeconds": 60, "wait": false,
+            }});
+            north.send(&centre, &poll).await.expect(200);
+        }
+        centre.get("/tidegate/v1/status").await.text().contains("The site north is claimed by several gateways")
+    };
+    assert!(!has_conflict_after(&[1, 1, 2, 1, 2, 2, 3, 2, 3]).await);
+    assert!(has_conflict_after(&[4, 3, 4, 3]).await);
+    centre.post(&north.path("/key"), &json!({})).await.expect(201);
+    assert!(!has_conflict_after(&[]).await);
+}

@@ -46,7 +46,7 @@ async fn number_of_sites_is_limited() {
     centre.stop().await;
     let sql = r#"WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 999)
         INSERT INTO site(id, name, key_hash, limits)
-        SELECT 1000000000 + i, 's' || i, x'00', '{"maxDevices":1,"maxValues":1,"diskShares":1}' FROM n"#;
+        SELECT 1000000000 + i, 's' || i, x'00', '{"maxDevices":1,"maxValues":1,"diskWeight":1}' FROM n"#;
     sqlx::query(sql).execute(&mut centre.database().await).await.unwrap();
     centre.start_process().await;
     MockSite::enrol(&centre, "last").await;
@@ -96,6 +96,7 @@ async fn full_share_makes_only_its_site_wait() {
     let share = north.status(&centre).await["maxBytes"].as_f64().unwrap();
     let used = centre.metric("tidegate_store_used_bytes").await - used_before;
     assert!((0.6..1.1).contains(&(used / share)), "{used} of {share}");
+    assert_eq!(device(&centre, "north:device:pump").await["values"]["v"]["quality"], "stale");
     south.reading(&centre, "pump", "v").await.expect(204);
 
     // A crash loses the estimate, so the centre has to measure.
@@ -109,9 +110,10 @@ async fn full_share_makes_only_its_site_wait() {
     .await;
     assert!(centre.get("/tidegate/v1/status").await.text().contains("The site north is filling its share"));
     let accepted = accepted + fill(&centre, &north, "measurements", NOW).await;
-    centre.put(&north.path("/limits"), &json!({"diskShares": 2})).await.expect(200);
+    centre.put(&north.path("/limits"), &json!({"diskWeight": 2})).await.expect(200);
     north.reading(&centre, "pump", "v").await.expect(204);
     assert_eq!(count(&centre, "north:device:pump", "measurement").await, accepted + 1);
+    assert_eq!(device(&centre, "north:device:pump").await["values"]["v"]["quality"], Value::Null);
 
     fill(&centre, &north, "events", NOW).await;
     centre.delete("/event/events?dateFrom=1970-01-01").await.expect(204);

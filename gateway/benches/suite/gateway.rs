@@ -109,6 +109,8 @@ pub(crate) struct Gateway {
     pub(crate) http: SocketAddr,
     /// The MQTT address, if the listener is enabled.
     pub(crate) mqtt: Option<SocketAddr>,
+    #[allow(dead_code, reason = "used by `compare`")]
+    pub(crate) https: Option<SocketAddr>,
     pub(crate) spawned: Instant,
     pub(crate) ready_after: Duration,
     log: PathBuf,
@@ -160,7 +162,8 @@ impl Gateway {
         let addresses: Value = serde_json::from_str(&written)?;
         let http = addresses["http"].as_str().context("the ready file has no HTTP address")?.parse()?;
         let mqtt = addresses["mqtt"].as_str().map(str::parse).transpose()?;
-        Ok(Self { process, http, mqtt, spawned, ready_after, log })
+        let https = addresses["https"].as_str().map(str::parse).transpose()?;
+        Ok(Self { process, http, mqtt, https, spawned, ready_after, log })
     }
 
     /// The last lines of the gateway's log.

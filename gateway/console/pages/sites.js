@@ -15,6 +15,7 @@ import { badge, card, code, emptyState, muted, pageHeader } from "../lib/ui.js";
  * @property {string} [lastSeen]
  * @property {string} [refusal]
  * @property {boolean} isFilling
+ * @property {boolean} hasConflict
  * @property {number} storedBytes
  * @property {number} maxBytes
  * @property {{version: string, setupHash?: string, problemCount: number, problems: string[], diskPercent?: number,
@@ -25,10 +26,11 @@ import { badge, card, code, emptyState, muted, pageHeader } from "../lib/ui.js";
 const TONES = { connected: "good", silent: "bad" };
 
 /** @param {Site} site */
-function problemsOf({ refusal, isFilling, report }) {
+function problemsOf({ refusal, isFilling, hasConflict, report }) {
   const more = report ? report.problemCount - report.problems.length : 0;
   const quota = refusal ?? (isFilling && "Its share of this disk is nearly full");
-  return [quota, ...report?.problems ?? [], more > 0 && `and ${more} more`].filter(Boolean);
+  const conflict = hasConflict && "Several gateways use its key";
+  return [conflict, quota, ...report?.problems ?? [], more > 0 && `and ${more} more`].filter(Boolean);
 }
 
 /** @param {Site} site */

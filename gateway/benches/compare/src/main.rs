@@ -23,6 +23,7 @@ mod parts;
 mod peer;
 mod rounds;
 mod rules;
+mod sites;
 mod slow_disk;
 mod suite_sections;
 mod system;

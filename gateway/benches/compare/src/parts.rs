@@ -12,7 +12,7 @@ use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
     executables, flash_wear, history, influx, inputs, latency, measurements, modbus, opcua, outputs, page, rules,
-    suite_sections, topics,
+    sites, suite_sections, topics,
 };
 
 pub(crate) struct Part {
@@ -29,7 +29,7 @@ const INFLUX: &str = "influx";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 19] = [
+static PARTS: [Part; 20] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
@@ -46,6 +46,7 @@ static PARTS: [Part; 19] = [
     Part { name: "influx-import", group: INFLUX, peers: &[], measure: influx::import::measure },
     Part { name: "measurements", group: DELIVERY, peers: &[&NATS], measure: measurements::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },
+    Part { name: "sites", group: DELIVERY, peers: &[], measure: sites::measure },
     Part { name: "resources", group: SUITE, peers: &[], measure: suite_sections::measure_resources },
     Part { name: "plugins", group: SUITE, peers: &[], measure: suite_sections::measure_plugins },
     Part { name: "queries", group: SUITE, peers: &[], measure: suite_sections::measure_queries },

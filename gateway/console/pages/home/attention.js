@@ -109,7 +109,11 @@ export function attentionSection(signal) {
     ]);
     // Approvals have their own notice.
     if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !awaitsApproval(check));
-    problems = [...alarms, ...offline, ...statusProblems(overview)];
+    // A problem alarm repeats the sentence of the status, which has the details.
+    const ofStatus = statusProblems(overview);
+    const others = alarms.filter((alarm) =>
+      !ofStatus.some((it) => `${alarm.sentence}.` === `Tidegate: ${it.sentence}`));
+    problems = [...others, ...offline, ...ofStatus];
     problems.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
     // A problem that has ended is new when it returns.
     show(dismissed.filter((key) => problems.some((problem) => problem.key === key)));

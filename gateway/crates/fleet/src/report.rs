@@ -13,7 +13,7 @@ const MAX_VERSION_CHARS: usize = 32;
 /// A site's own account of its health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub struct SiteReport {
+pub struct SiteHealth {
     /// The version of Tidegate.
     pub version: String,
     /// Equal for equal set-ups. Absent if the site could not read its set-up.
@@ -30,7 +30,7 @@ pub struct SiteReport {
     pub backlog_messages: u64,
 }
 
-impl SiteReport {
+impl SiteHealth {
     /// Cuts the report to its limits. Refusing it instead would make a newer site look dead.
     #[must_use]
     pub fn within_limits(self) -> Self {
@@ -48,5 +48,5 @@ impl SiteReport {
 /// Collects the report at a site, from components in higher crates.
 pub trait SiteReporter: Send + Sync {
     /// `output` is the id of the output to the central gateway. Returns `None` while the gateway stops.
-    fn report<'a>(&'a self, tenant: &'a Tenant, output: u64) -> BoxFuture<'a, Option<SiteReport>>;
+    fn report<'a>(&'a self, tenant: &'a Tenant, output: u64) -> BoxFuture<'a, Option<SiteHealth>>;
 }

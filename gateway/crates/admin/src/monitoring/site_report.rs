@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_engine::backlog::TopicStatistics;
-use tidegate_fleet::report::{SiteReport, SiteReporter};
+use tidegate_fleet::report::{SiteHealth, SiteReporter};
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::endpoint_health::EndpointHealth;
@@ -31,7 +31,7 @@ pub fn start(app: &Arc<AdminState>) {
 struct StatusReporter(Weak<AdminState>);
 
 impl SiteReporter for StatusReporter {
-    fn report<'a>(&'a self, tenant: &'a Tenant, output: u64) -> BoxFuture<'a, Option<SiteReport>> {
+    fn report<'a>(&'a self, tenant: &'a Tenant, output: u64) -> BoxFuture<'a, Option<SiteHealth>> {
         Box::pin(async move {
             let app = self.0.upgrade()?;
             let setup_hash = setup_hash(&app, tenant).await.ok();
@@ -41,19 +41,19 @@ impl SiteReporter for StatusReporter {
                 if is_default { Some(SharedChecks { usage: StoreUsage::read_size(&app).await }) } else { None };
             let tenant = tenant.clone();
             let report = tokio::task::spawn_blocking(move || check(&app, &tenant, shared, output)).await.ok()?;
-            Some(SiteReport { setup_hash, ..report }.within_limits())
+            Some(SiteHealth { setup_hash, ..report }.within_limits())
         })
     }
 }
 
-fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output: u64) -> SiteReport {
+fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output: u64) -> SiteHealth {
     let topics = monitored_statistics(app, Some(tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
     let problems = tenant_problems(app, tenant, shared, &topics, &endpoints);
     let mut problems: Vec<_> = problems.iter().map(|(subject, state)| problem_sentence(subject, "", state)).collect();
     problems.dedup();
     let usage = shared.and_then(|shared| shared.usage);
-    SiteReport {
+    SiteHealth {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         setup_hash: None,
         problem_count: u32::try_from(problems.len()).unwrap_or(u32::MAX),

@@ -49,7 +49,7 @@ impl Sites {
         self.app.writer.commit_rows(vec![insert]).await?;
         let site = Site::new(id, name, SiteRecord { key_hash, limits, ..SiteRecord::default() });
         self.by_name.write().insert(site.name.clone(), site);
-        self.update_disk_shares();
+        self.update_disk_weight();
         Ok(key)
     }
 
@@ -70,7 +70,7 @@ impl Sites {
         record.limits = limits;
         record.refusal = None;
         drop(record);
-        self.update_disk_shares();
+        self.update_disk_weight();
         Ok(())
     }
 
@@ -86,6 +86,7 @@ impl Sites {
         self.app.writer.commit_bookkeeping(vec![update]).await?;
         let mut record = site.record.lock();
         record.key_hash = key_hash;
+        record.instances.conflict_ms = None;
         std::mem::take(&mut record.revoked).cancel();
         if record.state() == SiteState::Revoked {
             record.set_state(SiteState::Waiting, &self.app);
@@ -117,7 +118,7 @@ impl Sites {
         for device in devices {
             self.forget_device(device);
         }
-        self.update_disk_shares();
+        self.update_disk_weight();
         Ok(())
     }
 
@@ -125,6 +126,7 @@ impl Sites {
         let mut record = site.record.lock();
         record.set_state(SiteState::Revoked, &self.app);
         record.refusal = None;
+        record.instances.conflict_ms = None;
         record.revoked.cancel();
     }
 

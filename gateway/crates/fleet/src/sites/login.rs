@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::presence::SiteState;
 use super::registry::Sites;
 use super::site::{MAX_REQUESTS, Site};
-use crate::report::SiteReport;
+use crate::report::SiteHealth;
 
 /// A request whose key is valid.
 pub struct SiteRequest {
@@ -79,14 +79,19 @@ impl Sites {
         record.snapshot.presence.record_contact(&self.app.clock);
         record.set_state(SiteState::Connected, &self.app);
         let Ok(permit) = site.requests.clone().try_acquire_owned() else {
-            let message = format!("A site may have {MAX_REQUESTS} requests at once. Give each box its own key.");
+            let message = format!("A site may have {MAX_REQUESTS} requests at once. Give each gateway its own key.");
             return Some(Err(Problem::new(ProblemKind::TooManyRequests, message).into()));
         };
         Some(Ok(SiteRequest { site: site.clone(), revoked: record.revoked.clone(), _permit: permit }))
     }
 
+    /// Notes the instance of a poll, to detect a second gateway with the same key.
+    pub fn record_instance(&self, request: &SiteRequest, instance: u32) {
+        request.site.record.lock().instances.record(instance, self.app.clock.monotonic_ms());
+    }
+
     /// Notes the interval of a site's heartbeats, and its report.
-    pub fn record_heartbeat(&self, request: &SiteRequest, seconds: u32, report: Option<SiteReport>) {
+    pub fn record_heartbeat(&self, request: &SiteRequest, seconds: u32, report: Option<SiteHealth>) {
         let mut record = request.site.record.lock();
         if request.revoked.is_cancelled() {
             return;

@@ -12,7 +12,7 @@ use super::presence::SiteState;
 use super::registry::Sites;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits the commits that bad links cause. An alarm takes longer, so a site that has one is stored as silent.
+/// Limits the commits from flapping links. It is shorter than the delay of an alarm, so the state is saved first.
 const MIN_SAVE_INTERVAL_MS: i64 = 20_000;
 
 impl Sites {

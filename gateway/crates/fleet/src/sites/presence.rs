@@ -5,16 +5,16 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::clock::Clock;
+use tidegate_engine::output::formats::tidegate::MAX_HEARTBEAT_SECONDS;
 
-/// Applies until the site has named its own interval.
-const DEFAULT_HEARTBEAT_SECONDS: u32 = 60;
-/// A site must not be able to turn its alarm off.
-const MAX_HEARTBEAT_SECONDS: u32 = 300;
 /// One lost heartbeat is not an outage.
 const SILENT_MS_PER_HEARTBEAT_SECOND: i64 = 2_500;
 const SLOW_LINK_MS: i64 = 5_000;
 /// While the centre was down, its sites have increased the delay between their attempts.
 const RECONNECT_MS: i64 = 90_000;
+const MAX_INSTANCES: usize = 32;
+/// One delayed poll of an earlier instance causes two returns.
+const MAX_INSTANCE_RETURNS: u32 = 2;
 
 /// The state of a site's link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,7 +35,7 @@ pub enum SiteState {
 }
 
 impl SiteState {
-    /// Whether the site's values can be taken as current.
+    /// Whether the link is taken to be up.
     pub(super) fn is_reachable(self) -> bool {
         matches!(self, Self::Connected | Self::Reconnecting)
     }
@@ -85,8 +85,38 @@ impl Presence {
     pub(super) fn check_overdue(&mut self, clock: &Clock) -> bool {
         let now_ms = clock.monotonic_ms();
         let quiet_ms = now_ms - *self.quiet_since_ms.get_or_insert(now_ms + RECONNECT_MS);
-        let seconds = self.heartbeat_seconds.unwrap_or(DEFAULT_HEARTBEAT_SECONDS).min(MAX_HEARTBEAT_SECONDS);
+        let seconds = self.heartbeat_seconds.unwrap_or(MAX_HEARTBEAT_SECONDS);
         self.state.is_reachable() && quiet_ms > i64::from(seconds) * SILENT_MS_PER_HEARTBEAT_SECOND + SLOW_LINK_MS
+    }
+}
+
+/// Notices two gateways with one key. Each start of an output is a new instance, and those of one gateway do not
+/// alternate.
+#[derive(Default)]
+pub(super) struct InstanceHistory {
+    /// The latest first.
+    recent: Vec<u32>,
+    /// How often an earlier instance has come back since the newest began.
+    returns: u32,
+    /// The monotonic time of the last sign of a second gateway.
+    pub(super) conflict_ms: Option<i64>,
+}
+
+impl InstanceHistory {
+    pub(super) fn record(&mut self, instance: u32, now_ms: i64) {
+        match self.recent.iter().position(|known| *known == instance) {
+            Some(0) => return,
+            Some(index) => {
+                self.recent.remove(index);
+                self.returns = self.returns.saturating_add(1);
+            }
+            None => self.returns = 0,
+        }
+        self.recent.insert(0, instance);
+        self.recent.truncate(MAX_INSTANCES);
+        if self.returns > MAX_INSTANCE_RETURNS {
+            self.conflict_ms = Some(now_ms);
+        }
     }
 }
 
@@ -108,8 +138,7 @@ mod tests {
 
     #[test]
     fn silence_depends_on_the_heartbeat_and_not_on_the_wall_clock() {
-        for (heartbeat, jump_ms, expected) in [(60, 1 << 40, 156), (60, -1 << 30, 156), (2, 0, 11), (u32::MAX, 0, 756)]
-        {
+        for (heartbeat, jump_ms, expected) in [(60, 1 << 40, 156), (60, -1 << 30, 156), (2, 0, 11), (300, 0, 756)] {
             let clock = Clock::manual(1 << 40);
             let mut presence = connected(heartbeat);
             presence.record_contact(&clock);

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, SetOnce};
 
 use super::quota::limits::pool_bytes;
 use super::site::{Site, SiteRecord, SiteSnapshot};
-use crate::report::{SiteReport, SiteReporter};
+use crate::report::{SiteHealth, SiteReporter};
 
 /// The sites of this gateway. Most gateways have none.
 pub struct Sites {
@@ -30,7 +30,7 @@ pub struct Sites {
     pub(super) by_device: RwLock<HashMap<u64, Arc<Site>>>,
     /// Held while a site is added, changed or removed.
     pub(super) change_lock: Mutex<()>,
-    pub(super) total_disk_shares: AtomicU64,
+    pub(super) total_disk_weight: AtomicU64,
     /// The part of the store for all sites.
     pub(super) pool_bytes: u64,
 }
@@ -45,12 +45,12 @@ impl Sites {
             by_name: RwLock::default(),
             by_device: RwLock::default(),
             change_lock: Mutex::default(),
-            total_disk_shares: AtomicU64::new(0),
+            total_disk_weight: AtomicU64::new(0),
             pool_bytes: pool_bytes(app),
         });
         Box::pin(async move {
             sites.load_rows().await?;
-            sites.update_disk_shares();
+            sites.update_disk_weight();
             Ok(sites)
         })
     }
@@ -109,20 +109,20 @@ impl Sites {
     }
 
     /// This gateway's own report, for the output with this id.
-    pub async fn own_report(&self, tenant: &Tenant, output: u64) -> Option<SiteReport> {
+    pub async fn own_report(&self, tenant: &Tenant, output: u64) -> Option<SiteHealth> {
         self.reporter.wait().await.report(tenant, output).await
     }
 
-    pub(super) fn update_disk_shares(&self) {
-        let total = self.list().iter().map(|site| u64::from(site.record.lock().limits.disk_shares)).sum();
-        self.total_disk_shares.store(total, Ordering::Relaxed);
+    pub(super) fn update_disk_weight(&self) {
+        let total = self.list().iter().map(|site| u64::from(site.record.lock().limits.disk_weight)).sum();
+        self.total_disk_weight.store(total, Ordering::Relaxed);
     }
 
     pub(super) fn index_device(&self, site: &Arc<Site>, device: u64) {
         let mut record = site.record.lock();
         record.devices.insert(device);
         self.by_device.write().insert(device, site.clone());
-        self.app.device_connections.set_reachable([device], record.state().is_reachable());
+        self.app.device_connections.set_reachable([device], record.has_current_values());
     }
 
     pub(super) fn forget_device(&self, device: u64) {

@@ -12,11 +12,11 @@ use tidegate_server::access::DEFAULT_TENANT;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::presence::{Presence, SiteState};
+use super::presence::{InstanceHistory, Presence, SiteState};
 use super::quota::disk_usage::DiskUsage;
 use super::quota::limits::SiteLimits;
 use super::quota::values::KnownValues;
-use crate::report::SiteReport;
+use crate::report::SiteHealth;
 
 /// A link has up to five requests at once, and some can be left over from a broken connection.
 pub(super) const MAX_REQUESTS: usize = 8;
@@ -53,13 +53,16 @@ pub(super) struct SiteRecord {
     /// `None` until the disk space has been measured in this run.
     pub(super) disk_check: Option<DiskCheck>,
     pub(super) disk_usage: DiskUsage,
+    /// Whether its last data had to wait for disk space.
+    pub(super) is_blocked: bool,
+    pub(super) instances: InstanceHistory,
 }
 
 /// The column `site.snapshot`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct SiteSnapshot {
     pub(super) presence: Presence,
-    pub(super) report: Option<SiteReport>,
+    pub(super) report: Option<SiteHealth>,
     /// The last measurement of its disk space, plus the data that has arrived since.
     pub(super) stored_bytes: u64,
 }
@@ -84,9 +87,8 @@ impl Site {
         })
     }
 
-    /// False if the site is silent or revoked, or has not connected yet.
-    pub fn is_reachable(&self) -> bool {
-        self.record.lock().state().is_reachable()
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.record.lock().state() == SiteState::Revoked
     }
 
     /// The central name of one of its devices. The prefix keeps it from looking like another site's.
@@ -105,7 +107,19 @@ impl SiteRecord {
         if self.state() != state {
             self.snapshot.presence.state = state;
             self.needs_save = true;
-            app.device_connections.set_reachable(self.devices.iter().copied(), state.is_reachable());
+            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
         }
+    }
+
+    /// Has the same effect on values, because newer ones wait at the site.
+    pub(super) fn set_blocked(&mut self, is_blocked: bool, app: &App) {
+        if self.is_blocked != is_blocked {
+            self.is_blocked = is_blocked;
+            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
+        }
+    }
+
+    pub(super) fn has_current_values(&self) -> bool {
+        self.state().is_reachable() && !self.is_blocked
     }
 }

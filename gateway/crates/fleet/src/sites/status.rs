@@ -9,10 +9,10 @@ use super::presence::SiteState;
 use super::quota::limits::SiteLimits;
 use super::registry::Sites;
 use super::site::Site;
-use crate::report::SiteReport;
+use crate::report::SiteHealth;
 
 /// As long as the status reports other refusals.
-const REFUSAL_SHOWN_MS: i64 = 15 * 60_000;
+const PROBLEM_SHOWN_MS: i64 = 15 * 60_000;
 
 /// A site of this central gateway.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -28,10 +28,12 @@ pub struct SiteStatus {
     pub last_seen: Option<String>,
     /// Its last report.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub report: Option<SiteReport>,
+    pub report: Option<SiteHealth>,
     /// Why the central gateway has refused data of this site in the last 15 minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+    /// Whether several gateways have used its key in the last 15 minutes.
+    pub has_conflict: bool,
     /// The number of its devices.
     pub devices: usize,
     /// An estimate of what its data takes in the central gateway's database.
@@ -49,6 +51,8 @@ impl SiteStatus {
     pub fn problem(&self) -> Option<&'static str> {
         if self.state == SiteState::Silent {
             Some("silent")
+        } else if self.has_conflict {
+            Some("conflict")
         } else if self.refusal.is_some() {
             Some("full")
         } else {
@@ -63,7 +67,7 @@ impl Sites {
         let devices = self.devices_of(site).len();
         let now_ms = self.app.clock.monotonic_ms();
         let record = site.record.lock();
-        let refusal = record.refusal.as_ref().filter(|(_, time_ms)| now_ms - time_ms < REFUSAL_SHOWN_MS);
+        let refusal = record.refusal.as_ref().filter(|(_, time_ms)| now_ms - time_ms < PROBLEM_SHOWN_MS);
         let max_bytes = self.share_bytes(record.limits);
         SiteStatus {
             name: site.name.to_string(),
@@ -71,6 +75,7 @@ impl Sites {
             last_seen: record.snapshot.presence.last_seen_ms.map(timestamps::format_ms),
             report: record.snapshot.report.clone(),
             refusal: refusal.map(|(reason, _)| reason.clone()),
+            has_conflict: record.instances.conflict_ms.is_some_and(|time_ms| now_ms - time_ms < PROBLEM_SHOWN_MS),
             devices,
             stored_bytes: record.snapshot.stored_bytes,
             max_bytes,

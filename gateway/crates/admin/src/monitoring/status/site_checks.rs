@@ -25,6 +25,10 @@ fn check_site(site: &SiteStatus) -> Option<StatusProblem> {
     let state = site.problem()?;
     let description = match (site.state, &site.refusal) {
         (SiteState::Silent, _) => format!("{} since {}", site.name, site.last_seen.as_deref()?),
+        _ if site.has_conflict => format!(
+            "{}: several gateways use its key, so their data is mixed; apply each one's own variables file",
+            site.name
+        ),
         (_, Some(reason)) => format!("{}: {reason}", site.name),
         (_, None) => format!(
             "{} uses {} of its {} here, and its data will have to wait: raise store.max_bytes, or set \

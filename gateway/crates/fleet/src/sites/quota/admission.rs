@@ -62,14 +62,16 @@ impl Sites {
 
     /// The last request may exceed the share. Otherwise a batch that is larger than the share would wait forever.
     fn check_disk_share(&self, site: &Site) -> Result<(), ApiError> {
-        let record = site.record.lock();
-        if record.snapshot.stored_bytes < self.share_bytes(record.limits) {
+        let mut record = site.record.lock();
+        let is_full = record.snapshot.stored_bytes >= self.share_bytes(record.limits);
+        record.set_blocked(is_full, &self.app);
+        if !is_full {
             return Ok(());
         }
         drop(record);
         let reason = format!(
             "The site has filled its share of the central disk, so its data waits. On the central gateway, raise \
-             store.max_bytes, or run `tidegate site set {} --disk-shares N`.",
+             store.max_bytes, or run `tidegate site set {} --disk-weight N`.",
             site.name
         );
         Err(self.refuse(site, ProblemKind::TooManyRequests, reason))

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::json;
+use tidegate_base::json::{MAX_NAME_CHARS, is_too_long};
 use tidegate_core::devices::creation::store_new_objects;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -31,7 +32,12 @@ fn serial(site: &Site, local_id: &str) -> String {
 
 fn check_local_id(site: &Site, local_id: &str) -> Result<(), ApiError> {
     ExternalId::new(SERIAL_TYPE, local_id)?;
-    ExternalId::new(SERIAL_TYPE, &serial(site, local_id))?;
+    if is_too_long(&serial(site, local_id)) {
+        return Err(ApiError::unprocessable(format!(
+            "With the prefix '{}', the device's id is longer than {MAX_NAME_CHARS} characters. Shorten it.",
+            serial(site, "")
+        )));
+    }
     Ok(())
 }
 

@@ -19,8 +19,8 @@ const MIN_CHECK_INTERVAL_MS: i64 = 10_000;
 
 impl Sites {
     pub(in crate::sites) fn share_bytes(&self, limits: SiteLimits) -> u64 {
-        let total_shares = self.total_disk_shares.load(Ordering::Relaxed).max(1);
-        (self.pool_bytes / total_shares).saturating_mul(limits.disk_shares.into())
+        let total_weight = self.total_disk_weight.load(Ordering::Relaxed).max(1);
+        (self.pool_bytes / total_weight).saturating_mul(limits.disk_weight.into())
     }
 
     /// Measures a site's disk space if that is due. Returns how many bytes of its history to delete.

@@ -93,19 +93,19 @@ impl DiskUsage {
     }
 
     /// History keeps at least half of the share. A backlog is large only until it is sealed, and can wait for that.
-    fn spare_bytes(&self, share_bytes: u64) -> u64 {
+    fn reclaimable_bytes(&self, share_bytes: u64) -> u64 {
         self.deletable_bytes.min(self.history_bytes.saturating_sub(share_bytes / 2))
     }
 
     /// How much history to delete.
     pub(super) fn excess_history_bytes(&self, share_bytes: u64) -> u64 {
         let excess = self.total_bytes().saturating_sub(nearly_full_bytes(share_bytes));
-        excess.min(self.spare_bytes(share_bytes))
+        excess.min(self.reclaimable_bytes(share_bytes))
     }
 
     /// Whether the share is nearly full, and deleting history will not change that.
     pub(crate) fn is_filling(&self, share_bytes: u64) -> bool {
-        self.total_bytes() - self.spare_bytes(share_bytes) > share_bytes / 100 * WARNING_PERCENT
+        self.total_bytes() - self.reclaimable_bytes(share_bytes) > share_bytes / 100 * WARNING_PERCENT
     }
 }
 

@@ -25,7 +25,7 @@ pub struct SiteLimits {
     /// The number of values of all its devices.
     pub max_values: u32,
     /// The sites' part of the database is divided in proportion to this.
-    pub disk_shares: u32,
+    pub disk_weight: u32,
 }
 
 /// Limits to change. The others keep their values.
@@ -44,12 +44,12 @@ pub struct SiteLimitsPatch {
     /// The sites' part of the database is divided in proportion to this. Default: 1.
     #[schemars(range(min = 1, max = 1_000))]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk_shares: Option<u32>,
+    pub disk_weight: Option<u32>,
 }
 
 impl Default for SiteLimits {
     fn default() -> Self {
-        Self { max_devices: DEFAULT_MAX_DEVICES, max_values: DEFAULT_MAX_DEVICES * VALUES_PER_DEVICE, disk_shares: 1 }
+        Self { max_devices: DEFAULT_MAX_DEVICES, max_values: DEFAULT_MAX_DEVICES * VALUES_PER_DEVICE, disk_weight: 1 }
     }
 }
 
@@ -64,7 +64,7 @@ impl SiteLimitsPatch {
         SiteLimits {
             max_devices: self.max_devices.unwrap_or(limits.max_devices),
             max_values: self.max_values.unwrap_or(limits.max_values),
-            disk_shares: self.disk_shares.unwrap_or(limits.disk_shares),
+            disk_weight: self.disk_weight.unwrap_or(limits.disk_weight),
         }
     }
 }
