@@ -88,6 +88,11 @@ async fn ca_lasts_until_its_file_is_deleted_and_can_be_restored() {
     fs::rename(gateway.path("old.key"), &file).unwrap();
     gateway.signal("HUP");
     eventually("the old CA is back", async || (save_ca(&gateway) == first).then_some(())).await;
+    eventually("the audit log has the CA's creation, replacement and return", async || {
+        let log = gateway.get("/tidegate/v1/audit").await.expect(200);
+        (log.text().matches(&first).count() == 3).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use super::terminal::{eprint, print};
 
 /// `tidegate ca`
 #[derive(clap::Args, Debug)]
+#[command(mut_arg("user", |user| user.hide(true)))]
 pub(crate) struct CaArgs {
     #[command(flatten)]
     gateway: ClientArgs,

@@ -12,13 +12,14 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use tidegate_base::random::random;
+use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_base::tls::common_name::common_name;
 use tidegate_base::tls::fingerprint::Fingerprint;
 use tidegate_base::tls::pem;
 use x509_cert::der::{Decode as _, Encode as _};
 
 use crate::constraints;
-use crate::validity::{DAY_MS, Validity};
+use crate::validity::Validity;
 
 /// The CA's certificate, with its key.
 #[derive(Debug)]

@@ -87,8 +87,8 @@ impl HostSettings {
         }
         text += &format!(", but not for this machine's new {}", uncovered.join(", "));
         match covered.first() {
-            Some(host) if host.parse::<IpAddr>().is_ok() => Ok(format!("{text}, so it is served at {host}")),
-            Some(host) => Ok(format!("{text}, so it is served by name, as {host}")),
+            Some(host) if host.parse::<IpAddr>().is_ok() => Ok(format!("{text}, so clients must connect to {host}")),
+            Some(host) => Ok(format!("{text}, so clients must connect by name, to {host}")),
             None => Err(text),
         }
     }

@@ -42,18 +42,25 @@ impl LocalCa {
     }
 
     /// Reads the file, or creates a new CA if it is missing. On failure, the previous CA stays active. It blocks,
-    /// and calls must not overlap.
-    pub fn reload(&self, machine: &Machine) {
-        let result = read(&self.file).transpose().unwrap_or_else(|| self.create(machine));
+    /// and calls must not overlap. Returns whether it has created a CA, or replaced the active one.
+    pub fn reload(&self, machine: &Machine) -> bool {
+        let stored = read(&self.file).transpose();
+        let is_new = stored.is_none();
+        let result = stored.unwrap_or_else(|| self.create(machine));
         let mut state = self.state.lock();
         match result {
-            Ok(ca) => *state = CaState { ca: Some(Arc::new(ca)), ..CaState::default() },
+            Ok(ca) => {
+                let is_replaced = state.ca.as_ref().is_some_and(|active| active.fingerprint != ca.fingerprint);
+                *state = CaState { ca: Some(Arc::new(ca)), ..CaState::default() };
+                is_new || is_replaced
+            }
             Err(error) => {
                 let error = format!("{error:#}");
                 if state.error.as_ref() != Some(&error) {
                     tracing::warn!(error, "cannot load or create the local CA");
                 }
                 state.error = Some(error);
+                false
             }
         }
     }

@@ -17,8 +17,9 @@ use rustls::sign::CertifiedKey;
 use tempfile::TempDir;
 use tidegate_base::clock::{Clock, RELEASE_MS};
 use tidegate_base::config::Config;
+use tidegate_base::time::timestamps::DAY_MS;
 
-use crate::validity::{DAY_MS, Validity};
+use crate::validity::Validity;
 use crate::{CaCertificate, HostSettings, LocalCa, Machine};
 
 const YEAR_MS: i64 = 365 * DAY_MS;
@@ -165,9 +166,9 @@ fn status_says_how_a_changed_machine_is_served() {
     let (directory, local) = create(&home(), "");
     assert!(!local.status(&home()).unwrap().contains("but not"));
     let moved = machine("energy", "10.0.0.9");
-    assert_contains(&local.status(&moved).unwrap(), "new 10.0.0.9, so it is served by name, as energy.local");
+    assert_contains(&local.status(&moved).unwrap(), "new 10.0.0.9, so clients must connect by name, to energy.local");
     assert_eq!(local.reachable_hosts(&moved), ["energy.local", "energy"]);
-    assert_contains(&local.status(&machine("pi", "192.168.1.7")).unwrap(), "served at 192.168.1.7");
+    assert_contains(&local.status(&machine("pi", "192.168.1.7")).unwrap(), "connect to 192.168.1.7");
     assert_contains(&local.status(&machine("pi", "10.0.0.9")).unwrap_err(), "ca.key and restart");
     let extended = start(&directory, &home(), "hub.example");
     assert_contains(&extended.status(&home()).unwrap_err(), "not for hub.example of network.tls_names");

@@ -1,8 +1,8 @@
 //! The dates of the server's certificate. Clients check them against their own clocks, and the gateway's may be wrong.
 
 use tidegate_base::clock::RELEASE_MS;
+use tidegate_base::time::timestamps::DAY_MS;
 
-pub(crate) const DAY_MS: i64 = 86_400_000;
 /// Apple's systems refuse more than 825 days, even from a private CA.
 const LIFETIME_DAYS: u32 = 820;
 /// Most of the lifetime lies ahead, because a clock without a battery falls behind.
@@ -19,11 +19,11 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// `unset_system_ms` is a system time that the gateway distrusts because its last run was later. That run's clock
+    /// `distrusted_ms` is a system time that the gateway distrusts because its last run was later. That run's clock
     /// may have been the wrong one, so the result covers both times, even if that exceeds the usual lifetime.
-    pub(crate) fn around(now_ms: i64, unset_system_ms: Option<i64>) -> Self {
+    pub(crate) fn around(now_ms: i64, distrusted_ms: Option<i64>) -> Self {
         let to_day = |ms: i64| (ms.max(RELEASE_MS) / DAY_MS).min(MAX_DAY) as u32;
-        let earliest_ms = unset_system_ms.filter(|ms| (RELEASE_MS..now_ms).contains(ms)).unwrap_or(now_ms);
+        let earliest_ms = distrusted_ms.filter(|ms| (RELEASE_MS..now_ms).contains(ms)).unwrap_or(now_ms);
         let first_day = to_day(earliest_ms) - MARGIN_DAYS;
         Self { first_day, last_day: (first_day + LIFETIME_DAYS).max(to_day(now_ms) + MARGIN_DAYS) }
     }

@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use rustls::server::ResolvesServerCert;
+use serde_json::json;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{self, ListenAddr};
 use tidegate_base::tls::ServerCertificate;
 use tidegate_base::tls::client_certificates::ClientCaVerifier;
 use tidegate_ca::{HostSettings, LocalCa, Machine};
+use tidegate_engine::audit::{self, Actor, AuditScope, View};
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::http::shared_state::SharedState;
 use tokio::signal::unix::Signal;
 use tokio_util::sync::CancellationToken;
 
@@ -66,41 +70,48 @@ impl ListenerTls {
         }
     }
 
-    fn missing_ca(&self) -> Option<Arc<LocalCa>> {
-        self.local_ca.clone().filter(|local_ca| local_ca.current().is_none())
+    fn lacks_ca(&self) -> bool {
+        self.local_ca.as_ref().is_some_and(|local_ca| local_ca.current().is_none())
     }
 
     /// Reads or creates the CA. The database must exist, because keys without it look like a lost database.
-    pub(super) async fn load_missing_ca(&self) {
-        if let Some(local_ca) = self.missing_ca() {
-            run_blocking(move || local_ca.reload(&Machine::detect())).await;
+    pub(super) async fn load_ca(&self, app: &SharedState) {
+        let Some(local_ca) = &self.local_ca else { return };
+        let view = || {
+            let ca = local_ca.current()?;
+            Some(View::public(json!({"fingerprint": ca.fingerprint.to_string(), "hosts": ca.hosts})))
+        };
+        let before = view();
+        let reloaded = local_ca.clone();
+        if run_blocking(move || reloaded.reload(&Machine::detect())).await == Some(true) {
+            let scope = AuditScope::new(Actor::gateway(&DEFAULT_TENANT.into()), &app.clock);
+            scope.enter(async { audit::change("ca", "local", || (before, view())) }).await;
+            scope.finish(&app.writer, true).await;
         }
     }
 
     /// Reloads the certificates on SIGHUP, which must be handled even without TLS, and retries a missing local CA.
-    pub(super) async fn maintain(self, mut hangup: Signal, stop: CancellationToken) {
-        let tls = Arc::new(self);
+    pub(super) async fn maintain(self: Arc<Self>, mut hangup: Signal, app: Arc<SharedState>, stop: CancellationToken) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(CA_RETRY_INTERVAL), if tls.missing_ca().is_some() => {
-                    tls.load_missing_ca().await;
-                }
+                () = tokio::time::sleep(CA_RETRY_INTERVAL), if self.lacks_ca() => self.load_ca(&app).await,
                 Some(()) = hangup.recv() => {
                     systemd::notify_reloading();
-                    let tls = tls.clone();
-                    run_blocking(move || tls.reload()).await;
+                    let tls = self.clone();
+                    run_blocking(move || tls.reload_files()).await;
+                    self.load_ca(&app).await;
                     systemd::notify_reloaded();
                 }
             }
         }
     }
 
-    fn reload(&self) {
-        match (&self.local_ca, &self.files) {
-            (Some(local_ca), _) => local_ca.reload(&Machine::detect()),
-            (None, Some(files)) => log_reload("the certificate", files.reload()),
-            (None, None) => tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload"),
+    fn reload_files(&self) {
+        if let Some(files) = &self.files {
+            log_reload("the certificate", files.reload());
+        } else if self.local_ca.is_none() {
+            tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload");
         }
         if let Some(verifier) = &self.client_cas {
             log_reload("mqtt.client_ca", verifier.reload());
@@ -121,10 +132,9 @@ fn load_certificate(http: &config::HttpConfig, reason: &str, errors: &mut StartE
     None
 }
 
-async fn run_blocking(reload: impl FnOnce() + Send + 'static) {
-    if let Err(error) = tokio::task::spawn_blocking(reload).await {
-        tracing::error!(%error, "cannot reload the certificates");
-    }
+async fn run_blocking<T: Send + 'static>(reload: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let result = tokio::task::spawn_blocking(reload).await;
+    result.inspect_err(|error| tracing::error!(%error, "cannot reload the certificates")).ok()
 }
 
 fn log_reload(subject: &str, result: anyhow::Result<()>) {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use anyhow::{anyhow, bail};
 use rustls::server::danger::ClientCertVerifier;
 use tidegate_base::config::ListenAddr;
-use tidegate_base::process::supervisor::supervised;
 use tidegate_base::{config, tls};
 use tidegate_dsh::access::endpoint::TlsPorts;
 use tidegate_server::http::accept::ConnectionLimits;
@@ -16,7 +15,6 @@ use tidegate_server::http::response_budget::ResponseBudget;
 use tidegate_server::http::router_bypass::HttpHandlers;
 use tidegate_server::mqtt::MqttServer;
 use tidegate_server::mqtt::listener::MqttListener;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::errors::StartErrors;
@@ -34,17 +32,15 @@ pub(super) struct Listeners {
     influx: Option<HttpListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
-    pub(super) tls: ListenerTls,
-    /// Registered at startup, because an unhandled SIGHUP would terminate the process.
-    hangup: Signal,
+    pub(super) tls: Arc<ListenerTls>,
 }
 
 impl Listeners {
     /// Binds addresses that [`check_addresses`] has accepted. The error lists all that cannot be bound.
     pub(super) async fn bind(config: &config::Config, tls: ListenerTls) -> anyhow::Result<Self> {
         let config::Config { http, mqtt, influx, .. } = config;
-        let hangup = signal(SignalKind::hangup())?;
-        let mut listeners = Self { http: None, https: None, influx: None, mqtt: None, mqtts: None, tls, hangup };
+        let tls = Arc::new(tls);
+        let mut listeners = Self { http: None, https: None, influx: None, mqtt: None, mqtts: None, tls };
         let mut errors = StartErrors::default();
         if let Some(addr) = http.addr.socket_addr() {
             warn_if_exposed("HTTP", addr);
@@ -172,7 +168,6 @@ impl Listeners {
         response_budget: ResponseBudget,
         stop: CancellationToken,
     ) {
-        tokio::spawn(supervised("certificate reload", self.tls.maintain(self.hangup, stop.clone())));
         let serve = async |listener: Option<HttpListener>, handlers: HttpHandlers| {
             if let Some(listener) = listener {
                 listener.serve(handlers, limits.clone(), response_budget.clone(), stop.clone()).await;

@@ -69,6 +69,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();
     let mut signals = ShutdownSignals::new()?;
+    // An unhandled SIGHUP would terminate the process.
+    let hangup = signal(SignalKind::hangup())?;
     let clock = Clock::for_data_dir(&args.data);
     let tls = tls.with_local_ca(&args.data, &clock);
     let listeners = Listeners::bind(&config, tls).await?;
@@ -98,7 +100,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
         tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
-    listeners.tls.load_missing_ca().await;
+    listeners.tls.load_ca(&app).await;
     let listener_lines = listeners.banner_lines(&app.config);
     // Show the password before storing it, so that a failure cannot leave an account whose password was never shown.
     let password = first_admin.as_ref().and_then(|admin| admin.password.as_deref());
@@ -138,6 +140,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     app.broker.publish_due_wills();
     database::reset_previous_run(&app).await;
     let stop = app.dsh.closing.clone();
+    let certificates = listeners.tls.clone().maintain(hangup, app.core.shared.clone(), stop.clone());
+    tokio::spawn(supervised("certificate reload", certificates));
     let router = routes::router(&app);
     remove_temporary_consumers(&app.core).await;
     let device_sessions = CumulocitySessionFactory::new(app.core.clone(), app.clone(), router.clone(), base_url);

@@ -77,7 +77,8 @@ pub(super) fn gateway_settings(listeners: &[MosquittoListener], findings: &mut F
     if settings.get("mqtt.addr").and_then(toml::Value::as_str) == Some("0.0.0.0:1883") {
         settings.remove("mqtt.addr");
         settings.remove("mqtt.allow_plain");
-        findings.note("port 1883", "needs no setting if the gateway runs with --lan; with --tls, add --mqtt 0.0.0.0:1883");
+        findings
+            .note("port 1883", "needs no setting if the gateway runs with --lan; with --tls, add --mqtt 0.0.0.0:1883");
     }
     settings.iter().map(|(key, value)| format!("{key} = {value}")).collect()
 }
