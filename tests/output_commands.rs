@@ -167,7 +167,7 @@ password = {{ env = "SITE_SECRET" }}
     fs::write(&empty, "").unwrap();
     expect(&gateway, &format!("apply {} --prune", empty.display()), 1, &["would delete everything"]);
 
-    let notices = ["[outputs.hook]", "which only --output FILE writes: keep.js", "set these variables"];
+    let notices = ["[outputs.hook]", "which only --output FILE writes: keep.js", "set these environment variables"];
     let printed = expect(&gateway, "export", 0, &notices);
     expect(&gateway, "export --output copy/site.toml", 0, &["wrote copy/keep.js"]);
     let exported = fs::read_to_string(gateway.path("copy/site.toml")).unwrap();

@@ -117,7 +117,10 @@ async fn stored_rules_keep_running_after_an_error_in_the_startup_file() {
     let problems = |gateway: &Gateway| -> Vec<String> {
         let (is_healthy, status, _) = gateway.run(&["status"], "");
         assert_eq!(is_healthy, !status.contains("unapplied"), "{status}");
-        status.lines().filter_map(|line| Some(line.split_once("correct this and restart: ")?.1.to_owned())).collect()
+        status
+            .lines()
+            .filter_map(|line| Some(line.split_once("correct the file and apply it: ")?.1.to_owned()))
+            .collect()
     };
     gateway.set_env("TIDEGATE_SITE", "site.toml");
     gateway.set_env("TIDEGATE_VARIABLES", "values.toml");
@@ -146,4 +149,11 @@ async fn stored_rules_keep_running_after_an_error_in_the_startup_file() {
     assert!(status.contains("The site file could not be applied"), "{status}");
     send_reading(&gateway, r#"{"t":31,"mode":"auto"}"#).await;
     expect_alarm(&gateway, "north: 31").await;
+
+    write(&gateway, "site.toml", SHARED);
+    let plan = apply(&gateway, &["--dry-run", "--json"], &[]).unwrap();
+    assert!(plan.contains("renames this gateway from 'north' to 'south'"), "{plan}");
+    assert_eq!(problems(&gateway).len(), 1);
+    apply(&gateway, &[], &[]).unwrap();
+    assert_start_with(&problems(&gateway), &[]);
 }

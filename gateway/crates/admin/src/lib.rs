@@ -51,6 +51,10 @@ pub struct AdminState {
     pub inputs: Arc<Inputs>,
     /// The bridges of all tenants.
     pub bridges: Arc<Bridges>,
+    /// The sites for which this is the central gateway.
+    pub sites: Arc<tidegate_fleet::sites::Sites>,
+    /// The central end of their links.
+    pub centre: Arc<tidegate_fleet::link::Centre>,
     /// The commands that are pending.
     pub commands: Arc<Commands>,
     /// The rules and site settings of all tenants.
@@ -76,10 +80,14 @@ pub struct AdminState {
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.
     pub listeners: String,
+    /// `None` without `network.tls`, or with the user's own certificate.
+    pub local_ca: Option<Arc<tidegate_ca::LocalCa>>,
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
     /// The settings that are missing after a restore, for the status report.
     pub restore_check: monitoring::restore_check::RestoreCheck,
+    /// Why the site file was not applied at startup, until an operator applies one.
+    pub site_file_error: parking_lot::Mutex<Option<String>>,
 }
 
 pub(crate) type AdminRoute = HttpRoute<Arc<AdminState>>;

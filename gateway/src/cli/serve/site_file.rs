@@ -46,7 +46,7 @@ pub(super) fn read(paths: &SitePaths, on_error: OnSiteError) -> anyhow::Result<O
 
 fn read_valid(paths: &SitePaths) -> anyhow::Result<Option<SiteFile>> {
     let Some(path) = &paths.site else {
-        ensure!(paths.variables.is_none(), "a file of variables needs a site file; add --site, or set TIDEGATE_SITE");
+        ensure!(paths.variables.is_none(), "a variables file needs a site file; add --site, or set TIDEGATE_SITE");
         return Ok(None);
     };
     let file = SiteFile::read(path, paths.variables.as_deref())?;
@@ -66,13 +66,14 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::R
     };
     tracing::error!(reason, "cannot apply the site file; running with the stored setup");
     let reason = shorten(&reason, MAX_REASON_CHARS);
-    app.site_file_error.get_or_init(|| format!("running with the stored setup; correct this and restart: {reason}"));
+    *app.site_file_error.lock() =
+        Some(format!("running with the stored setup; correct the file and apply it: {reason}"));
     Ok(())
 }
 
 async fn try_apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<()> {
     let mut file = site?;
-    match apply_at_startup(app, file.site.take()).await {
+    match apply_at_startup(app, file.site.take(), file.hash).await {
         Ok(report) => {
             let changes = change_lines(&report);
             for change in &changes {

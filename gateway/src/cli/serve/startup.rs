@@ -344,7 +344,7 @@ pub(super) async fn start_components(
         local_ca: listeners.tls.local_ca.clone(),
         data_loss,
         restore_check,
-        site_file_error: std::sync::OnceLock::new(),
+        site_file_error: parking_lot::Mutex::default(),
     };
     let app = Arc::new(app);
     let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());

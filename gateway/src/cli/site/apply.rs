@@ -49,7 +49,8 @@ pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gatew
         "the file is empty, so --prune would delete everything; if you want that, write an empty table such as [inputs] into it"
     );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
-    let path = format!("{SITE_PATH}?dryRun={}&prune={prune}", dry_run || file.has_errors());
+    let hash = file.hash.map(|hash| format!("&fileHash={hash}")).unwrap_or_default();
+    let path = format!("{SITE_PATH}?dryRun={}&prune={prune}{hash}", dry_run || file.has_errors());
     let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };
     let response: anyhow::Result<Value> = request.await;
     let gateway_errors = response.as_ref().err().and_then(field_errors).unwrap_or_default();
@@ -60,6 +61,9 @@ pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gatew
     let report: SiteReport = decode(&response)?;
     for line in file.warning_lines(report.warnings.clone()) {
         eprint(&line);
+    }
+    if let Some(hash) = file.hash {
+        eprint(&format!("the file's hash is {hash}"));
     }
     if !dry_run {
         warn_of_shared_filters(&gateway.client()?).await;

@@ -1,6 +1,6 @@
 //! Converts a site file's TOML to JSON, with its variables and with the files and secrets that it refers to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::syntax::to_json;
 use super::variables::declarations::{Environment, check_environment_name};
-use super::variables::positions::{Position, driver_setting};
+use super::variables::positions::{TextPosition, driver_setting};
 use super::variables::substitution::{SubstitutionError, Variables};
 use crate::cli::secrets::read_text_with_lf;
 
@@ -29,13 +29,15 @@ const MAX_SUBSTITUTION_ERRORS: usize = 200;
 
 /// What a conversion yields besides the site. Paths have the names that the gateway gets.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct ConversionReport {
     /// The values that could not be read or converted.
     pub(super) errors: Vec<FieldError>,
     /// The paths at which a variable could not be substituted. The reason may be reported at its declaration.
     pub(super) unsubstituted: Vec<Vec<String>>,
     /// The values of the references and of the secret variables.
     pub(super) secrets: Vec<String>,
+    /// The digests of the plugins and of the drivers' files.
+    pub(super) file_digests: BTreeSet<String>,
     /// For each key with a variable, by its path, how the file spells it.
     pub(super) written_keys: BTreeMap<Vec<String>, String>,
 }
@@ -60,7 +62,7 @@ pub(super) struct Converter<'a> {
     remaining_bytes: usize,
     /// The settings of the current driver that have a secret variable.
     driver_secrets: Map<String, Value>,
-    findings: Findings,
+    report: ConversionReport,
 }
 
 impl<'a> Converter<'a> {
@@ -77,16 +79,16 @@ impl<'a> Converter<'a> {
             path: Vec::new(),
             remaining_bytes: MAX_INCLUDED_BYTES,
             driver_secrets: Map::new(),
-            findings: Findings {
+            report: ConversionReport {
                 secrets: variables.iter().flat_map(Variables::secrets).collect(),
-                ..Findings::default()
+                ..ConversionReport::default()
             },
             variables,
         }
     }
 
     /// `document` no longer has `[variables]`.
-    pub(super) fn convert_site(mut self, document: &DeTable<'_>) -> (Value, Findings) {
+    pub(super) fn convert_site(mut self, document: &DeTable<'_>) -> (Value, ConversionReport) {
         // The name comes first, because all other values can use it.
         let name = document.get("site").and_then(|site| site.get_ref().get("name"));
         self.path.push("site".to_owned());
@@ -97,17 +99,17 @@ impl<'a> Converter<'a> {
             if let Some(name) = &name {
                 variables.set_site_name(is_valid.then(|| name.clone()));
             }
-            variables.resolve_defaults(&mut self.findings.errors);
+            variables.resolve_defaults(&mut self.report.errors);
         }
         let mut site = Value::Object(self.convert_table(document));
         if let Some(name) = name {
             site["site"]["name"] = name;
         }
-        (site, self.findings)
+        (site, self.report)
     }
 
     fn failure_count(&self) -> usize {
-        self.findings.errors.len() + self.findings.unsubstituted.len()
+        self.report.errors.len() + self.report.unsubstituted.len()
     }
 
     fn convert_table(&mut self, table: &DeTable<'_>) -> Map<String, Value> {
@@ -122,39 +124,39 @@ impl<'a> Converter<'a> {
             let name = self.convert_key(key);
             if fields.insert(name.clone(), self.convert_at(&name, value)).is_some() {
                 let message = "occurs twice once the variables are substituted".to_owned();
-                self.findings.errors.push(FieldError { path: [&self.path[..], &[name]].concat(), message });
+                self.report.errors.push(FieldError { path: [&self.path[..], &[name]].concat(), message });
             }
         }
         if matches!(&self.path[..], [section, _, field] if section == "inputs" && field == "driver")
             && let Err(message) = self.include_driver_secrets(&mut fields)
         {
-            self.findings.errors.push(FieldError { path: self.path.clone(), message });
+            self.report.errors.push(FieldError { path: self.path.clone(), message });
         }
         // The path of the file may itself be a reference that could not be resolved.
         if is_plugin
             && self.failure_count() == failures_before
             && let Err(message) = self.include_plugin(&mut fields)
         {
-            self.findings.errors.push(FieldError { path: [&self.path[..], &["file".to_owned()]].concat(), message });
+            self.report.errors.push(FieldError { path: [&self.path[..], &["file".to_owned()]].concat(), message });
         }
         fields
     }
 
     fn convert_key(&mut self, key: &str) -> String {
         self.path.push(key.to_owned());
-        let name = self.substitute_text(key, Position::of_key).unwrap_or_else(|| key.to_owned());
+        let name = self.substitute_text(key, TextPosition::of_key).unwrap_or_else(|| key.to_owned());
         self.path.pop();
         if name != key {
             let path = [&self.path[..], std::slice::from_ref(&name)].concat();
-            self.findings.written_keys.insert(path, key.to_owned());
+            self.report.written_keys.insert(path, key.to_owned());
         }
         name
     }
 
     /// Records a failure, and returns `None` for it.
-    fn substitute(&mut self, text: &str, position_of: fn(&[String]) -> Position) -> Option<Value> {
+    fn substitute(&mut self, text: &str, position_of: fn(&[String]) -> TextPosition) -> Option<Value> {
         let Some(variables) = self.variables.as_mut().filter(|_| text.contains("${")) else { return Some(text.into()) };
-        if self.findings.errors.len() < MAX_SUBSTITUTION_ERRORS {
+        if self.report.errors.len() < MAX_SUBSTITUTION_ERRORS {
             match (variables.substitute(text, position_of(&self.path)), driver_setting(&self.path)) {
                 (Ok(result), Some(setting)) if result.has_secret => {
                     self.driver_secrets.insert(setting.to_owned(), result.value);
@@ -162,23 +164,23 @@ impl<'a> Converter<'a> {
                 }
                 (Ok(result), _) => return Some(result.value),
                 (Err(SubstitutionError::Invalid(message)), _) => {
-                    self.findings.errors.push(FieldError { path: self.path.clone(), message });
+                    self.report.errors.push(FieldError { path: self.path.clone(), message });
                 }
                 (Err(SubstitutionError::AlreadyReported), _) => {}
             }
         }
-        self.findings.unsubstituted.push(self.path.clone());
+        self.report.unsubstituted.push(self.path.clone());
         None
     }
 
-    fn substitute_text(&mut self, text: &str, position_of: fn(&[String]) -> Position) -> Option<String> {
+    fn substitute_text(&mut self, text: &str, position_of: fn(&[String]) -> TextPosition) -> Option<String> {
         Some(self.substitute(text, position_of)?.as_str()?.to_owned())
     }
 
     fn convert_at(&mut self, segment: &str, value: &Spanned<DeValue<'_>>) -> Value {
         self.path.push(segment.to_owned());
         let converted = self.convert(value).unwrap_or_else(|message| {
-            self.findings.errors.push(FieldError { path: self.path.clone(), message });
+            self.report.errors.push(FieldError { path: self.path.clone(), message });
             UNRESOLVED.into()
         });
         self.path.pop();
@@ -187,13 +189,13 @@ impl<'a> Converter<'a> {
 
     fn convert(&mut self, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
         Ok(match value.get_ref() {
-            DeValue::String(text) => self.substitute(text, Position::of_value).unwrap_or_else(|| UNRESOLVED.into()),
+            DeValue::String(text) => self.substitute(text, TextPosition::of_value).unwrap_or_else(|| UNRESOLVED.into()),
             DeValue::Array(items) => {
                 let items = items.iter().enumerate();
                 items.map(|(index, item)| self.convert_at(&index.to_string(), item)).collect()
             }
             DeValue::Table(table) => match self.reference(table) {
-                Some((kind, argument)) => match self.substitute_text(argument, |_| Position::Name) {
+                Some((kind, argument)) => match self.substitute_text(argument, |_| TextPosition::Name) {
                     Some(argument) => self.resolve(kind, &argument)?,
                     None => UNRESOLVED.into(),
                 },
@@ -224,14 +226,16 @@ impl<'a> Converter<'a> {
             ReferenceKind::DriverFile => {
                 let text = self.read_file(argument, |path| read_spreadsheet_text(path, MAX_FILE_BYTES))?;
                 self.reserve(text.len())?;
+                self.report.file_digests.insert(tidegate_plugin::digest(text.as_bytes()));
                 Ok(text.into())
             }
         }
     }
 
-    /// Puts the variables that a driver's settings refer to into its `secrets`. Only the gateway knows which settings
-    /// are secrets, and for any other, `{ env = "NAME" }` is an ordinary table. A missing variable is ignored here; the
-    /// gateway reports it if the setting is a secret.
+    /// Puts the secret variables and environment variables in a driver's settings into its `secrets`.
+    ///
+    /// Only the gateway knows which settings are secrets, and for any other, `{ env = "NAME" }` is an ordinary table.
+    /// A missing environment variable is ignored here; the gateway reports it if the setting is a secret.
     fn include_driver_secrets(&mut self, driver: &mut Map<String, Value>) -> Result<(), String> {
         let mut found = std::mem::take(&mut self.driver_secrets);
         for (name, value) in driver.get("settings").and_then(Value::as_object).into_iter().flatten() {
@@ -268,7 +272,7 @@ impl<'a> Converter<'a> {
 
     fn include_secret(&mut self, secret: String) -> Result<Value, String> {
         self.reserve(secret.len())?;
-        self.findings.secrets.push(secret.clone());
+        self.report.secrets.push(secret.clone());
         Ok(secret.into())
     }
 
@@ -281,6 +285,7 @@ impl<'a> Converter<'a> {
             .and_then(|opened| opened.take(self.remaining_bytes as u64 + 1).read_to_end(&mut content))
             .map_err(|error| describe_read_error(&file, &error))?;
         self.reserve(content.len())?;
+        self.report.file_digests.insert(tidegate_plugin::digest(&content));
         fields.insert(PLUGIN_CONTENT.to_owned(), STANDARD.encode(content).into());
         Ok(())
     }

@@ -51,7 +51,10 @@ pub(crate) async fn run(ExportArgs { output, force, gateway }: ExportArgs) -> an
     }
     let variables: Vec<_> = secret_variables(&site).into_iter().map(escape_controls).collect();
     if !variables.is_empty() {
-        eprint(&format!("secrets are not exported; to apply the site, set these variables: {}", variables.join(" ")));
+        eprint(&format!(
+            "secrets are not exported; to apply the site, set these environment variables: {}",
+            variables.join(" ")
+        ));
     }
     for field in ["gatewayId", "clientId"].into_iter().filter(|field| has_connection_field(&site, field)) {
         eprint(&format!("each gateway needs its own {field}; change it before you apply the site to a second one"));

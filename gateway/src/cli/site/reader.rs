@@ -8,13 +8,13 @@ use std::path::Path;
 
 use serde_json::Value;
 use tidegate_admin::site::toml_writer::format_key;
-use tidegate_admin::site::{FieldError, PLUGIN_CONTENT};
+use tidegate_admin::site::{FieldError, PLUGIN_CONTENT, ShortHash};
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::converter::{Converter, Findings};
-use super::syntax::{LineIndex, TomlFile};
+use super::converter::{ConversionReport, Converter};
+use super::syntax::{LineIndex, TomlFile, to_json};
 use super::toml_terms::{in_toml_terms, variable_hint};
 use super::variables::SECTION;
 use super::variables::declarations::{Declarations, Environment};
@@ -31,7 +31,9 @@ pub(in crate::cli) struct SiteFile {
     source: TomlFile,
     /// The site, with all variables and references resolved.
     pub(in crate::cli) site: Value,
-    findings: Findings,
+    /// For a file with variables: the hash of what all its sites share.
+    pub(in crate::cli) hash: Option<ShortHash>,
+    report: ConversionReport,
 }
 
 /// The errors of a site file, which have been printed.
@@ -73,6 +75,8 @@ impl SiteFile {
         environment: Environment<'_>,
     ) -> Result<Self, Vec<String>> {
         let mut document = source.parse()?;
+        let as_written = || to_json(&source.text, &Spanned::new(0..0, DeValue::Table(document.clone()))).ok();
+        let shared = document.contains_key(SECTION).then(as_written).flatten();
         let mut errors = Vec::new();
         let mut declarations =
             document.remove(SECTION).map(|table| Declarations::parse(&source.text, &table, &mut errors));
@@ -84,27 +88,28 @@ impl SiteFile {
             (_, None) => Vec::new(),
         };
         let variables = declarations.map(|declarations| declarations.into_variables(environment, &mut errors));
-        let (site, mut findings) =
+        let (site, mut report) =
             Converter::new(&source.text, directory, environment, variables).convert_site(&document);
-        findings.errors.extend(errors);
+        report.errors.extend(errors);
         drop(document);
-        let file = Self { source, site, findings };
+        let hash = shared.map(|shared| ShortHash::of(&serde_json::json!([shared, report.file_digests])));
+        let file = Self { source, site, hash, report };
         if value_errors.is_empty() { Ok(file) } else { Err([value_errors, file.error_lines(Vec::new())].concat()) }
     }
 
     /// Whether a value could not be read. The site must then not be applied.
     pub(in crate::cli) fn has_errors(&self) -> bool {
-        !self.findings.errors.is_empty()
+        !self.report.errors.is_empty()
     }
 
     /// Whether a variable could not be substituted. Checking the rest of the site would then give false errors.
     pub(super) fn lacks_variables(&self) -> bool {
-        !self.findings.unsubstituted.is_empty()
+        !self.report.unsubstituted.is_empty()
     }
 
     /// Fails, after printing the errors, if a value in the table at `path` could not be read.
     pub(in crate::cli) fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
-        let mut failed = self.findings.errors.iter().map(|error| &error.path).chain(&self.findings.unsubstituted);
+        let mut failed = self.report.errors.iter().map(|error| &error.path).chain(&self.report.unsubstituted);
         let is_inside = |failed: &Vec<String>| failed.iter().take(path.len()).eq(path);
         if failed.any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
     }
@@ -123,7 +128,7 @@ impl SiteFile {
     }
 
     pub(super) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
-        let Findings { errors, secrets, written_keys, .. } = &self.findings;
+        let ConversionReport { errors, secrets, written_keys, .. } = &self.report;
         for error in &mut gateway_errors {
             if let [.., field] = &mut error.path[..]
                 && field == PLUGIN_CONTENT

@@ -1,4 +1,4 @@
-//! The TOML syntax of a site file and of a file of variables.
+//! The TOML syntax of a site file and of a variables file.
 
 use std::path::Path;
 

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit;
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteItem};
 use super::field_errors::{DocumentError, FieldErrors};
+use super::hash::{ShortHash, record_file};
 use super::plan::{PlannedStep, Planner};
 use super::report::{ChangeAction, ReportedChange, SiteReport};
 use super::{
@@ -25,6 +27,7 @@ const MAX_LISTED_CHANGES: usize = 20;
 pub(super) struct ApplyOptions {
     pub(super) dry_run: bool,
     pub(super) prune: bool,
+    pub(super) file_hash: Option<ShortHash>,
 }
 
 /// Applies a site to the caller's tenant, and returns the report. It must run to completion.
@@ -50,7 +53,17 @@ pub(super) async fn apply(
             tracing::warn!(%error, "cannot delete the compiled code of a plugin that was only validated");
         }
     }
-    result
+    let report = result?;
+    // Operators are users of the default tenant. Other users must not hide a problem of the gateway.
+    if !options.dry_run && caller.principal.allows(Role::TidegateOperator) {
+        *app.site_file_error.lock() = None;
+        if let Some(hash) = options.file_hash
+            && let Err(error) = record_file(app, hash, !report.not_in_file.is_empty()).await
+        {
+            tracing::warn!(%error, "cannot record the hash of the site file");
+        }
+    }
+    Ok(report)
 }
 
 async fn plan_and_run(

@@ -1,10 +1,8 @@
 //! Describes the current state as a site.
 
 use serde_json::{Value, json};
-use tidegate_base::message::Tenant;
 use tidegate_core::devices::pinned_charts;
 use tidegate_core::error::ApiError;
-use tidegate_server::access::Roles;
 use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, build_section};
@@ -15,26 +13,16 @@ use super::{
 };
 use crate::AdminState;
 
-/// Enough to compare setups, and short enough for a table.
-const HASH_DIGITS: usize = 12;
-
-/// A hash of the tenant's export. It depends on no secret, and not on the order in which the items were created.
-pub(crate) async fn setup_hash(app: &AdminState, tenant: &Tenant) -> Result<String, ApiError> {
-    let mut caller = Caller::internal(tenant, &app.inputs.context.base_url);
-    caller.principal.roles = Roles::all_for_tenant(tenant);
-    let site = describe(app, &caller, PluginForm::Digest).await?;
-    Ok(tidegate_plugin::digest(site.to_string().as_bytes())[..HASH_DIGITS].to_owned())
-}
-
 /// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be
 /// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.
 pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
+    let _site_guard = app.site_locks.lock(caller.principal.tenant.clone()).await;
     describe(app, caller, PluginForm::Content).await
 }
 
-async fn describe(app: &AdminState, caller: &Caller, plugin_form: PluginForm) -> Result<Value, ApiError> {
+/// The caller holds the tenant's site lock.
+pub(super) async fn describe(app: &AdminState, caller: &Caller, plugin_form: PluginForm) -> Result<Value, ApiError> {
     let tenant = &caller.principal.tenant;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let (plugin_items, labels) = plugins::export(app, caller, plugin_form).await?;
     let sections = [
         (ItemKind::Destination, destinations::export(app)),

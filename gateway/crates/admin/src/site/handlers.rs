@@ -25,6 +25,7 @@ use super::apply::{ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
 use super::field_errors::with_field_errors;
+use super::hash::ShortHash;
 use super::report::SiteReport;
 use super::toml_writer::format_site;
 use super::{PLUGIN_CONTENT, SITE_PATH};
@@ -137,6 +138,7 @@ fn describe_put() -> Operation {
         )
         .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
         .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
+        .parameter(Parameter::query("fileHash", "12 hexadecimal digits that identify the file to a central gateway."))
         .body(schema::<Site>())
         .response(200, "The changes, in the order in which they are made.", schema::<SiteReport>())
         .errors(&[404, 409, 507]);
@@ -147,8 +149,12 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     require_any_site_role(&caller)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
-    reject_unknown_parameters(&query, &["dryRun", "prune"])?;
-    let options = ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")? };
+    reject_unknown_parameters(&query, &["dryRun", "prune", "fileHash"])?;
+    let invalid_hash = || ApiError::unprocessable("fileHash must have 12 hexadecimal digits.");
+    let file_hash = query.iter().find(|(name, _)| name == "fileHash");
+    let file_hash = file_hash.map(|(_, text)| ShortHash::parse(text).ok_or_else(invalid_hash)).transpose()?;
+    let options =
+        ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")?, file_hash };
     let body = read_body(&app, &headers, body, body_limit(&app, &caller)).await?;
     check_body(&app, &body)?;
     let body = app.json_trees.admit(body).await?;

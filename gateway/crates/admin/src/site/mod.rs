@@ -19,6 +19,7 @@ mod document;
 mod export;
 pub(super) mod field_errors;
 pub(super) mod handlers;
+mod hash;
 mod inputs;
 mod mqtt_permissions;
 mod output_queues;
@@ -53,9 +54,10 @@ use tidegate_server::http::caller::Caller;
 
 use self::apply::ApplyOptions;
 pub use self::document::ItemKind;
-pub(crate) use self::export::setup_hash;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{FieldError, SiteErrors};
+pub use self::hash::ShortHash;
+pub(crate) use self::hash::setup_hash;
 pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteReport, UndescribedItem};
 use crate::AdminState;
@@ -75,12 +77,16 @@ pub enum SiteError {
 }
 
 /// Applies a site to the default tenant, with all roles and without pruning.
-pub fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> BoxFuture<'_, Result<SiteReport, SiteError>> {
+pub fn apply_at_startup(
+    app: &Arc<AdminState>,
+    site: Value,
+    file_hash: Option<ShortHash>,
+) -> BoxFuture<'_, Result<SiteReport, SiteError>> {
     Box::pin(async move {
         let tenant = Tenant::from(DEFAULT_TENANT);
         let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
         caller.principal.roles = Roles::all_for_tenant(&tenant);
-        let applying = apply::apply(app, &caller, site, ApplyOptions::default());
+        let applying = apply::apply(app, &caller, site, ApplyOptions { file_hash, ..ApplyOptions::default() });
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteError::Invalid(errors),
             DocumentError::Failed(error) => SiteError::Failed(error.to_string()),

@@ -33,7 +33,12 @@ pub(super) fn plan_and_prune(
     };
     let parsed = parse_settings(&to_text(&fields));
     let (settings, calendar) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)).ok()?;
-    let settings = settings.replacing(&app.rules.site_settings(tenant));
+    let stored = app.rules.site_settings(tenant);
+    if let Some((old, new)) = stored.name.as_ref().zip(settings.name.as_ref()).filter(|(old, new)| old != new) {
+        let warning = format!("renames this gateway from '{old}' to '{new}'; check that the variables are its own");
+        planner.warnings.add(&path.join("name"), warning);
+    }
+    let settings = settings.replacing(&stored);
     if let Err(error) = check_location(&calendar, kept_rules.iter().copied()) {
         planner.errors.add_invalid(&path, error);
     }

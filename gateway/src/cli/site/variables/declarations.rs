@@ -1,4 +1,4 @@
-//! `[variables]`, and where each variable gets its value: from the site's own file, else from the environment, else
+//! `[variables]`, and where each variable gets its value: from the variables file, else from the environment, else
 //! from its default. The file wins, so that a variable left in a shell cannot give one site the value of another.
 //!
 //! Errors never quote a value.
@@ -65,7 +65,7 @@ struct Declaration {
     default: Option<Value>,
     env: Option<String>,
     is_secret: bool,
-    /// From the site's own file.
+    /// From the variables file.
     assigned: Option<VariableValue>,
 }
 
@@ -120,7 +120,10 @@ impl Declaration {
             Some(default) => Ok(VariableValue::Known(default)),
             None => {
                 let alternative = self.env.map(|name| format!(", or set the environment variable {name}"));
-                Err(format!("has no value; give it one in the file for --variables{}", alternative.unwrap_or_default()))
+                Err(format!(
+                    "has no value; give it one in a variables file (--variables){}",
+                    alternative.unwrap_or_default()
+                ))
             }
         }
     }
@@ -151,7 +154,7 @@ impl Declarations {
         Self(declarations)
     }
 
-    /// Takes the `values` of a site's own `file`, and returns a line for each of its errors.
+    /// Takes the `values` of a variables `file`, and returns a line for each of its errors.
     pub(in crate::cli::site) fn assign(&mut self, file: &TomlFile, values: &DeTable<'_>) -> Vec<String> {
         if values.len() > MAX_VARIABLES {
             return vec![format!("{}:1: has more than {MAX_VARIABLES} values", file.name)];
@@ -179,7 +182,10 @@ impl Declarations {
             return Err(format!("is not declared in the site file's [variables]{hint}{similar}"));
         };
         let Some(declaration) = declaration else { return Ok(()) };
-        let value = value.and_then(|value| declaration.value_type.check(value));
+        let mut value = value.and_then(|value| declaration.value_type.check(value));
+        if declaration.is_secret && value.as_ref().is_ok_and(|secret| secret == "") {
+            value = Err("is a secret, and must not be empty".to_owned());
+        }
         declaration.assigned = Some(value.clone().map_or(VariableValue::Invalid, VariableValue::Known));
         value.map(drop).map_err(|reason| reason + hint)
     }

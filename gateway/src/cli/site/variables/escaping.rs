@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::positions::Position;
+use super::positions::TextPosition;
 
 /// Returns the text for `value`, which follows the text `before`. An error continues "the variable NAME".
-pub(super) fn escape(value: &Value, before: &str, position: Position) -> Result<String, &'static str> {
-    if matches!(position, Position::Expression | Position::SettingsJson) {
+pub(super) fn escape(value: &Value, before: &str, position: TextPosition) -> Result<String, &'static str> {
+    if matches!(position, TextPosition::Expression | TextPosition::SettingsJson) {
         return escape_for_code(value, before, position);
     }
     let text = if starts_as_json(before) {
@@ -18,7 +18,7 @@ pub(super) fn escape(value: &Value, before: &str, position: Position) -> Result<
     } else {
         plain_text(value)?
     };
-    if position != Position::Secret && text.contains(['{', '}']) {
+    if position != TextPosition::Secret && text.contains(['{', '}']) {
         return Err("has a brace, which could become a placeholder; such a variable must be the whole value");
     }
     Ok(text)
@@ -48,7 +48,7 @@ fn after_scheme(text: &str) -> Option<&str> {
 fn escape_for_url(text: String, address: &str) -> Result<String, &'static str> {
     if !address.contains(['/', '?']) {
         if text.contains(['/', '?', '#', '@']) {
-            return Err("stands in the host of a URL, so it cannot have /, ?, # or @");
+            return Err("is used in the host of a URL, so it cannot have /, ?, # or @");
         }
         return Ok(text);
     }
@@ -57,11 +57,11 @@ fn escape_for_url(text: String, address: &str) -> Result<String, &'static str> {
 }
 
 /// JSON is treated as the subset of JavaScript that it is.
-fn escape_for_code(value: &Value, before: &str, position: Position) -> Result<String, &'static str> {
+fn escape_for_code(value: &Value, before: &str, position: TextPosition) -> Result<String, &'static str> {
     let Some(delimiter) = open_literal(before)? else {
         let literal = value.to_string();
         // `t-${offset}` must not become `t--2`.
-        let needs_parentheses = position == Position::Expression && literal.starts_with('-');
+        let needs_parentheses = position == TextPosition::Expression && literal.starts_with('-');
         return Ok(if needs_parentheses { format!("({literal})") } else { literal });
     };
     let is_pattern = matches!(delimiter, '/' | ']');

@@ -8,7 +8,7 @@ use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_engine::output;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli::site) enum Position {
+pub(in crate::cli::site) enum TextPosition {
     /// A section, a whole item or the name of a field, which are the same for all sites.
     Outline,
     /// Always a string: a name that the user chooses, or the path of a file.
@@ -23,7 +23,7 @@ pub(in crate::cli::site) enum Position {
     SettingsJson,
 }
 
-impl Position {
+impl TextPosition {
     /// For the last key of `path`.
     pub(in crate::cli::site) fn of_key(path: &[String]) -> Self {
         let path: Vec<_> = path.iter().map(String::as_str).collect();

@@ -8,7 +8,7 @@ use tidegate_base::text::suggestion;
 
 use super::SECTION;
 use super::escaping::escape;
-use super::positions::Position;
+use super::positions::TextPosition;
 
 pub(super) const MAX_NAME_BYTES: usize = 64;
 /// The size of all substituted values together, so that a short file cannot fill the memory.
@@ -81,7 +81,7 @@ impl Variables {
             let VariableValue::Derived(default) = &self.by_name[&name].value else { continue };
             let mut default = default.clone();
             // A string keeps its type, even if it consists of one number.
-            let position = if default.is_string() { Position::Name } else { Position::Field };
+            let position = if default.is_string() { TextPosition::Name } else { TextPosition::Field };
             let result = self.substitute_all(&mut default, position);
             let value = if result.is_ok() { VariableValue::Known(default) } else { VariableValue::Invalid };
             if let Err(SubstitutionError::Invalid(message)) = result {
@@ -92,7 +92,7 @@ impl Variables {
         self.by_name.extend(resolved);
     }
 
-    fn substitute_all(&mut self, value: &mut Value, position: Position) -> Result<(), SubstitutionError> {
+    fn substitute_all(&mut self, value: &mut Value, position: TextPosition) -> Result<(), SubstitutionError> {
         match value {
             Value::String(text) => *value = self.substitute(text, position)?.value,
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.substitute_all(item, position))?,
@@ -105,7 +105,7 @@ impl Variables {
     pub(in crate::cli::site) fn substitute(
         &mut self,
         text: &str,
-        position: Position,
+        position: TextPosition,
     ) -> Result<Substituted, SubstitutionError> {
         let (uses, suffix) = split(text)?;
         let is_alone = suffix.is_empty() && matches!(&uses[..], [only] if only.prefix.is_empty());
@@ -120,10 +120,10 @@ impl Variables {
             if is_alone {
                 match (position, &value) {
                     // As a string literal, a condition would silently be true.
-                    (Position::Expression, Value::String(_)) => {
+                    (TextPosition::Expression, Value::String(_)) => {
                         return Err(format!("the variable {name} is a string, which is never run as code").into());
                     }
-                    (Position::Field | Position::Secret, _) | (_, Value::String(_)) => {
+                    (TextPosition::Field | TextPosition::Secret, _) | (_, Value::String(_)) => {
                         return Ok(Substituted { value, has_secret });
                     }
                     _ => {}
@@ -135,12 +135,12 @@ impl Variables {
         Ok(Substituted { value: (result + &suffix).into(), has_secret })
     }
 
-    fn look_up(&mut self, name: &str, position: Position) -> Result<Value, SubstitutionError> {
-        if position == Position::Outline {
+    fn look_up(&mut self, name: &str, position: TextPosition) -> Result<Value, SubstitutionError> {
+        if position == TextPosition::Outline {
             return Err("a variable cannot stand for a section, an item or the name of a field".into());
         }
         let variable = self.by_name.get(name).ok_or_else(|| self.explain_unknown(name))?;
-        if variable.is_secret && position != Position::Secret {
+        if variable.is_secret && position != TextPosition::Secret {
             let advice = "use it in a secret field, such as password, token or headers";
             return Err(format!("the variable {name} is a secret, which the gateway would show here; {advice}").into());
         }

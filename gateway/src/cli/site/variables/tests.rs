@@ -95,7 +95,7 @@ fn values_are_escaped_for_their_position() {
 #[test]
 fn values_that_would_change_the_structure_are_refused() {
     for (path, text, value, reason) in [
-        ("outputs.a.uri", "http://${v}.example/", json!("other/"), "stands in the host"),
+        ("outputs.a.uri", "http://${v}.example/", json!("other/"), "is used in the host"),
         ("outputs.a.body", "At ${v}", json!("{text}"), "could become a placeholder"),
         ("outputs.a.body", "At ${v}", json!([1]), "is a list"),
         ("outputs.a.body", "`${v + 1}`", json!(1), "write $${ for a literal ${"),
@@ -144,7 +144,7 @@ fn each_mistake_is_reported_once_with_its_line() {
         "north:1: unit: must be a whole number",
         "north:2: mising: is not declared in the site file's [variables]; did you mean 'missing'?",
         "north:3: variables: is not declared in the site file's [variables]; this file has only lines",
-        "site:2: variables.missing: has no value; give it one in the file for --variables, or set the environment",
+        "site:2: variables.missing: has no value; give it one in a variables file (--variables), or set the",
         "site:4: variables.flag: the environment variable TEXT must be true or false",
         "site:5: variables.a: needs a type: string, number, integer, boolean or list",
         "site:6: variables.b: the default must be a number",
@@ -183,6 +183,7 @@ fn secrets_go_only_into_secret_fields() {
     ] {
         assert!(parse(&with(line), "").err().unwrap().contains("the variable s is a secret"), "{line}");
     }
+    assert_errors(&with(""), "s = ''", &["north:1: s: is a secret, and must not be empty"]);
     let file = parse(&with("inputs.a.driver.settings.key = '${s}'"), "").unwrap();
     assert_eq!(
         file.site["inputs"]["a"]["driver"],
