@@ -1,11 +1,13 @@
 //! The handlers of `/tidegate/v1`, by subject.
 
+pub(crate) mod ca_certificate;
 pub mod destinations;
 pub mod devices;
 pub mod held_messages;
 pub mod history_query;
 pub mod import;
 pub mod inputs;
+pub(crate) mod link;
 pub mod live;
 pub(crate) mod login;
 pub mod mqtt;
@@ -14,6 +16,7 @@ pub mod overview;
 pub mod plugins;
 pub mod rules;
 pub mod sessions;
+pub mod sites;
 pub mod storage;
 pub(crate) mod support;
 pub mod tenants;

@@ -6,6 +6,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{objects_evicted, refusal_summaries};
 use tidegate_base::time::timestamps;
 use tidegate_broker::TenantStatistics;
+use tidegate_ca::{LocalCa, Machine};
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_plugin::{PluginId, QuarantineEntry};
 use tidegate_server::access::limits::offenders;
@@ -24,6 +25,7 @@ use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
+use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
 use super::topic_checks::{check_consumers, check_topics};
 use crate::AdminState;
@@ -60,6 +62,9 @@ pub(super) fn collect_status(
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
     let mut sections = vec![StatusSection::new("gateway", check_gateway(app, shared.is_some()))];
+    if let Some(local_ca) = app.local_ca.as_ref().filter(|_| shared.is_some()) {
+        sections.push(StatusSection::new("tls", check_local_ca(local_ca)));
+    }
     sections.push(StatusSection::new("logins", logins.check()));
     sections.push(StatusSection::new(
         "connections",
@@ -94,6 +99,7 @@ pub(super) fn collect_status(
     sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
     sections.push(StatusSection::new("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if let Some(SharedChecks { usage }) = shared {
+        sections.push(StatusSection::new("sites", check_sites(&app.sites.statuses())));
         let usages =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut problems) = check_streams(usages, app.config.dsh.latest_bytes as u64);
@@ -105,6 +111,13 @@ pub(super) fn collect_status(
         sections.push(StatusSection::new("disk", check_disk(usage, &app.config, objects_evicted())));
     }
     sections
+}
+
+fn check_local_ca(local_ca: &LocalCa) -> (String, Vec<StatusProblem>) {
+    match local_ca.status(&Machine::detect()) {
+        Ok(summary) => (summary, Vec::new()),
+        Err(problem) => (String::new(), vec![("faulty", problem).into()]),
+    }
 }
 
 fn check_plugins(

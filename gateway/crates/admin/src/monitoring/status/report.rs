@@ -51,7 +51,7 @@ pub struct StatusPart {
     /// The component.
     #[schemars(extend("enum" = [
         "gateway", "logins", "connections", "publications", "mqtt", "inputs", "rules", "topics", "queues", "consumers",
-        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values"
+        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values", "sites", "tls"
     ]))]
     pub part: String,
     /// `ok`, or the problem as `tidegate status` shows it.

@@ -8,12 +8,15 @@ pub(crate) fn problem_sentence(part: &str, of_tenant: &str, state: &str) -> Stri
     let sentence = match (part, state) {
         ("gateway", "clock") => "The gateway's clock is not set",
         ("gateway", "restored") => "Settings are missing after a restore",
+        ("tls", _) => "The gateway's certificate needs attention",
+        ("gateway", "unapplied") => "The site file could not be applied",
         ("logins", _) => "Logins are being refused",
         ("connections", _) => "Connections were closed at a limit",
         ("publications", _) => "MQTT publications are being refused",
         ("mqtt", "missing") => "The anonymous MQTT user does not exist",
         ("inputs", "open") => "An input lets restricted users write to other devices",
         ("streams", "open") => "A stream is open to all tenants",
+        (_, "filling") if part.starts_with("site ") => return format!("The {part} is filling its share of the disk"),
         _ => return format!("{}{of_tenant} {}", noun_phrase(part), predicate(state)),
     };
     format!("{sentence}{of_tenant}")
@@ -44,6 +47,7 @@ fn predicate(state: &str) -> &'static str {
         "filling" => "is filling up",
         "scarce" => "has too little free space",
         "full" => "has reached a limit",
+        "conflict" => "is claimed by several gateways",
         "fallback" => "uses a fallback address",
         "paused" => "is paused",
         "quarantined" => "is quarantined",
