@@ -28,6 +28,7 @@ const PARTS = {
   mqtt: ["MQTT broker", "Open the clients", "#/explorer/clients"],
   inputs: ["Inputs", "Open the inputs", "#/inputs"],
   bridges: ["Bridges", "Open the bridges", "#/bridges"],
+  sites: ["Sites", "Open the sites", "#/sites"],
   rules: ["Rules", "Open the rules", "#/rules"],
   topics: ["Queues", "Open the queues", "#/topics"],
   queues: ["Queues", "Open the outputs", "#/outputs"],

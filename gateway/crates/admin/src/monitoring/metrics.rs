@@ -81,6 +81,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_mqtt_queue_disk_limit_bytes").set(broker.queue_disk_limit as f64);
     observe_broker(&app.broker.statistics());
     observe_bridges(&app.bridges);
+    app.sites.observe_metrics();
     observe_inputs(&app.inputs, app.config.metrics.topics);
     if let Some(status) = app.dsh.streams.kafka_status() {
         observe_kafka(&status);

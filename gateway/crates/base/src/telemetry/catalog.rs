@@ -49,6 +49,7 @@ pub(super) static SECTIONS: &[(&str, &[Metric])] = &[
     ("inputs", INPUTS),
     ("rules and commands", RULES_AND_COMMANDS),
     ("outputs", OUTPUTS),
+    ("sites", SITES),
     ("kafka", KAFKA),
     ("plugins", PLUGINS),
     ("database and disk", DATABASE_AND_DISK),
@@ -468,7 +469,8 @@ const INPUTS: &[Metric] = &[
     metric! {
         Counter "tidegate_input_messages_dropped_total", labels: [tenant, input, reason], unit: "messages",
         help: "Messages that were deleted without being decoded. Reasons: decoding failed and `onFault` is `drop` \
-            (`fault`), evicted from the full input (`quota`), deleted by a user (`discarded`).",
+            (`fault`), evicted from the full input (`quota`), deleted by a user (`discarded`), left out wholly or in \
+            part by the decoder (`decoder`), published while the input was disabled (`disabled`).",
         alert: "Any `fault` or `quota`.",
     },
     metric! {
@@ -592,6 +594,41 @@ const OUTPUTS: &[Metric] = &[
         Gauge "tidegate_output_operations_failing", labels: [tenant, topic, persistent, consumer], unit: "0 or 1",
         help: "1 if a Cumulocity uplink cannot fetch operations or report their status.",
         alert: "1 for minutes.",
+    },
+];
+
+const SITES: &[Metric] = &[
+    metric! {
+        Gauge "tidegate_site_connected", labels: [site], unit: "0 or 1",
+        help: "Whether the site's heartbeats arrive.",
+        alert: "0 for several minutes.",
+    },
+    metric! {
+        Gauge "tidegate_site_refused", labels: [site], unit: "0 or 1",
+        help: "Whether the site has reached a limit in the last 15 minutes.",
+        alert: "1.",
+    },
+    metric! {
+        Gauge "tidegate_site_stored_bytes", labels: [site], unit: "bytes",
+        help: "An estimate of the site's data in this database.",
+    },
+    metric! {
+        Gauge "tidegate_site_limit_bytes", labels: [site], unit: "bytes",
+        help: "The site's share of this database.",
+    },
+    metric! {
+        Gauge "tidegate_site_problems", labels: [site], unit: "problems",
+        help: "The problems in the site's own status.",
+        alert: "Above 0.",
+    },
+    metric! {
+        Gauge "tidegate_site_backlog_messages", labels: [site], unit: "messages",
+        help: "Messages that wait at the site.",
+        alert: "It keeps growing.",
+    },
+    metric! {
+        Gauge "tidegate_site_disk_ratio", labels: [site], unit: "0 to 1",
+        help: "How full the site's own database is.",
     },
 ];
 
