@@ -268,7 +268,7 @@ async fn stage_objects(
             ParsedObject::Alarm(_) if app.availability.is_in_maintenance(source) => {}
             ParsedObject::Alarm(mut new) => {
                 new.object.source = source;
-                new.updates_open_alarm = is_reaction;
+                new.updates_open_alarm |= is_reaction;
                 transaction.raise(id, &new).await?;
             }
             ParsedObject::Update(patch) => {
