@@ -60,6 +60,7 @@ fn describe(listeners: &[(&str, SocketAddr)], addresses: &[String], tls_hosts: &
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
     const ADDRESSES: &str = "192.168.1.7 172.17.0.1";
