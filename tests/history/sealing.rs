@@ -85,7 +85,8 @@ async fn a_compaction_outlives_its_client_and_keeps_data_that_arrives_meanwhile(
 
     let commits = gateway.metric("tidegate_commit_seconds_count").await;
     assert_eq!(compact(&gateway).await["sealed"], 0);
-    assert_eq!(gateway.metric("tidegate_commit_seconds_count").await, commits, "an idle pass writes nothing");
+    let new_commits = gateway.metric("tidegate_commit_seconds_count").await - commits;
+    assert_eq!(new_commits, 1.0, "an idle pass writes only the request's audit entry");
 }
 
 #[tokio::test]
