@@ -8,6 +8,8 @@
 # See README.md in this directory.
 set -euo pipefail
 
+# Incremental compilation gives other bytes.
+export CARGO_INCREMENTAL=0
 cd "$(dirname "${BASH_SOURCE[0]}")"
 readonly root=$PWD
 readonly components=${root%/*}/gateway/components
