@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Map, json};
 
 use super::{post_number, put_rule, rule_status, wait_for_alarm, wait_for_json, wait_for_rule};
-use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
+use crate::harness::{Gateway, MqttClient, PASSWORD, USER, eventually};
 use crate::inputs::{connect, create_input, json_input, publish, register_device};
 
 #[tokio::test]
@@ -105,7 +105,9 @@ async fn a_tenant_has_a_share_until_it_is_removed(gateway: &Gateway) {
     put_rule(gateway, "fourth", &rule).await.expect_error(422, "rules.max_rules");
 
     gateway.delete("/tidegate/v1/tenants/other").await.expect(204);
-    put_rule(gateway, "fourth", &rule).await.expect(201);
+    // The share is released when the tenant's task has ended.
+    eventually("the share is free", async || (put_rule(gateway, "fourth", &rule).await.status == 201).then_some(()))
+        .await;
     let sql = "SELECT (SELECT count(*) FROM rule), (SELECT count(*) FROM rule_site),
                       (SELECT count(DISTINCT owner) FROM plugin_state)";
     let counts: (i64, i64, i64) = sqlx::query_as(sql).fetch_one(&mut gateway.database().await).await.unwrap();
