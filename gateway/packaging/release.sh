@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
 # Builds a Debian package and an archive for each architecture, and their checksums, into target/packages.
 #
-#   gateway/packaging/release.sh [--profile PROFILE] [amd64|arm64|armhf]...
+#   gateway/packaging/release.sh [--profile PROFILE] [--install-tools] [amd64|arm64|armhf]...
 #
 # The default is all three architectures, with the profile dist. The script runs on Debian and its derivatives. If tools
-# are missing, it prints the commands that install them, and builds nothing. The results of an earlier run are replaced
-# once all builds have succeeded.
+# are missing, it prints the commands that install them, and builds nothing; --install-tools runs them instead. The
+# results of an earlier run are replaced once all builds have succeeded.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=gateway/packaging/common.sh
 source gateway/packaging/common.sh
 
-profile=dist architectures=()
+profile=dist installs_tools=false architectures=()
 while (($#)); do
   case $1 in
     --profile) profile=${2:?} && shift ;;
+    --install-tools) installs_tools=true ;;
     amd64 | arm64 | armhf) architectures+=("$1") ;;
-    *) fail "Usage: gateway/packaging/release.sh [--profile PROFILE] [amd64|arm64|armhf]..." ;;
+    *) fail "Usage: gateway/packaging/release.sh [--profile PROFILE] [--install-tools] [amd64|arm64|armhf]..." ;;
   esac
   shift
 done
@@ -48,21 +49,27 @@ is_installed() { [[ $(dpkg-query --show --showformat '${db:Status-Status}' "$1" 
 check_tools() {
   command -v dpkg >/dev/null || fail "This script needs Debian or one of its derivatives."
   command -v cargo >/dev/null || fail "Rust is missing. Install it from https://rustup.rs."
-  local commands=() architecture target package
+  local commands=() architecture target package command sudo='sudo '
+  ((EUID != 0)) || sudo=''
   local -A missing=()
   cargo deb --version &>/dev/null || commands+=("cargo install --locked cargo-deb")
   for architecture in "${architectures[@]}"; do
     target=$(target_of "$architecture")
     has_standard_library "$target" || can_build_standard_library || commands+=("rustup target add $target")
     if [[ -n $target && $(dpkg --print-foreign-architectures) != *"$architecture"* ]]; then
-      commands+=("sudo dpkg --add-architecture $architecture")
+      commands+=("${sudo}dpkg --add-architecture $architecture")
     fi
     for package in $(required_packages "$architecture"); do
       is_installed "$package" || missing[$package]=1
     done
   done
-  ((${#missing[@]} == 0)) || commands+=("sudo apt update" "sudo apt install ${!missing[*]}")
-  ((${#commands[@]} == 0)) || fail "Tools are missing. To install them, run:" "${commands[@]/#/  }"
+  ((${#missing[@]} == 0)) || commands+=("${sudo}apt-get update" "${sudo}apt-get install --yes ${!missing[*]}")
+  ((${#commands[@]} > 0)) || return 0
+  $installs_tools || fail "Tools are missing. Add --install-tools, or run:" "${commands[@]/#/  }"
+  for command in "${commands[@]}"; do
+    step "$command"
+    $command
+  done
 }
 
 # Repacks the files of the Debian package $1 for systems without dpkg.
