@@ -24,7 +24,7 @@ pub(crate) async fn run(args: CaArgs) -> anyhow::Result<()> {
     let text = client.get_text("/ca.pem").await?;
     let certificate = pem::parse_certificates(&text, "the response").context("check TIDEGATE_URL")?.remove(0).der;
     let fingerprint = Fingerprint::of(&certificate);
-    // Over plain HTTP, no handshake has checked it.
+    // Over plain HTTP, no TLS handshake has checked the fingerprint.
     ensure!(args.fingerprint.is_none_or(|expected| expected == fingerprint), FingerprintMismatch);
     // The rest of the response is dropped, because the fingerprint does not cover it.
     print(&pem::encode_certificate(&certificate).lines().collect::<Vec<_>>())?;

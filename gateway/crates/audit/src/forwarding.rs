@@ -1,6 +1,6 @@
 //! Queues stored entries for the outputs that have `audit` in their `apis`.
 //!
-//! This follows the change in a commit of its own, together with the cursor. So no output or plugin can delay or fail a
+//! The messages and the cursor get their own commit after the change. So no output or plugin can delay or fail a
 //! change, and the entries of offline commands are sent too.
 
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::site::setup_hash;
 
-/// Younger messages are only in flight.
+/// A queue counts as a backlog once its oldest message has this age.
 const MIN_BACKLOG_AGE_MS: u64 = 5_000;
 
 /// Lets the outputs to central gateways report. Call it once the set-up is complete.

@@ -25,6 +25,7 @@ pub(super) struct SiteLink {
     pub(super) tenant: Tenant,
     /// The id of the output, and of the subscription that feeds its queue.
     pub(super) output: u64,
+    /// A random number, by which the centre detects two gateways that use one key.
     pub(super) instance: u32,
     pub(super) options: LinkOptions,
     pub(super) client: LinkClient,
@@ -59,7 +60,7 @@ impl SiteLink {
         Duration::from_secs(self.options.heartbeat_seconds.into())
     }
 
-    /// Wakes the tasks that wait for the centre, if this is news.
+    /// Wakes the tasks that wait for the centre, if the epoch has changed.
     pub(super) fn set_epoch(&self, epoch: Option<u64>) {
         self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
