@@ -119,8 +119,8 @@ struct StateRecord {
     step: u32,
     #[prost(string, tag = "2")]
     source: String,
-    #[prost(bytes = "vec", tag = "3")]
-    state: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "3")]
+    state: Bytes,
     #[prost(int64, optional, tag = "4")]
     wake_ms: Option<i64>,
 }
@@ -178,7 +178,7 @@ impl StateTable {
         });
         let mut segment = Segment { number, keys: Vec::with_capacity(records.len()), bytes: 0 };
         for StateRecord { step, source, state, wake_ms } in records {
-            let (key, state) = ((step as usize, source.as_str().into()), SourceState { bytes: state.into(), wake_ms });
+            let (key, state) = ((step as usize, source.as_str().into()), SourceState { bytes: state, wake_ms });
             segment.bytes += state.record_bytes(&key);
             self.set(&key, state, number);
             segment.keys.push(key);
@@ -333,8 +333,8 @@ impl StateTable {
             {
                 segment.bytes += state.record_bytes(key);
                 segment.keys.push(key.clone());
-                let (step, source, wake_ms) = (key.0 as u32, key.1.to_string(), state.wake_ms);
-                list.records.push(StateRecord { step, source, state: state.bytes.to_vec(), wake_ms });
+                let (step, source, wake_ms) = (key.0 as u32, key.1.as_str().to_owned(), state.wake_ms);
+                list.records.push(StateRecord { step, source, state: state.bytes.clone(), wake_ms });
             }
             statements.push(Statement {
                 // The owner may have been deleted while its plugin ran.
@@ -386,17 +386,20 @@ impl StateTable {
     }
 
     fn set(&mut self, key: &StateKey, state: SourceState, segment: i64) {
-        if let Some((before, _)) = self.states.remove(key) {
+        let wake_ms = state.wake_ms;
+        let replaced = if state.is_empty() {
+            self.states.remove(key)
+        } else {
+            self.current_bytes += state.record_bytes(key);
+            self.states.insert(key.clone(), (state, segment))
+        };
+        if let Some((before, _)) = replaced {
             self.current_bytes -= before.record_bytes(key);
             if let Some(wake_ms) = before.wake_ms {
                 self.timers.remove(&(wake_ms, key.clone()));
             }
         }
-        if !state.is_empty() {
-            self.current_bytes += state.record_bytes(key);
-            self.timers.extend(state.wake_ms.map(|wake_ms| (wake_ms, key.clone())));
-            self.states.insert(key.clone(), (state, segment));
-        }
+        self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, key.clone())));
     }
 }
 

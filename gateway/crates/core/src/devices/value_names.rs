@@ -1,6 +1,6 @@
 //! Finds stored values by name, whichever input or API has stored them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::SqliteExecutor;
 
@@ -28,10 +28,15 @@ pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sql
 
 /// The devices that have stored a number under the name that they are listed with.
 pub(super) async fn having_number(store: impl SqliteExecutor<'_>, values: &[(u64, &str)]) -> sqlx::Result<Vec<u64>> {
-    let sql = "SELECT DISTINCT source FROM json_each(?) AS wanted
-               CROSS JOIN measurement_series ON source = wanted.value ->> 0
-               WHERE iif(fragment = name, name, fragment || '.' || name) = wanted.value ->> 1";
-    sqlx::query_scalar(sql).bind(serde_json::json!(values).to_string()).fetch_all(store).await
+    // With a list of pairs, SQLite would parse a pair again for each series of its device.
+    let mut devices_by_name = BTreeMap::<&str, Vec<u64>>::new();
+    for (device, name) in values {
+        devices_by_name.entry(name).or_default().push(*device);
+    }
+    let sql = "SELECT DISTINCT source FROM json_each(?) AS wanted CROSS JOIN json_each(wanted.value) AS device
+               CROSS JOIN measurement_series ON source = device.value
+               WHERE iif(fragment = name, name, fragment || '.' || name) = wanted.key";
+    sqlx::query_scalar(sql).bind(serde_json::json!(devices_by_name).to_string()).fetch_all(store).await
 }
 
 /// The on/off values that devices have announced. Their numbers, 1 and 0, are only copies for outputs.

@@ -387,12 +387,10 @@ impl LiveRules {
         fired.sort_by(|(first, _), (second, _)| first.rule.cmp(&second.rule));
         for of_rule in fired.chunk_by(|(first, _), (second, _)| first.rule == second.rule) {
             rule_firings().increment(of_rule.len() as u64);
-            for (firing, _) in of_rule {
-                // A rule that only computes values fires with every reading, and its result has a history of its own.
-                if firing.effects.iter().any(|effect| !matches!(effect, Effect::Store { .. })) {
-                    self.states.add_firing_time(&firing.rule, &firing_times::encode(firing));
-                }
-            }
+            // A rule that only computes values fires with every reading, and its result has a history of its own.
+            let acts = |firing: &&Firing| firing.effects.iter().any(|effect| !matches!(effect, Effect::Store { .. }));
+            let lines = of_rule.iter().map(|(firing, _)| firing).filter(acts).map(firing_times::encode);
+            self.states.add_firing_times(&of_rule[0].0.rule, lines);
             // In a burst, do not render the firings that the later ones displace.
             for (firing, outcomes) in &of_rule[of_rule.len().saturating_sub(MAX_FIRINGS_PER_RULE)..] {
                 let mut record = FiringRecord::new(firing);

@@ -1,6 +1,5 @@
 //! Translates between the commands of the rules' logic and those of the outbox.
 
-use serde_json::json;
 use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, RuleResult};
 
 use crate::logic::{
@@ -19,7 +18,7 @@ pub(crate) fn request_for(firing: &Firing, command: &Effect, action: CommandActi
         Effect::Publish { timeout_ms, .. } => ("", *timeout_ms),
         _ => ("", None),
     };
-    let tag = json!([&*firing.instance, address, TAG_VERSION]).to_string();
+    let tag = serde_json::to_string(&[&*firing.instance, address, TAG_VERSION]).expect("invariant: texts serialize");
     let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep, .. } = command.options();
     CommandRequest {
         action,

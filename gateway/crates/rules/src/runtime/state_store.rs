@@ -186,22 +186,33 @@ impl StateStore {
         }
     }
 
-    pub(super) fn add_firing_time(&mut self, rule: &Name, line: &str) {
-        let Range { start, end } = self.time_blocks.get(rule).cloned().unwrap_or_default();
-        if let Some(newest) = end.checked_sub(1) {
-            let key = time_block_key(rule, newest);
-            let block = self.get(&key);
-            if block.len() < TIME_BLOCK_BYTES {
-                return self.set(key, [&block[..], line.as_bytes()].concat().into());
+    pub(super) fn add_firing_times(&mut self, rule: &Name, mut lines: impl Iterator<Item = String>) {
+        while let Some(first) = lines.next() {
+            let key = self.open_time_block(rule);
+            let mut block = [&self.get(&key)[..], first.as_bytes()].concat();
+            while block.len() < TIME_BLOCK_BYTES
+                && let Some(line) = lines.next()
+            {
+                block.extend_from_slice(line.as_bytes());
             }
+            self.set(key, block.into_boxed_slice().into());
         }
-        self.set(time_block_key(rule, end), Bytes::copy_from_slice(line.as_bytes()));
+    }
+
+    /// Returns the key of the rule's newest block, after starting another one if that is full.
+    fn open_time_block(&mut self, rule: &Name) -> StateKey {
+        let Range { start, end } = self.time_blocks.get(rule).cloned().unwrap_or_default();
+        let newest = end.checked_sub(1).map(|number| time_block_key(rule, number));
+        if let Some(key) = newest.filter(|key| self.get(key).len() < TIME_BLOCK_BYTES) {
+            return key;
+        }
         let share = MAX_TIME_BLOCKS / self.time_blocks.len().max(1) as u64;
         let oldest = start.max((end + 1).saturating_sub(share.clamp(2, MAX_TIME_BLOCKS_PER_RULE)));
         for number in start..oldest {
             self.set(time_block_key(rule, number), Bytes::new());
         }
         self.time_blocks.insert(rule.clone(), oldest..end + 1);
+        time_block_key(rule, end)
     }
 
     pub(super) fn firing_times(&self, rule: &str) -> TimeBlocks {
@@ -240,9 +251,7 @@ mod tests {
     fn firing_times_are_limited_to_the_share_of_a_rule_also_after_loading() {
         let half_block = "x".repeat(TIME_BLOCK_BYTES / 2);
         let fire = |store: &mut StateStore, rule: &str, count: usize| {
-            for _ in 0..count {
-                store.add_firing_time(&rule.into(), &half_block);
-            }
+            store.add_firing_times(&rule.into(), std::iter::repeat_n(half_block.clone(), count));
             store.write(&mut Vec::new());
             let times = store.firing_times(rule);
             (times.blocks.len(), times.is_complete)

@@ -269,10 +269,13 @@ impl Reconciler {
 
     /// A rule sets `value` to `to`. If that disables a limit, the limit is no longer desired.
     pub(super) fn on_rule_set(&mut self, value: &ValueRef, to: &DeviceValue) {
+        if !is_off(to) {
+            return;
+        }
         let is_its_switch = |desired: &DesiredValue| desired.traits.enabled_by.as_deref() == Some(&*value.value);
         let limits = self.table.of_device(&value.device).filter(|(_, desired)| is_its_switch(desired));
         let limits: Vec<_> = limits.map(|(limit, _)| Target::Value(limit.clone())).collect();
-        for limit in limits.iter().filter(|_| is_off(to)) {
+        for limit in &limits {
             self.update(limit, Cause::Replaced, DesiredValue::end);
         }
     }

@@ -1,6 +1,7 @@
 //! The desired values, indexed by device, by instance and by their next timer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::mem;
 
 use bytes::Bytes;
 use tidegate_base::fast_hash::FastHashMap;
@@ -8,7 +9,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use super::desired_value::DesiredValue;
 use crate::logic::firing::{Effect, Target};
 use crate::logic::index::InstanceKey;
-use crate::spec::ValueRef;
+use crate::spec::{Name, ValueRef};
 
 /// Limit on the publications that are remembered, because placeholders allow any number of topics.
 const MAX_PUBLICATION_BYTES: usize = 2 << 20;
@@ -17,7 +18,10 @@ const ENTRY_BYTES: usize = 512;
 
 #[derive(Default)]
 pub(in crate::logic) struct DesiredTable {
-    values: BTreeMap<Target, Box<DesiredValue>>,
+    values: FastHashMap<Target, Box<DesiredValue>>,
+    /// Each list is sorted.
+    by_device: FastHashMap<Name, Vec<Target>>,
+    topics: BTreeSet<Target>,
     by_owner: FastHashMap<InstanceKey, BTreeSet<Target>>,
     timers: BTreeSet<(i64, Target)>,
     publication_bytes: usize,
@@ -37,7 +41,7 @@ impl DesiredTable {
         self.values.get(target).map(Box::as_ref)
     }
 
-    pub(super) fn targets(&self) -> Vec<Target> {
+    pub(super) fn targets(&self) -> BTreeSet<Target> {
         self.values.keys().cloned().collect()
     }
 
@@ -56,12 +60,9 @@ impl DesiredTable {
         &'a self,
         device: &'a str,
     ) -> impl Iterator<Item = (&'a ValueRef, &'a DesiredValue)> {
-        // Most tenants have few desired values or none, and every report asks.
-        let first = (!self.values.is_empty()).then(|| Target::Value(ValueRef::new(device, "")));
-        let from_first = first.into_iter().flat_map(|first| self.values.range(first..));
-        from_first.map_while(move |(target, desired)| match target {
-            Target::Value(value) if &*value.device == device => Some((value, &**desired)),
-            _ => None,
+        self.by_device.get(device).into_iter().flatten().filter_map(|target| match target {
+            Target::Value(value) => Some((value, &*self.values[target])),
+            Target::Topic(_) => None,
         })
     }
 
@@ -78,6 +79,11 @@ impl DesiredTable {
                 self.timers.remove(&(time_ms, target.clone()));
             }
         }
+        match (&previous, &desired) {
+            (None, Some(_)) => self.add_target(target),
+            (Some(_), None) => self.remove_target(target),
+            _ => {}
+        }
         let old_owner = previous.as_ref().map(|previous| &previous.owner);
         let new_owner = desired.as_ref().map(|desired| &desired.owner);
         if old_owner != new_owner {
@@ -92,6 +98,27 @@ impl DesiredTable {
             self.values.insert(target.clone(), Box::new(desired));
         }
         previous
+    }
+
+    fn add_target(&mut self, target: &Target) {
+        let Target::Value(value) = target else {
+            self.topics.insert(target.clone());
+            return;
+        };
+        let targets = self.by_device.entry(value.device.clone()).or_default();
+        targets.insert(targets.partition_point(|other| other < target), target.clone());
+    }
+
+    fn remove_target(&mut self, target: &Target) {
+        let Target::Value(value) = target else {
+            self.topics.remove(target);
+            return;
+        };
+        let Some(targets) = self.by_device.get_mut(&value.device) else { return };
+        targets.retain(|other| other != target);
+        if targets.is_empty() {
+            self.by_device.remove(&value.device);
+        }
     }
 
     fn move_target(&mut self, target: &Target, from: Option<&InstanceKey>, to: Option<&InstanceKey>) {
@@ -115,9 +142,8 @@ impl DesiredTable {
             table.publication_bytes - replaced_bytes + publication_bytes(desired) <= MAX_PUBLICATION_BYTES
         };
         if !fits(self) {
-            let publications = self.values.range(Target::Topic(String::new())..);
-            let settled = publications.filter(|(_, other)| !other.is_unsettled());
-            for topic in settled.map(|(topic, _)| topic.clone()).collect::<Vec<_>>() {
+            let settled = self.topics.iter().filter(|topic| !self.values[*topic].is_unsettled());
+            for topic in settled.cloned().collect::<Vec<_>>() {
                 self.replace(&topic, None);
             }
         }
@@ -127,7 +153,7 @@ impl DesiredTable {
     /// The key and the stored form of each value that has changed since the last call. No bytes mean a deletion.
     pub(in crate::logic) fn take_changes(&mut self) -> Vec<(String, Bytes)> {
         let encode = |desired: &DesiredValue| serde_json::to_vec(desired).expect("invariant: all keys are text");
-        let changed = std::mem::take(&mut self.changed).into_iter();
+        let changed = mem::take(&mut self.changed).into_iter();
         changed.map(|target| (target.storage_key(), self.get(&target).map(encode).unwrap_or_default().into())).collect()
     }
 }
