@@ -76,7 +76,7 @@ pub struct WriteConnection {
     /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
     /// checkpoint.
     pending_maintenance: Option<u64>,
-    /// Whether the last commit of new data had at least [`BULK_MEASUREMENTS`].
+    /// Whether the WAL holds a commit with at least [`BULK_MEASUREMENTS`], not counting its first pages.
     is_writing_bulk: bool,
     /// Earliest retry after a failed checkpoint.
     next_checkpoint_retry: Option<Instant>,
@@ -204,9 +204,7 @@ impl WriteConnection {
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
         self.watch.record(&transaction.measurements);
-        if grows && !transaction.moves_rows {
-            self.is_writing_bulk = transaction.measurements.len() >= BULK_MEASUREMENTS;
-        }
+        self.is_writing_bulk |= transaction.measurements.len() >= BULK_MEASUREMENTS;
         if let Some(periodic_flush) = &mut self.periodic_flush {
             periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
         }

@@ -20,7 +20,7 @@ pub(super) const WAL_RESTART_PAGES: u64 = 1500;
 /// A restart costs three flushes, and bulk commits would need one every few commits. They get this length instead.
 const WAL_RESTART_PAGES_BULK: u64 = 4000;
 /// A bulk commit has at least this many measurements.
-pub(super) const BULK_MEASUREMENTS: usize = 500;
+pub(super) const BULK_MEASUREMENTS: usize = 100;
 /// Delay before retrying a failed checkpoint.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// This many consecutive checkpoint failures count as a persistent fault.
@@ -84,6 +84,10 @@ impl WriteConnection {
 
     fn try_checkpoint_if_due(&mut self, checkpoint_threshold: u64) -> Result<(), StoreError> {
         let wal_status = WalStatus::query(&self.direct_connection)?;
+        if wal_status.pages < BACKGROUND_CHECKPOINT_PAGES {
+            // The WAL has restarted, and the load may have ended.
+            self.is_writing_bulk = false;
+        }
         // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
         // if the WAL cannot restart, no deletion can free any.
         let must_drain = self.disk_is_low && wal_status.checkpointed < wal_status.pages;
