@@ -15,7 +15,6 @@ pub(crate) mod task;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::{DEFERRED_LEAD_TIME, WriteError};
@@ -36,10 +35,6 @@ const MAX_WRITES: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
 /// The size of a [`RetainedBatch`], unless it has only one message.
 const MAX_BATCH_BYTES: usize = 64 << 10;
-/// See [`Commit::gathering_time`]. The pause is short compared to the commit, in case nothing arrives.
-const GATHERING_TIME: Duration = Duration::from_millis(4);
-const SLOW_COMMIT_TIME: Duration = Duration::from_millis(20);
-const MIN_BURST_MESSAGES: usize = 16;
 
 /// A full store refuses statements that add data. The others are a separate change, so that subscribers can still empty
 /// their queues. All changes usually share a transaction.
@@ -162,16 +157,13 @@ impl Commit {
         self.defer_until.is_some()
     }
 
-    /// How long the next commit should wait after this one, which took `duration`.
-    ///
-    /// A publisher that has filled its window sends more as soon as it gets this commit's acknowledgements. Without a
-    /// pause, those messages would just miss the next commit, and each flush would cover only half of the window.
-    pub(super) fn gathering_time(&self, duration: Duration) -> Option<Duration> {
-        if duration < SLOW_COMMIT_TIME || !self.has_emptied_queue {
-            return None;
+    /// See [`tidegate_engine::writer::Change::awaited_messages`]. An input counts the messages that it commits, and a
+    /// commit that is full has nothing to gather.
+    fn awaited_messages(&self) -> usize {
+        if self.is_offered || !self.has_emptied_queue {
+            return 0;
         }
-        let acknowledged = self.writes.iter().filter_map(PlannedWrite::message).filter(|routed| routed.message.qos > 0);
-        (acknowledged.count() >= MIN_BURST_MESSAGES).then_some(GATHERING_TIME)
+        self.writes.iter().filter(|planned| planned.write.is_awaited_message()).count()
     }
 
     fn add_write(&mut self, state: &mut BrokerState, write: QueuedWrite) {

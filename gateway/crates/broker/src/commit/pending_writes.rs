@@ -123,6 +123,10 @@ pub(crate) enum QueuedWrite {
 }
 
 impl QueuedWrite {
+    pub(crate) fn is_awaited_message(&self) -> bool {
+        matches!(self, Self::Publication(publication) if publication.routed.message.qos > 0)
+    }
+
     pub(crate) fn routed(&self) -> Option<&RoutedMessage> {
         match self {
             Self::Publication(Publication { routed, .. }) | Self::Will(routed) => Some(routed),
@@ -273,6 +277,9 @@ impl PendingWrites {
     pub(crate) fn push(&mut self, write: QueuedWrite) {
         if self.queue.is_empty() {
             self.wakeup.notify_one();
+        }
+        if write.is_awaited_message() {
+            self.writer.gathering().record_arrivals(1, Instant::now());
         }
         self.will_count += usize::from(matches!(write, QueuedWrite::Will(_)));
         self.will_removal_count += usize::from(matches!(write, QueuedWrite::ForgetWill(_)));

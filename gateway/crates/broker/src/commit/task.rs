@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
+use tidegate_base::process::memory;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::writer::Writer;
 use tidegate_store::DatabaseSize;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Commit;
 use crate::state::BrokerState;
@@ -59,6 +60,7 @@ impl CommitTask {
         loop {
             let maintenance_at = self.maintain_disk().await;
             if self.commit().await.is_none() {
+                self.release_heap_when_due();
                 let deadline = self.next_timer();
                 let deadline = maintenance_at.map_or(deadline, |maintenance_at| maintenance_at.min(deadline));
                 let _ = timeout_at(deadline, wakeup.notified()).await;
@@ -83,16 +85,15 @@ impl CommitTask {
             Commit::collect(&mut state)?
         };
         let is_deferred = commit.is_deferred();
-        let started_at = Instant::now();
         let outcome = tokio::select! {
             biased;
             outcome = commit.write(&self.writer) => outcome,
             never = self.end_deferral_on_demand(), if is_deferred => match never {},
         };
-        let gathering_time = commit.gathering_time(started_at.elapsed());
+        let gathers = commit.awaited_messages() > 0 || commit.is_offered;
         commit.finish(&mut self.state.lock(), &outcome);
-        if let Some(gathering_time) = gathering_time {
-            sleep(gathering_time).await;
+        while gathers && let Some(until) = self.writer.gathering().producer_waits_until(false, Instant::now()) {
+            sleep_until(until).await;
         }
         // A commit without statements never waits.
         tokio::task::consume_budget().await;
@@ -117,11 +118,20 @@ impl CommitTask {
         std::future::pending().await
     }
 
-    /// When sessions or messages expire next, PUBACKs may be overdue, or the statistics or the dirty state are due.
+    fn release_heap_when_due(&self) {
+        let now_ms = self.clock.now_ms();
+        let due_ms = self.state.lock().heap.release_at_ms.take_if(|due_ms| *due_ms <= now_ms);
+        if due_ms.is_some() {
+            memory::release_while_idle();
+        }
+    }
+
+    /// When sessions or messages expire next, PUBACKs may be overdue, or statistics, dirty state or the heap are due.
     fn next_timer(&self) -> Instant {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
-        let timer_ms = state.next_expiry_ms.min(state.next_statistics_ms);
+        let timer_ms =
+            state.next_expiry_ms.min(state.next_statistics_ms).min(state.heap.release_at_ms.unwrap_or(i64::MAX));
         let until_timer_ms = timer_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
         let timer = Instant::now() + Duration::from_millis(until_timer_ms.unsigned_abs());
         [state.writes.due_at, state.writes.ack_waits.next_check_at()].into_iter().flatten().fold(timer, Instant::min)

@@ -134,6 +134,9 @@ impl Commit {
             let effect = if batch.uses_reserve { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
             batches.push((batch.topics, effect, submission.add(effect, batch.statements)));
         }
+        if let Some((first, _)) = submission.changes.first_mut() {
+            first.awaited_messages = self.awaited_messages();
+        }
         let has_changes = self.is_offered || !submission.changes.is_empty();
         if has_changes {
             fault_points::point("mqtt-staged");

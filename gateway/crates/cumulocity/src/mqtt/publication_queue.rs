@@ -36,7 +36,7 @@ const MAX_BATCH_PUBLICATIONS: usize = 256;
 /// whole.
 const MAX_BATCH_OBJECTS: usize = 32;
 /// Limits on the batches that are waiting for their commit. A deferred batch often has only one publication.
-const MAX_AWAITED_BATCHES: usize = 16;
+const MAX_AWAITED_BATCHES: usize = 64;
 const MAX_DEFERRED_BATCHES: usize = 128;
 
 /// The prefix of topics on which devices ask for custom SmartREST templates.

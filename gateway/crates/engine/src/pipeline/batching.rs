@@ -23,8 +23,8 @@ const EARLY_BATCH_REQUESTS: usize = 32;
 /// Processes a tenant's queue until it is closed, alternating between batches of requests, releases and timers.
 ///
 /// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
-/// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, they are processed
-/// during that commit.
+/// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, or one that fills
+/// a batch, they are processed during that commit.
 pub(super) async fn run_tenant_queue(
     state: Arc<PipelineState>,
     tenant: Tenant,
@@ -73,7 +73,9 @@ async fn collect_and_process_batch(
     permits: &Arc<Semaphore>,
 ) {
     fault_points::point("admitted");
-    let permit = if requests.len() < EARLY_BATCH_REQUESTS { permits.clone().acquire_owned().await.ok() } else { None };
+    let is_full = first.message_count().max(first.request.change.measurements.len()) >= MAX_BATCH_MESSAGES;
+    let should_grow = !is_full && requests.len() < EARLY_BATCH_REQUESTS;
+    let permit = if should_grow { permits.clone().acquire_owned().await.ok() } else { None };
     let mut messages = first.message_count();
     let mut bytes = first.bytes();
     let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES.min(1 + requests.len()));
@@ -127,6 +129,7 @@ async fn add_late_rows(changes: Vec<(Change, CommitReply)>) -> Vec<(Change, Comm
                 Ok(rows) => {
                     change.statements.extend(rows.statements);
                     change.effect = change.effect.max(rows.effect);
+                    change.awaited_messages = rows.awaited_messages;
                 }
                 Err(error) => {
                     let _ = reply.send(Err(error));

@@ -36,10 +36,11 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::requests_refused;
 use tidegate_plugin::{PluginFault, Plugins};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::backlog::{BodyCache, MissedTopics, TopicRegistry};
+use super::backlog::{BodyCache, Demand, MissedTopics, TopicRegistry};
 use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
 use crate::plugin_state::StateLimits;
@@ -223,7 +224,7 @@ impl Pipeline {
         mut request: PipelineRequest,
         guard: impl Send,
     ) -> Result<(), WriteError> {
-        request.change.attach_audit_entries();
+        self.admit(&mut request);
         let (reply, outcome) = oneshot::channel();
         self.queue(tenant).push(QueuedRequest { request, reply }).await;
         drop(guard);
@@ -235,7 +236,7 @@ impl Pipeline {
         let queue = self.queue(tenant);
         let mut outcomes = Vec::with_capacity(requests.len());
         for mut request in requests {
-            request.change.attach_audit_entries();
+            self.admit(&mut request);
             let (reply, outcome) = oneshot::channel();
             queue.push(QueuedRequest { request, reply }).await;
             outcomes.push(outcome);
@@ -243,14 +244,13 @@ impl Pipeline {
         PendingReplies(outcomes)
     }
 
-    /// Whether a connected consumer, an output or a watcher would get the message, unless a filter drops it. Also true
-    /// if that cannot be determined.
+    /// The highest demand among those who would get the message, unless a filter drops it.
     #[must_use]
-    pub fn has_waiting_receiver(&self, message: &Message) -> bool {
+    pub fn demand_for(&self, message: &Message) -> Demand {
         let PipelineState { selector, routes, topics, .. } = &*self.0;
-        let Ok(selected) = selector(message, &|_, _| false) else { return true };
+        let Ok(selected) = selector(message, &|_, _| false) else { return Demand::Prompt };
         let selected = routes.get_many(&message.tenant, selected).into_iter().map(|(route, _)| route);
-        selected.chain(routes.catch_all()).any(|route| topics.has_live_readers(&route.topic))
+        selected.chain(routes.catch_all()).map(|route| topics.demand(&route.topic)).max().unwrap_or_default()
     }
 
     /// Starts the commit of the deferred requests that the tenant has queued so far, without waiting for it.
@@ -278,6 +278,16 @@ impl Pipeline {
         self.0.queues.lock().clear();
         self.0.tasks.close();
         self.0.tasks.wait().await;
+    }
+
+    /// Adds the caller's audit entries, and counts the messages that it waits for.
+    fn admit(&self, PipelineRequest { messages, change, .. }: &mut PipelineRequest) {
+        change.attach_audit_entries();
+        // A producer with late rows counts its own messages, and one that updates an object holds its lock meanwhile.
+        if change.defer_until.is_none() && change.late_rows.is_none() && !change.updates_in_place() {
+            change.awaited_messages = messages.len().max(change.measurements.len() + change.events.len());
+            self.0.writer.gathering().record_arrivals(change.awaited_messages, Instant::now());
+        }
     }
 
     fn queue(&self, tenant: &Tenant) -> Arc<TenantQueue> {

@@ -25,9 +25,12 @@ pub struct Change {
     /// Skips `store.max_commit_delay_ms`, because the caller has more work that waits for this commit.
     pub is_urgent: bool,
     /// Set if no sender waits for the change, usually to [`super::Writer::deferred_commit_at`]. The writer may then
-    /// hold it until this time, unless a connected consumer, an output or a watcher gets its data, or another change
+    /// hold it until this time, unless one of its topics has [`crate::backlog::Demand::Prompt`], or another change
     /// starts a commit. While it waits for the reply, the caller must not hold a lock that other requests need.
     pub defer_until: Option<Instant>,
+    /// How many messages the commit acknowledges to their senders; see [`super::Gathering`]. A change without any, and
+    /// an urgent one, is never delayed to gather others.
+    pub awaited_messages: usize,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
     /// New events.
@@ -49,6 +52,8 @@ pub struct LateRows {
     pub statements: Vec<Statement>,
     /// Their effect on the size of the store.
     pub effect: WriteEffect,
+    /// See [`Change::awaited_messages`].
+    pub awaited_messages: usize,
 }
 
 /// Why a write failed. Nothing was written, unless the variant says otherwise.
@@ -191,7 +196,7 @@ impl Change {
     }
 
     /// Whether this updates an object, so that the object's next update waits for this commit.
-    pub(super) fn updates_in_place(&self) -> bool {
+    pub(crate) fn updates_in_place(&self) -> bool {
         !self.statements.is_empty() && !self.only_appends
     }
 

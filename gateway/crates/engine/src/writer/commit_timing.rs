@@ -8,15 +8,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::change::Change;
+use super::gathering::Gathering;
 
 /// The interval between the commits of changes that nobody waits for.
-const DEFERRED_INTERVAL: Duration = Duration::from_secs(1);
+pub const DEFERRED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A component that collects changes in memory submits them this long before [`super::Writer::deferred_commit_at`], so
 /// that they reach the writer in time to share that commit.
 pub const DEFERRED_LEAD_TIME: Duration = Duration::from_millis(50);
 
-/// A batch with this many changes or bytes is due at once, since a larger one would save few page writes.
+/// A batch with this many changes or bytes is due at once, since a larger one would save few page writes. Within
+/// [`DEFERRED_LEAD_TIME`] of its deadline it still waits, because other components are submitting their changes.
 const MAX_WAITING_CHANGES: usize = 256;
 const MAX_WAITING_BYTES: usize = 64 << 10;
 
@@ -45,30 +47,44 @@ pub(super) struct BatchTiming {
     /// `store.max_commit_delay_ms`
     max_delay: Duration,
     deadline: Option<Instant>,
+    /// Gathering can delay the batch beyond its deadline, but not beyond this.
+    gathering_limit: Option<Instant>,
+    awaited_messages: usize,
     changes: usize,
     bytes: usize,
 }
 
 impl BatchTiming {
     pub(super) fn new(max_delay: Duration) -> Self {
-        Self { max_delay, deadline: None, changes: 0, bytes: 0 }
+        Self { max_delay, deadline: None, gathering_limit: None, awaited_messages: 0, changes: 0, bytes: 0 }
     }
 
     /// Adds a change that arrived at `now`. `has_live_reader` takes locks, so it is only called if its result matters.
     pub(super) fn add(&mut self, change: &Change, now: Instant, has_live_reader: impl FnOnce() -> bool) {
         self.changes += 1;
         self.bytes += change.bytes();
-        if self.deadline.is_some_and(|deadline| deadline <= now) {
+        self.awaited_messages += change.awaited_messages;
+        if self.gathering_limit.is_some_and(|limit| limit <= now) {
             return;
         }
         let awaited_deadline = if change.is_urgent || change.updates_in_place() { now } else { now + self.max_delay };
         let deadline = match change.defer_until {
-            _ if self.changes >= MAX_WAITING_CHANGES || self.bytes >= MAX_WAITING_BYTES => now,
             Some(until) if has_live_reader() => until.min(awaited_deadline),
             Some(until) => until,
             None => awaited_deadline,
         };
-        self.deadline = Some(self.deadline.map_or(deadline, |earlier| earlier.min(deadline)));
+        if change.awaited_messages == 0 || change.is_urgent {
+            self.gathering_limit = Some(earliest(self.gathering_limit, deadline));
+        }
+        let is_large = self.changes >= MAX_WAITING_CHANGES || self.bytes >= MAX_WAITING_BYTES;
+        let is_in_lead_time = change.defer_until.is_some_and(|until| until <= now + DEFERRED_LEAD_TIME);
+        self.deadline = Some(earliest(self.deadline, if is_large && !is_in_lead_time { now } else { deadline }));
+    }
+
+    /// Until when the batch waits for messages that are about to arrive, even if it is due.
+    pub(super) fn gathers_until(&self, gathering: &Gathering, now: Instant) -> Option<Instant> {
+        let until = gathering.writer_waits_until(self.awaited_messages, now)?;
+        Some(earliest(self.gathering_limit, until)).filter(|until| now < *until)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -79,6 +95,10 @@ impl BatchTiming {
     pub(super) fn waits_until(&self, now: Instant) -> Option<Instant> {
         self.deadline.filter(|deadline| now < *deadline)
     }
+}
+
+fn earliest(first: Option<Instant>, second: Instant) -> Instant {
+    first.map_or(second, |first| first.min(second))
 }
 
 #[cfg(test)]
@@ -128,6 +148,37 @@ mod tests {
                 timing.add(&append(bytes, Some(now + ms(700))), now, || false);
                 assert_eq!(timing.waits_until(now).is_some(), count < limit, "{count} changes of {bytes} bytes");
             }
+        }
+    }
+
+    #[test]
+    fn large_batch_waits_out_the_lead_time() {
+        let now = Instant::now();
+        let mut timing = BatchTiming::new(Duration::ZERO);
+        timing.add(&append(MAX_WAITING_BYTES, Some(now + DEFERRED_LEAD_TIME)), now, || false);
+        assert_eq!(timing.waits_until(now), Some(now + DEFERRED_LEAD_TIME));
+    }
+
+    #[test]
+    fn only_counted_messages_and_deferred_changes_wait_for_gathering() {
+        let now = Instant::now();
+        let gathering = Gathering::default();
+        for _ in 0..2 {
+            gathering.end_commit(100, ms(30), now);
+        }
+        let reading = || Change { awaited_messages: 1, ..append(1, None) };
+        for (case, change, has_reader, gathers) in [
+            ("a reading", reading(), false, true),
+            ("a large deferred change", append(MAX_WAITING_BYTES, Some(now + ms(700))), false, true),
+            ("a reading with a command", Change { is_urgent: true, ..reading() }, false, false),
+            ("another request", append(1, None), false, false),
+            ("a deferred change with a reader", append(1, Some(now + ms(700))), true, false),
+            ("an overdue change", append(1, Some(now)), false, false),
+        ] {
+            let mut timing = BatchTiming::new(Duration::ZERO);
+            timing.add(&reading(), now, || false);
+            timing.add(&change, now, || has_reader);
+            assert_eq!(timing.gathers_until(&gathering, now).is_some(), gathers, "{case}");
         }
     }
 

@@ -6,7 +6,8 @@
 //!
 //! A batch consists of the commands that were queued during the previous commit. It is committed at once if somebody
 //! waits for it, unless `store.max_commit_delay_ms` is set. Changes that nobody waits for are *deferred*: they share
-//! one commit a second (`commit_timing.rs`). A full queue applies backpressure.
+//! one commit a second (`commit_timing.rs`). Under load on a slow disk, a batch first waits for the messages that are
+//! about to arrive (`gathering/`). A full queue applies backpressure.
 //!
 //! # Invariants
 //!
@@ -39,6 +40,7 @@ mod commit_timing;
 #[cfg(test)]
 mod deferral_tests;
 mod delayed_acks;
+mod gathering;
 mod health;
 #[cfg(test)]
 mod model_tests;
@@ -56,7 +58,7 @@ use health::WriterHealth;
 pub use health::WriterHealthError;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
-use tidegate_base::process::supervisor::supervised;
+use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
@@ -65,9 +67,10 @@ use tokio::time::{Instant, timeout};
 pub use self::chain::{ChainLink, CommitChain};
 pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
 use self::commit_loop::{CommitLoop, MaintenanceState};
-pub use self::commit_timing::DEFERRED_LEAD_TIME;
 use self::commit_timing::DeferredSchedule;
+pub use self::commit_timing::{DEFERRED_INTERVAL, DEFERRED_LEAD_TIME};
 use self::delayed_acks::DelayedAcks;
+pub use self::gathering::Gathering;
 use self::outage_log::OutageLog;
 use super::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
@@ -89,6 +92,7 @@ pub struct Writer {
     growth: Arc<Notify>,
     pub(crate) audit_entries: Arc<Notify>,
     schedule: DeferredSchedule,
+    gathering: Gathering,
 }
 
 /// Receives the outcome of a change after its commit.
@@ -164,7 +168,9 @@ impl Writer {
         health.set_accepts_growth(write_connection.has_headroom());
         let growth = Arc::new(Notify::new());
         let schedule = DeferredSchedule::new(Instant::now(), write_connection.max_commit_delay());
+        let gathering = Gathering::default();
         let commit_loop = CommitLoop {
+            gathering: gathering.clone(),
             growth: growth.clone(),
             max_delay: write_connection.max_commit_delay(),
             write_connection,
@@ -183,8 +189,9 @@ impl Writer {
             outage_log: OutageLog::new(),
         };
         let runtime = Handle::current();
-        let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
-        (Self { commands, health, full_topics, growth, audit_entries: Arc::default(), schedule }, task)
+        let task =
+            tokio::task::spawn_blocking(move || supervised_thread("writer", || runtime.block_on(commit_loop.run())));
+        (Self { commands, health, full_topics, growth, audit_entries: Arc::default(), schedule, gathering }, task)
     }
 
     /// Whether the writer can commit, based on its latest attempts.
@@ -211,7 +218,19 @@ impl Writer {
     /// unless `store.max_commit_delay_ms` is longer. See [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
     #[must_use]
     pub fn deferred_commit_at(&self) -> Instant {
-        self.schedule.next_after(Instant::now())
+        self.deferred_commit_after(Instant::now())
+    }
+
+    /// The first such time after `time`.
+    #[must_use]
+    pub fn deferred_commit_after(&self, time: Instant) -> Instant {
+        self.schedule.next_after(time)
+    }
+
+    /// Where producers report awaited messages, and ask whether more are about to arrive.
+    #[must_use]
+    pub fn gathering(&self) -> &Gathering {
+        &self.gathering
     }
 
     /// Resolves once a commit has added data, or failed for lack of space, since the last call. Supports only one
@@ -238,6 +257,7 @@ impl Writer {
             // No commit will follow, so release the permit now.
             return;
         }
+        self.gathering.record_submission(batch.iter().map(|(change, _)| change.awaited_messages).sum());
         if let Err(mpsc::error::SendError(WriterCommand::Changes { changes, .. })) =
             self.commands.send(WriterCommand::Changes { changes: batch, permit }).await
         {

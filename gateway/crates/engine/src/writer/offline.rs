@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::commit_loop::to_write_error;
 use super::commit_timing::DeferredSchedule;
+use super::gathering::Gathering;
 use super::health::WriterHealth;
 use super::{Change, QUEUE_CAPACITY, Writer, WriterCommand};
 use crate::backlog::FullTopics;
@@ -21,6 +22,7 @@ impl Writer {
     pub fn offline(connection: &mut WriteConnection) -> (Self, impl Future<Output = ()>) {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
         let writer = Self {
+            gathering: Gathering::default(),
             commands,
             health: WriterHealth::default(),
             full_topics: FullTopics::default(),

@@ -10,8 +10,10 @@ use tidegate_server::mqtt::codec::readable_properties;
 use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::fair_share::{Origin, describe_sender};
+use super::handovers::Urgency;
 use super::rows::quota_size;
 use super::state::{Storage, WaitingEntry};
 use super::{AppendError, InputQueue};
@@ -52,6 +54,7 @@ impl InputQueue {
                 state.handovers.expedite();
             }
         });
+        self.writer.gathering().record_arrivals(1, Instant::now());
         self.wakeup.notify_one();
         Ok(result.await.unwrap_or(Err(WriteError::Stopping))?)
     }
@@ -113,7 +116,21 @@ impl InputQueue {
                 state.handovers.expedite();
             }
         });
+        if is_awaited {
+            self.writer.gathering().record_arrivals(1, Instant::now());
+        }
         self.wakeup.notify_one();
+    }
+
+    /// Until when the decoded messages should wait, because more are about to join their commit.
+    pub(crate) fn gathers_until(&self) -> Option<Instant> {
+        self.inspect(|state| {
+            // Without a sender that waits, the results are wanted by a consumer or a rule, and nothing follows them.
+            if state.handovers.urgency() == Urgency::Deferred {
+                return None;
+            }
+            self.writer.gathering().producer_waits_until(state.claimable().next().is_some(), Instant::now())
+        })
     }
 
     fn entry(&self, message: Arc<RawMessage>, reception: Reception, storage: Storage) -> WaitingEntry {

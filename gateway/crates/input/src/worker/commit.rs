@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::store_objects;
+use tidegate_core::mixed_batch::{ParsedObject, preview_values, reported, store_previewed};
+use tidegate_core::reported::ReportedValues;
 use tidegate_engine::writer::{Change, LateRows, WriteError};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::WriteEffect;
@@ -45,6 +46,22 @@ pub(crate) struct BatchCommitter {
 }
 
 impl BatchCommitter {
+    /// Shows the rules the values that they have not seen yet. They get copies, because ranges change them.
+    pub(crate) async fn preview(&self, results: &mut DecodedResults) -> Result<(), ApiError> {
+        let mut objects = Vec::new();
+        let mut reports = Vec::new();
+        for (device, values) in reported(&results.objects, &results.reports) {
+            match values {
+                _ if results.preview.has_seen(values.arrival().sequence) => {}
+                ReportedValues::Measurement(new) => objects.push((device, ParsedObject::Measurement(new.clone()))),
+                ReportedValues::Discrete(report) => reports.push((device, report.clone())),
+            }
+        }
+        self.origins.add_to_session_ends(&self.queue, &mut reports);
+        let last_seq = results.batch.messages.last().map_or(0, |message| message.seq);
+        preview_values(&self.context.app, &self.queue.tenant, objects, reports, last_seq, &mut results.preview).await
+    }
+
     /// Commits the results together with `change`, and updates the queue. It must run to completion. Once `delay` is
     /// cancelled, the writer no longer holds the change back.
     pub(crate) async fn commit(
@@ -54,7 +71,8 @@ impl BatchCommitter {
         sources_with_state: usize,
         delay: &CancellationToken,
     ) -> Result<Vec<Disposition>, ApiError> {
-        let DecodedResults { batch, dispositions, objects, mut reports, missing_device, outcomes, .. } = results;
+        let DecodedResults { batch, dispositions, objects, mut reports, missing_device, outcomes, preview, .. } =
+            results;
         let (app, queue) = (&self.context.app, &self.queue);
         let now_ms = app.clock.now_ms();
         if batch.kind != BatchKind::New && self.finish_unchanged_retry(&batch, &dispositions, now_ms) {
@@ -89,7 +107,7 @@ impl BatchCommitter {
                 app.pipeline.expedite(&queue.tenant).await;
             }
         };
-        let mut storing = pin!(store_objects(app, &self.caller, objects, &mut reports, change, now_ms));
+        let mut storing = pin!(store_previewed(app, &self.caller, objects, &mut reports, change, preview, now_ms));
         let stored = tokio::select! {
             stored = &mut storing => stored,
             () = sealing => storing.await,
@@ -163,7 +181,8 @@ impl BatchCommitter {
         // These are copied, because the fallback needs them if this commit fails.
         statements.extend(sealed.handovers.iter().flat_map(|pending| pending.handover.statements.iter().cloned()));
         let effect = if sealed.handovers.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
-        Ok((sealed, LateRows { statements, effect }))
+        let awaited_messages = sealed.handovers.iter().filter(|pending| pending.handover.is_awaited).count();
+        Ok((sealed, LateRows { statements, effect, awaited_messages }))
     }
 
     fn finish(&self, SealedBatch { progress, handovers }: SealedBatch<'_>, object_count: u64, now_ms: i64) {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::error::ApiError;
+use tidegate_core::reported::ObserverNeed;
 use tidegate_engine::plugin_state::{PreparedStates, StateChanges, StateTable};
 use tidegate_engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
 use tokio::sync::oneshot;
@@ -37,6 +38,8 @@ struct OpenBatch {
     /// The size of the messages and of their objects.
     bytes: u64,
     is_awaited: bool,
+    /// Whether it has values that rules must see before a deferred commit.
+    needs_preview: bool,
     /// When it is committed if nobody waits for it. It is chosen after the previous commit, so that it is a later time.
     deferred_until: Option<Instant>,
 }
@@ -60,12 +63,21 @@ pub(crate) struct UncommittedBatches {
     pub(crate) state_shares: StateShares,
     open: Option<OpenBatch>,
     committing: Option<CommittingBatch>,
+    /// The time of the last deferred commit. If a preview has brought that forward, the time is not used again.
+    last_deferred_until: Instant,
 }
 
 impl UncommittedBatches {
     pub(crate) fn new(committer: Arc<BatchCommitter>, states: StateTable) -> Self {
         committer.queue.update_statistics(|statistics| statistics.sources_with_state = states.source_count());
-        Self { committer, states, state_shares: StateShares::default(), open: None, committing: None }
+        Self {
+            committer,
+            states,
+            state_shares: StateShares::default(),
+            open: None,
+            committing: None,
+            last_deferred_until: Instant::now(),
+        }
     }
 
     pub(crate) fn is_committing(&self) -> bool {
@@ -103,9 +115,9 @@ impl UncommittedBatches {
         let BatchCommitter { context, queue, .. } = &*self.committer;
         let (sets_aside, urgency) = queue.inspect(|state| (state.sets_aside, state.handovers.urgency()));
         // The senders of stored messages may have their acknowledgements, and then expect to see the results soon.
-        let is_awaited = urgency > Urgency::Deferred
-            || results.batch.has_stored_messages
-            || results.has_waiting_receiver(&context.app, &queue.tenant);
+        let has_waiting_sender = urgency > Urgency::Deferred || results.batch.has_stored_messages;
+        let need = if has_waiting_sender { ObserverNeed::Commit } else { results.need(&context.app, &queue.tenant) };
+        let is_awaited = need == ObserverNeed::Commit;
         let blocked_sources: Vec<_> = results.blocked_sources(sets_aside).collect();
         let bytes = results.bytes();
         let open = match &mut self.open {
@@ -115,16 +127,47 @@ impl UncommittedBatches {
             }
             None => {
                 let effects = BatchEffects::default();
-                self.open.insert(OpenBatch { results, effects, bytes: 0, is_awaited, deferred_until: None })
+                self.open.insert(OpenBatch {
+                    results,
+                    effects,
+                    bytes: 0,
+                    is_awaited,
+                    needs_preview: false,
+                    deferred_until: None,
+                })
             }
         };
         open.bytes += bytes;
         open.results.batch.is_cut_short |= open.bytes >= MAX_BATCH_BYTES;
         open.is_awaited |= is_awaited;
+        open.needs_preview |= need == ObserverNeed::Preview;
         open.effects.blocked_sources.extend(blocked_sources);
         open.effects.state_shares.merge(state_shares);
         self.state_shares.merge(state_shares);
         self.states.add_uncommitted(states);
+    }
+
+    /// Shows a deferred open batch to the rules, and starts its commit if they have something to store. That requires
+    /// the previous commit to have ended.
+    pub(crate) async fn preview(&mut self) {
+        if !self.needs_preview() || self.is_committing() || self.urgency() > Urgency::Deferred {
+            return;
+        }
+        let Some(open) = &mut self.open else { return };
+        let BatchCommitter { context, queue, .. } = &*self.committer;
+        if open.results.has_deleted_device(&context.app, &queue.tenant) {
+            return self.discard();
+        }
+        // After an error, the commit runs the rules again, and reports the cause.
+        open.is_awaited |= self.committer.preview(&mut open.results).await.is_err();
+        open.needs_preview = false;
+        if open.results.preview.needs_commit() {
+            self.start_commit(Urgency::Awaited);
+        }
+    }
+
+    fn needs_preview(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.needs_preview)
     }
 
     /// Takes the result of a commit that has ended, and starts the next one if it is due. Returns the time for the next
@@ -141,10 +184,18 @@ impl UncommittedBatches {
         let Some(open) = &mut self.open else { return Ok(None) };
         let BatchCommitter { context, queue, .. } = &*self.committer;
         if urgency == Urgency::Deferred {
-            let commit_at = *open.deferred_until.get_or_insert_with(|| context.app.writer.deferred_commit_at());
-            if Instant::now() + DEFERRED_LEAD_TIME < commit_at {
-                return Ok(Some(commit_at - DEFERRED_LEAD_TIME));
+            let now = Instant::now();
+            let next_commit_at = || context.app.writer.deferred_commit_after(now.max(self.last_deferred_until));
+            let commit_at = *open.deferred_until.get_or_insert_with(next_commit_at);
+            if now + DEFERRED_LEAD_TIME < commit_at {
+                return Ok(Some(if open.needs_preview { now } else { commit_at - DEFERRED_LEAD_TIME }));
             }
+            self.last_deferred_until = commit_at;
+        }
+        if urgency == Urgency::Awaited
+            && let Some(until) = queue.gathers_until()
+        {
+            return Ok(Some(until));
         }
         if open.results.has_deleted_device(&context.app, &queue.tenant) {
             self.discard();
@@ -159,7 +210,8 @@ impl UncommittedBatches {
     fn end_needless_delay(&self) {
         let Some(committing) = &self.committing else { return };
         let own = self.committer.queue.inspect(|state| state.handovers.urgency_of(committing.first_seq));
-        if own.max(self.urgency()) > committing.urgency {
+        let of_rules = if self.needs_preview() { Urgency::Awaited } else { Urgency::Deferred };
+        if own.max(self.urgency()).max(of_rules) > committing.urgency {
             committing.delay.cancel();
         }
     }

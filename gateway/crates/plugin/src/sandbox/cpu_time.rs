@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use nix::time::{ClockId, clock_gettime};
+use tidegate_base::process::cpu_clock::thread_cpu_time;
 
 /// Shorter spans are charged their wall time, even if the thread was preempted.
 const WALL_CLOCK_THRESHOLD: Duration = Duration::from_micros(100);
@@ -73,12 +73,6 @@ fn read_and_cache(now: Instant) -> Duration {
     let cpu_time = thread_cpu_time();
     LAST_READING.set(Some((now, cpu_time)));
     cpu_time
-}
-
-fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
-        .map(Duration::from)
-        .expect("invariant: every thread has a CPU clock")
 }
 
 /// The CPU time that a call may use.

@@ -4,6 +4,7 @@ use tidegate_base::process::fault_points;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CommitItem, CommitLoop};
+use crate::backlog::Demand;
 use crate::writer::change::Change;
 use crate::writer::commit_timing::BatchTiming;
 use crate::writer::{CommitReply, WriterCommand};
@@ -81,15 +82,24 @@ impl CommitLoop {
         if batch.has_barrier {
             return None;
         }
-        let deadline = batch.timing.waits_until(Instant::now())?;
         // If something else needs the disk earlier, the batch shares that flush.
         let other_writes = [self.write_connection.flush_due(), self.delayed_acks.deadline(self.max_delay)];
-        let deadline = other_writes.into_iter().flatten().fold(deadline, Instant::min);
-        batch.has_waited = true;
-        // Release the permits early, so that the tenants' next batches can share this commit.
-        self.batch_permits.clear();
-        self.health.mark_idle();
-        timeout_at(deadline, self.queue.recv()).await.ok()?
+        loop {
+            let now = Instant::now();
+            let due =
+                batch.timing.waits_until(now).map(|due| other_writes.into_iter().flatten().fold(due, Instant::min));
+            let deadline = due.max(batch.timing.gathers_until(&self.gathering, now))?;
+            batch.has_waited = true;
+            if deadline <= now {
+                return None;
+            }
+            // Release the permits early, so that the tenants' next batches can share this commit.
+            self.batch_permits.clear();
+            self.health.mark_idle();
+            if let Ok(command) = timeout_at(deadline, self.queue.recv()).await {
+                return command;
+            }
+        }
     }
 
     async fn add_changes(&mut self, batch: &mut OpenBatch, changes: Vec<(Change, CommitReply)>) {
@@ -104,11 +114,9 @@ impl CommitLoop {
         batch.items.extend(changes.into_iter().map(|(change, reply)| CommitItem::Change(change, reply)));
     }
 
-    /// Whether a consumer, an output or a watcher gets data of the change as soon as it is committed.
+    /// Whether a consumer or an output passes on a message of the change as soon as it is committed.
     fn has_live_reader(&self, change: &Change) -> bool {
         let topics = self.ledger.topics();
-        let feed = self.write_connection.measurement_watch().feed;
-        change.messages.iter().any(|message| topics.has_live_readers(&message.topic))
-            || change.measurements.iter().any(|row| feed.is_watched(&row.tenant, row.source))
+        change.messages.iter().any(|message| topics.demand(&message.topic) == Demand::Prompt)
     }
 }

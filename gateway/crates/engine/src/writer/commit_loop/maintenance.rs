@@ -103,6 +103,14 @@ impl CommitLoop {
                 {
                     return Some(command);
                 }
+                // A flush for the acknowledgements alone would hold up the messages that are about to arrive.
+                while let Some(until) = self.gathering.writer_waits_until(0, Instant::now()) {
+                    match timeout_at(until, self.queue.recv()).await {
+                        Ok(None) => break,
+                        Ok(command) => return command,
+                        Err(_) => {}
+                    }
+                }
                 self.commit_delayed_acks().await;
                 self.run_busy_maintenance().await;
                 continue;

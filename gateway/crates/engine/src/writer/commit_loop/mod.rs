@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::clock::Clock;
+use tidegate_base::process::cpu_clock::thread_cpu_time;
 use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::{commits_failed, counters};
 use tidegate_store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
@@ -18,6 +19,7 @@ pub(super) use self::maintenance::MaintenanceState;
 use super::chain::ChainLink;
 use super::change::{AttachError, Change, WriteError};
 use super::delayed_acks::DelayedAcks;
+use super::gathering::Gathering;
 use super::health::WriterHealth;
 use super::outage_log::OutageLog;
 use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
@@ -32,6 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct CommitLoop {
     /// How long a commit may wait for others to share it.
     pub(super) max_delay: Duration,
+    pub(super) gathering: Gathering,
     pub(super) write_connection: WriteConnection,
     pub(super) ledger: Ledger,
     pub(super) full_topics: FullTopics,
@@ -144,7 +147,7 @@ impl CommitLoop {
             item.fail(WriteError::Failed);
         }
         loop {
-            match self.try_commit(&batch).await {
+            match self.try_commit_and_gather(&batch).await {
                 Ok(outcomes) => {
                     fault_points::point("before-answer");
                     let done = batch.drain(..outcomes.len());
@@ -196,6 +199,25 @@ impl CommitLoop {
                 failed_acks.status_statement = status_statement.or(failed_acks.status_statement.take());
             }
         }
+    }
+
+    /// Like [`CommitLoop::try_commit`], and lets the next commit gather the successors of the awaited messages.
+    async fn try_commit_and_gather(
+        &mut self,
+        batch: &[CommitItem],
+    ) -> Result<Vec<Result<(), QuotaExceeded>>, StoreError> {
+        let awaited_messages = batch.iter().map(CommitItem::awaited_messages).sum();
+        if awaited_messages == 0 {
+            return self.try_commit(batch).await;
+        }
+        self.gathering.start_commit();
+        let started = Instant::now();
+        let cpu_before = thread_cpu_time();
+        let outcomes = self.try_commit(batch).await?;
+        // Gathering saves the time that each commit waits, but none of the work on its rows.
+        let flush_time = started.elapsed().saturating_sub(thread_cpu_time().saturating_sub(cpu_before));
+        self.gathering.end_commit(awaited_messages, flush_time + self.max_delay, Instant::now());
+        Ok(outcomes)
     }
 
     /// Commits the items of `batch` atomically, up to the first one that needs a new batch. Returns an outcome for each
@@ -348,6 +370,13 @@ impl CommitItem {
         // Break the chain before the producer can retry.
         drop(change);
         let _ = reply.send(Err(error));
+    }
+
+    fn awaited_messages(&self) -> usize {
+        match self {
+            Self::Change(change, _) => change.awaited_messages,
+            Self::Acknowledge(_) => 0,
+        }
     }
 
     fn follows_failure(&self) -> bool {
