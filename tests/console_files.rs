@@ -31,14 +31,6 @@ fn files() -> Vec<String> {
     files
 }
 
-#[test]
-fn embedded_list_matches_the_folder() {
-    let source = fs::read_to_string(folder().join("../crates/admin/src/console/files.rs")).unwrap();
-    let lines = source.lines().skip_while(|line| *line != "embedded! {").skip(1).take_while(|line| *line != "}");
-    let listed: Vec<_> = lines.map(|line| line.trim_matches([' ', '"', ','])).collect();
-    assert_eq!(listed, files(), "update the sorted list in gateway/crates/admin/src/console/files.rs");
-}
-
 #[tokio::test]
 async fn all_files_are_served_with_their_type_within_the_size_budget() {
     let gateway = Gateway::start().await;

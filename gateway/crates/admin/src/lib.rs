@@ -11,6 +11,7 @@
 pub mod api;
 mod console;
 mod cumulocity_api;
+mod embedded;
 pub mod jobs;
 pub mod login_sessions;
 pub mod monitoring;

@@ -36,7 +36,7 @@ impl RouteFamily {
             #[cfg(test)]
             paths: routes
                 .iter()
-                .map(|route| (route.path.to_string(), route.allowed.clone(), route.description.clone()))
+                .map(|route| (route.path.to_string(), route.allowed(), route.description.clone()))
                 .collect(),
             router: Box::new(move |app| {
                 let routes = routes.into_iter().map(|route| audited(route, &app.core.shared));
@@ -149,24 +149,16 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
 /// Cumulocity's users and device registration.
 fn account_routes() -> impl Iterator<Item = AdminRoute> {
     [
-        route("/user/currentUser", "GET, PUT", get(users::get_current).put(users::update_current)),
-        route("/user/currentUser/password", "PUT", put(users::update_own_password)),
-        route("/user/{tenant}/users", "GET, POST", get(users::list).post(users::create)),
-        route(
-            "/user/{tenant}/users/{id}",
-            "GET, PUT, DELETE",
-            get(users::get).put(users::update).delete(users::delete),
-        ),
-        route("/user/{tenant}/users/{id}/password", "PUT", put(users::update_password)),
-        route("/devicecontrol/newDeviceRequests", "GET, POST", get(devices::list).post(devices::create)),
-        route("/devicecontrol/newDeviceRequests/acceptAll", "POST", post(devices::accept_all)),
-        route("/devicecontrol/newDeviceRequests/limit", "GET", get(devices::get_limit)),
-        route(
-            "/devicecontrol/newDeviceRequests/{id}",
-            "GET, PUT, DELETE",
-            get(devices::get).put(devices::accept).delete(devices::delete),
-        ),
-        route("/devicecontrol/deviceCredentials", "POST", post(devices::request_credentials)),
+        route("/user/currentUser", get(users::get_current).put(users::update_current)),
+        route("/user/currentUser/password", put(users::update_own_password)),
+        route("/user/{tenant}/users", get(users::list).post(users::create)),
+        route("/user/{tenant}/users/{id}", get(users::get).put(users::update).delete(users::delete)),
+        route("/user/{tenant}/users/{id}/password", put(users::update_password)),
+        route("/devicecontrol/newDeviceRequests", get(devices::list).post(devices::create)),
+        route("/devicecontrol/newDeviceRequests/acceptAll", post(devices::accept_all)),
+        route("/devicecontrol/newDeviceRequests/limit", get(devices::get_limit)),
+        route("/devicecontrol/newDeviceRequests/{id}", get(devices::get).put(devices::accept).delete(devices::delete)),
+        route("/devicecontrol/deviceCredentials", post(devices::request_credentials)),
     ]
     .into_iter()
 }
@@ -175,15 +167,15 @@ fn account_routes() -> impl Iterator<Item = AdminRoute> {
 fn messaging_routes() -> impl Iterator<Item = AdminRoute> {
     const NAMESPACES: &str = "/service/messaging-management/tenants/{tenant}/namespaces";
     const TOPIC: &str = "{namespace}/topics/{topic}/types/{persistence}";
-    let messaging = |rest: &str, allowed, methods| route(format!("{NAMESPACES}{rest}"), allowed, methods);
+    let messaging = |rest: &str, methods| route(format!("{NAMESPACES}{rest}"), methods);
     [
-        messaging("", "GET", get(messaging::list_namespaces)),
-        messaging("/{namespace}", "GET", get(messaging::get_namespace)),
-        messaging("/{namespace}/policies", "GET", get(messaging::get_policies)),
-        messaging("/{namespace}/topics", "GET", get(messaging::list_namespace_topics)),
-        messaging(&format!("/{TOPIC}"), "GET", get(messaging::get_topic)),
-        messaging(&format!("/{TOPIC}/subscribers"), "GET", get(messaging::list_subscribers)),
-        messaging(&format!("/{TOPIC}/subscribers/{{subscriber}}"), "DELETE", delete(messaging::unsubscribe)),
+        messaging("", get(messaging::list_namespaces)),
+        messaging("/{namespace}", get(messaging::get_namespace)),
+        messaging("/{namespace}/policies", get(messaging::get_policies)),
+        messaging("/{namespace}/topics", get(messaging::list_namespace_topics)),
+        messaging(&format!("/{TOPIC}"), get(messaging::get_topic)),
+        messaging(&format!("/{TOPIC}/subscribers"), get(messaging::list_subscribers)),
+        messaging(&format!("/{TOPIC}/subscribers/{{subscriber}}"), delete(messaging::unsubscribe)),
     ]
     .into_iter()
 }
@@ -191,14 +183,14 @@ fn messaging_routes() -> impl Iterator<Item = AdminRoute> {
 /// The other routes whose handlers neither take locks nor change in-memory state.
 fn stateless_routes() -> impl Iterator<Item = AdminRoute> {
     [
-        route("/user/roles", "GET", get(users::list_roles)),
-        route("/user/roles/{id}", "GET", get(users::get_role)),
-        route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),
-        route("/ca.pem", "GET", get(api::ca_certificate::get)),
-        route("/health/live", "GET", get(health::live)),
-        route("/health/ready", "GET", get(health::ready)),
-        route("/metrics", "GET", get(metrics::get)),
-        route("/openapi.json", "GET", get(openapi::document)),
+        route("/user/roles", get(users::list_roles)),
+        route("/user/roles/{id}", get(users::get_role)),
+        route("/user/{tenant}/userByName/{id}", get(users::get)),
+        route("/ca.pem", get(api::ca_certificate::get)),
+        route("/health/live", get(health::live)),
+        route("/health/ready", get(health::ready)),
+        route("/metrics", get(metrics::get)),
+        route("/openapi.json", get(openapi::document)),
     ]
     .into_iter()
     .chain(console::routes())

@@ -37,38 +37,22 @@ fn inventory_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.collection_name());
         let child_path = format!("{collection}/{{child}}");
         [
-            route(
-                collection,
-                "GET, POST, DELETE",
-                get(children::list).post(children::create).delete(children::delete_many),
-            ),
-            route(child_path, "GET, DELETE", get(children::get).delete(children::delete)),
+            route(collection, get(children::list).post(children::create).delete(children::delete_many)),
+            route(child_path, get(children::get).delete(children::delete)),
         ]
     });
     children.chain([
-        route(
-            "/inventory/managedObjects",
-            "GET, POST, PUT",
-            get(inventory::list).post(collection::create).put(collection::update),
-        ),
-        route("/inventory/managedObjects/count", "GET", get(inventory::count)),
-        route(
-            "/inventory/managedObjects/{id}",
-            "GET, PUT, DELETE",
-            get(inventory::get).put(inventory::update).delete(inventory::delete),
-        ),
-        route("/inventory/binaries", "GET, POST", get(files::list).post(files::create)),
-        route(
-            "/inventory/binaries/{id}",
-            "GET, PUT, DELETE",
-            get(files::get).put(files::replace).delete(files::delete),
-        ),
-        route("/inventory/managedObjects/{id}/user", "GET", get(inventory::owner)),
-        route("/inventory/managedObjects/{id}/availability", "GET", get(inventory::availability)),
-        route("/identity/search", "POST", post(identity::search)),
-        route("/identity/globalIds/{id}/externalIds", "GET, POST", get(identity::list).post(identity::create)),
+        route("/inventory/managedObjects", get(inventory::list).post(collection::create).put(collection::update)),
+        route("/inventory/managedObjects/count", get(inventory::count)),
+        route("/inventory/managedObjects/{id}", get(inventory::get).put(inventory::update).delete(inventory::delete)),
+        route("/inventory/binaries", get(files::list).post(files::create)),
+        route("/inventory/binaries/{id}", get(files::get).put(files::replace).delete(files::delete)),
+        route("/inventory/managedObjects/{id}/user", get(inventory::owner)),
+        route("/inventory/managedObjects/{id}/availability", get(inventory::availability)),
+        route("/identity/search", post(identity::search)),
+        route("/identity/globalIds/{id}/externalIds", get(identity::list).post(identity::create)),
         // A value may contain slashes that the client did not encode.
-        route("/identity/externalIds/{type}/{*externalId}", "GET, DELETE", get(identity::get).delete(identity::delete)),
+        route("/identity/externalIds/{type}/{*externalId}", get(identity::get).delete(identity::delete)),
     ])
 }
 
@@ -77,37 +61,28 @@ fn object_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/measurement/measurements/{id}",
-            "GET, DELETE",
             get(get_handlers::get::<Measurement>).delete(delete_handlers::delete::<Measurement>),
         ),
         route(
             "/event/events/{id}",
-            "GET, PUT, DELETE",
             get(get_handlers::get::<Event>).put(events::update).delete(delete_handlers::delete::<Event>),
         ),
         route(
             "/event/events/{id}/binaries",
-            "GET, POST, PUT, DELETE",
             get(attachments::get).post(attachments::create).put(attachments::replace).delete(attachments::delete),
         ),
         route(
             "/alarm/alarms",
-            "GET, POST, PUT, DELETE",
             get(get_handlers::list::<Alarm>).post(alarms::create).put(alarms::update_all).delete(alarms::delete_all),
         ),
-        route("/alarm/alarms/count", "GET", get(alarms::count)),
-        route("/alarm/alarms/upsert", "POST", post(alarms::upsert)),
-        route("/alarm/alarms/{id}", "GET, PUT", get(get_handlers::get::<Alarm>).put(alarms::update)),
+        route("/alarm/alarms/count", get(alarms::count)),
+        route("/alarm/alarms/upsert", post(alarms::upsert)),
+        route("/alarm/alarms/{id}", get(get_handlers::get::<Alarm>).put(alarms::update)),
         route(
             "/devicecontrol/operations",
-            "GET, POST, DELETE",
             get(operations::list).post(operations::create).delete(operations::delete_all),
         ),
-        route(
-            "/devicecontrol/operations/{id}",
-            "GET, PUT",
-            get(get_handlers::get::<Operation>).put(operations::update),
-        ),
+        route("/devicecontrol/operations/{id}", get(get_handlers::get::<Operation>).put(operations::update)),
     ]
     .into_iter()
 }
@@ -116,14 +91,9 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/notification2/subscriptions",
-            "GET, POST, DELETE",
             get(subscriptions::list).post(subscriptions::create).delete(subscriptions::delete_by_query),
         ),
-        route(
-            "/notification2/subscriptions/{id}",
-            "GET, DELETE",
-            get(subscriptions::get).delete(subscriptions::delete),
-        ),
+        route("/notification2/subscriptions/{id}", get(subscriptions::get).delete(subscriptions::delete)),
     ]
     .into_iter()
     .chain(subscriptions::routes())
@@ -139,31 +109,29 @@ pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
 pub fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
-    let resources = discovery::resource_paths().map(|path| route(path, "GET", get(discovery::resource)));
+    let resources = discovery::resource_paths().map(|path| route(path, get(discovery::resource)));
     resources.chain([
         route(
             "/measurement/measurements",
-            "GET, POST, DELETE",
             get(get_handlers::list::<Measurement>)
                 .post(post_handlers::create::<Measurement>)
                 .delete(delete_handlers::delete_all::<Measurement>),
         ),
-        route("/measurement/measurements/series", "GET", get(series_handlers::series)),
-        route("/inventory/managedObjects/{id}/supportedSeries", "GET", get(supported_series::series)),
-        route("/inventory/managedObjects/{id}/supportedMeasurements", "GET", get(supported_series::fragments)),
+        route("/measurement/measurements/series", get(series_handlers::series)),
+        route("/inventory/managedObjects/{id}/supportedSeries", get(supported_series::series)),
+        route("/inventory/managedObjects/{id}/supportedMeasurements", get(supported_series::fragments)),
         route(
             "/event/events",
-            "GET, POST, DELETE",
             get(get_handlers::list::<Event>)
                 .post(post_handlers::create::<Event>)
                 .delete(delete_handlers::delete_all::<Event>),
         ),
-        route("/notification2", "GET", get(subscriptions::resource)),
-        route("/notification2/token", "GET, POST", get(tokens::get).post(tokens::create)),
-        route("/notification2/unsubscribe", "POST", post(tokens::unsubscribe)),
-        route("/notification2/consumer", "GET", get(consumer::connect)),
-        route("/platform", "GET", get(discovery::platform)),
-        route("/tenant/currentTenant", "GET", get(discovery::tenant)),
-        route("/tenant/loginOptions", "GET", get(discovery::login_options)),
+        route("/notification2", get(subscriptions::resource)),
+        route("/notification2/token", get(tokens::get).post(tokens::create)),
+        route("/notification2/unsubscribe", post(tokens::unsubscribe)),
+        route("/notification2/consumer", get(consumer::connect)),
+        route("/platform", get(discovery::platform)),
+        route("/tenant/currentTenant", get(discovery::tenant)),
+        route("/tenant/loginOptions", get(discovery::login_options)),
     ])
 }

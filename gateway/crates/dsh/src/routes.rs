@@ -14,15 +14,11 @@ use super::streams::handlers as streams;
 /// All routes of the family.
 pub fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     let messaging_api = vec![
-        route(
-            "/data/v0/single/{*topic}",
-            "GET, POST, DELETE",
-            get(single::get).post(single::publish).delete(single::clear),
-        ),
-        route("/auth/v0/token", "POST", post(tokens::create_rest_token)).stateless(),
-        route("/datastreams/v0/mqtt/token", "POST", post(tokens::create_mqtt_token)).stateless(),
-        route("/data/v0/multi", "POST", post(multi::post)).stateless(),
-        route("/data/v0/multi/{*filter}", "GET", get(multi::get)).stateless(),
+        route("/data/v0/single/{*topic}", get(single::get).post(single::publish).delete(single::clear)),
+        route("/auth/v0/token", post(tokens::create_rest_token)).stateless(),
+        route("/datastreams/v0/mqtt/token", post(tokens::create_mqtt_token)).stateless(),
+        route("/data/v0/multi", post(multi::post)).stateless(),
+        route("/data/v0/multi/{*filter}", get(multi::get)).stateless(),
     ];
     [messaging_api, streams::routes(), records::routes(), clients::routes()].into_iter().flatten().collect()
 }

@@ -21,12 +21,12 @@ pub const PREFIX: &str = "/influx";
 /// All routes, below `prefix`.
 pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
     vec![
-        route(format!("{prefix}/write"), "POST", post(write::write_v1)),
-        route(format!("{prefix}/api/v2/write"), "POST", post(write::write_v2)),
+        route(format!("{prefix}/write"), post(write::write_v1)),
+        route(format!("{prefix}/api/v2/write"), post(write::write_v2)),
         // A disconnect must cancel a query. What it changes, it changes on its own thread.
-        route(format!("{prefix}/query"), "GET, POST", get(handler::query).post(handler::query)).stateless(),
-        route(format!("{prefix}/ping"), "GET", get(ping)).stateless(),
-        route(format!("{prefix}/health"), "GET", get(health)).stateless(),
+        route(format!("{prefix}/query"), get(handler::query).post(handler::query)).stateless(),
+        route(format!("{prefix}/ping"), get(ping)).stateless(),
+        route(format!("{prefix}/health"), get(health)).stateless(),
     ]
 }
 

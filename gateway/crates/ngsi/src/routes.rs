@@ -21,21 +21,21 @@ pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
         put(entities::replace_attribute).patch(entities::patch_attribute).delete(entities::delete_attribute);
     let subscription = get(subscriptions::get).patch(subscriptions::update).delete(subscriptions::delete);
     [
-        route("/ngsi-ld/v1/entities", "GET, POST, DELETE", collection),
-        route("/ngsi-ld/v1/entities/{id}", "GET, PUT, PATCH, DELETE", entity),
-        route("/ngsi-ld/v1/entities/{id}/attrs", "POST, PATCH", attributes),
-        route("/ngsi-ld/v1/entities/{id}/attrs/{name}", "PUT, PATCH, DELETE", attribute),
-        route("/ngsi-ld/v1/entityOperations/query", "POST", post(query)),
-        route("/ngsi-ld/v1/entityOperations/{operation}", "POST", post(batch_operation)),
-        route("/ngsi-ld/v1/types", "GET", get(discovery::list_types)),
-        route("/ngsi-ld/v1/types/{*type}", "GET", get(discovery::get_type)),
-        route("/ngsi-ld/v1/attributes", "GET", get(discovery::list_attributes)),
-        route("/ngsi-ld/v1/attributes/{*name}", "GET", get(discovery::get_attribute)),
-        route("/ngsi-ld/v1/subscriptions", "GET, POST", get(subscriptions::list).post(subscriptions::create)),
-        route("/ngsi-ld/v1/subscriptions/{id}", "GET, PATCH, DELETE", subscription),
-        route("/ngsi-ld/v1/jsonldContexts", "GET, POST", get(contexts::list).post(contexts::create)),
-        route("/ngsi-ld/v1/jsonldContexts/{*id}", "GET, DELETE", get(contexts::get).delete(contexts::delete)),
-        route("/ngsi-ld/v1/info/sourceIdentity", "GET", get(super::source_identity::get)),
+        route("/ngsi-ld/v1/entities", collection),
+        route("/ngsi-ld/v1/entities/{id}", entity),
+        route("/ngsi-ld/v1/entities/{id}/attrs", attributes),
+        route("/ngsi-ld/v1/entities/{id}/attrs/{name}", attribute),
+        route("/ngsi-ld/v1/entityOperations/query", post(query)),
+        route("/ngsi-ld/v1/entityOperations/{operation}", post(batch_operation)),
+        route("/ngsi-ld/v1/types", get(discovery::list_types)),
+        route("/ngsi-ld/v1/types/{*type}", get(discovery::get_type)),
+        route("/ngsi-ld/v1/attributes", get(discovery::list_attributes)),
+        route("/ngsi-ld/v1/attributes/{*name}", get(discovery::get_attribute)),
+        route("/ngsi-ld/v1/subscriptions", get(subscriptions::list).post(subscriptions::create)),
+        route("/ngsi-ld/v1/subscriptions/{id}", subscription),
+        route("/ngsi-ld/v1/jsonldContexts", get(contexts::list).post(contexts::create)),
+        route("/ngsi-ld/v1/jsonldContexts/{*id}", get(contexts::get).delete(contexts::delete)),
+        route("/ngsi-ld/v1/info/sourceIdentity", get(super::source_identity::get)),
     ]
     .into_iter()
 }

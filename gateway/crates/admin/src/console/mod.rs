@@ -6,12 +6,11 @@
 //! unused console costs no memory or startup time.
 
 mod bundle;
-mod files;
 mod style_sheet;
 
 use std::convert::Infallible;
 use std::io::Write as _;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use axum::extract::State;
@@ -33,9 +32,9 @@ use tidegate_server::http::response_budget::CHUNK_BYTES;
 use tidegate_server::http::routes::{HttpRoute, route};
 
 use self::bundle::{ENTRY, bundle};
-use self::files::FILES;
 use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
+use crate::embedded::ConsoleArchive;
 
 /// The console's paths. They are not part of the API, so the OpenAPI document leaves them out.
 pub(super) const PATHS: [&str; 4] = ["/", "/console", "/console/", "/console/{*file}"];
@@ -55,10 +54,12 @@ const CSS: &str = "text/css; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// One entry for each of [`FILES`], filled at the file's first request. An unused console costs nothing, and anonymous
+/// The other modules and style sheets are parts of the two bundles.
+const SERVED: [&str; 4] = [ENTRY, style_sheet::ENTRY, "index.html", "logo.svg"];
+
+/// One entry for each of [`SERVED`], filled at the file's first request. An unused console costs nothing, and anonymous
 /// clients cannot make the gateway compress a file twice.
-static PREPARED: LazyLock<Vec<OnceLock<PreparedFile>>> =
-    LazyLock::new(|| FILES.iter().map(|_| OnceLock::new()).collect());
+static PREPARED: [OnceLock<PreparedFile>; SERVED.len()] = [const { OnceLock::new() }; SERVED.len()];
 
 struct PreparedFile {
     /// Sent as a weak tag, because both encodings share it.
@@ -68,10 +69,13 @@ struct PreparedFile {
 }
 
 impl PreparedFile {
-    fn new(path: &str, source: &str) -> Self {
+    fn new(path: &str) -> Self {
+        let archive = ConsoleArchive::load();
+        let files = archive.files();
+        let &(_, source) = files.iter().find(|(name, _)| *name == path).expect("invariant: served files are embedded");
         let text = match path {
-            ENTRY => bundle(FILES.iter().copied().filter(|(path, _)| content_type(path) == JAVASCRIPT)),
-            style_sheet::ENTRY => style_sheet::bundle(source, FILES),
+            ENTRY => bundle(files.iter().copied().filter(|(path, _)| content_type(path) == JAVASCRIPT)),
+            style_sheet::ENTRY => style_sheet::bundle(source, &files),
             _ => source.to_owned(),
         };
         let content = text.as_bytes();
@@ -86,7 +90,7 @@ impl PreparedFile {
 }
 
 pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    PATHS.into_iter().map(|path| route(path, "GET", on(ALL_METHODS, serve)))
+    PATHS.into_iter().map(|path| route(path, on("GET", ALL_METHODS, serve)))
 }
 
 async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, headers: HeaderMap) -> Response {
@@ -109,16 +113,12 @@ fn redirect(location: &'static str) -> Response {
 }
 
 async fn prepared_file(path: &str) -> Option<&'static PreparedFile> {
-    if matches!(content_type(path), JAVASCRIPT | CSS) && !matches!(path, ENTRY | style_sheet::ENTRY) {
-        return None;
-    }
-    let index = FILES.binary_search_by_key(&path, |(path, _)| path).ok()?;
+    let index = SERVED.iter().position(|served| *served == path)?;
     if let Some(prepared) = PREPARED[index].get() {
         return Some(prepared);
     }
-    let (path, source) = FILES[index];
     // On a small box, compressing the script takes long enough to delay messages.
-    tokio::task::spawn_blocking(move || PREPARED[index].get_or_init(|| PreparedFile::new(path, source))).await.ok()
+    tokio::task::spawn_blocking(move || PREPARED[index].get_or_init(|| PreparedFile::new(SERVED[index]))).await.ok()
 }
 
 async fn file(request_path: &str, headers: &HeaderMap) -> Option<Response> {

@@ -14,6 +14,7 @@ mod type_schemas;
 
 use std::convert::Infallible;
 use std::iter;
+use std::sync::LazyLock;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -23,12 +24,14 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use tidegate_server::http::caller::BaseUrl;
 use tidegate_server::http::response_budget::CHUNK_BYTES;
 
+use crate::embedded;
+
 /// The whole document except `servers`, which depends on the request.
-const DOCUMENT: &str = include_str!("../../openapi.json");
+static DOCUMENT: LazyLock<String> = LazyLock::new(embedded::openapi_document);
 
 /// The document's schemas, by name.
 pub(super) fn schemas() -> serde_json::Value {
-    let mut document: serde_json::Value = serde_json::from_str(DOCUMENT).expect("invariant: the document is JSON");
+    let mut document: serde_json::Value = serde_json::from_str(&DOCUMENT).expect("invariant: the document is JSON");
     document["components"]["schemas"].take()
 }
 
@@ -73,7 +76,7 @@ mod tests {
     }
 
     fn parse_document() -> Value {
-        serde_json::from_str(DOCUMENT).unwrap()
+        serde_json::from_str(&DOCUMENT).unwrap()
     }
 
     /// Returns a path's methods, sorted and in upper case as in an `Allow` header.

@@ -11,8 +11,8 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter};
 use futures_util::future::BoxFuture;
 
-/// The handlers of one path.
-pub struct Methods<S>(Vec<(MethodFilter, BoxedHandler<S>)>);
+/// The handlers of one path, each with the name of its method.
+pub struct Methods<S>(Vec<(&'static str, MethodFilter, BoxedHandler<S>)>);
 
 /// Runs around the handler of one method.
 pub type Interceptor = Arc<dyn Fn(Request, NextHandler) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -24,32 +24,33 @@ pub trait HandlerFn<T, S>: Handler<T, S, Future = BoxFuture<'static, Response>> 
 
 impl<H: Handler<T, S, Future = BoxFuture<'static, Response>>, T, S> HandlerFn<T, S> for H {}
 
-/// Handles the methods in `filter`.
+/// Handles the methods in `filter`. The `Allow` header lists them as `name`.
 pub fn on<T: 'static, S: Clone + Send + Sync + 'static>(
+    name: &'static str,
     filter: MethodFilter,
     handler: impl HandlerFn<T, S>,
 ) -> Methods<S> {
-    Methods::none().on(filter, handler)
+    Methods::none().on(name, filter, handler)
 }
 
 /// Handles GET and HEAD.
 pub fn get<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on(MethodFilter::GET, handler)
+    on("GET", MethodFilter::GET, handler)
 }
 
 /// Handles POST.
 pub fn post<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on(MethodFilter::POST, handler)
+    on("POST", MethodFilter::POST, handler)
 }
 
 /// Handles PUT.
 pub fn put<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on(MethodFilter::PUT, handler)
+    on("PUT", MethodFilter::PUT, handler)
 }
 
 /// Handles DELETE.
 pub fn delete<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on(MethodFilter::DELETE, handler)
+    on("DELETE", MethodFilter::DELETE, handler)
 }
 
 impl<S: Clone + Send + Sync + 'static> Methods<S> {
@@ -59,35 +60,39 @@ impl<S: Clone + Send + Sync + 'static> Methods<S> {
 
     /// Also handles GET and HEAD.
     pub fn get<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on(MethodFilter::GET, handler)
+        self.on("GET", MethodFilter::GET, handler)
     }
 
     /// Also handles POST.
     pub fn post<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on(MethodFilter::POST, handler)
+        self.on("POST", MethodFilter::POST, handler)
     }
 
     /// Also handles PUT.
     pub fn put<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on(MethodFilter::PUT, handler)
+        self.on("PUT", MethodFilter::PUT, handler)
     }
 
     /// Also handles PATCH.
     pub fn patch<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on(MethodFilter::PATCH, handler)
+        self.on("PATCH", MethodFilter::PATCH, handler)
     }
 
     /// Also handles DELETE.
     pub fn delete<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on(MethodFilter::DELETE, handler)
+        self.on("DELETE", MethodFilter::DELETE, handler)
+    }
+
+    pub(super) fn names(&self) -> Vec<&'static str> {
+        self.0.iter().map(|(name, ..)| *name).collect()
     }
 
     pub(super) fn into_router(self) -> MethodRouter<S> {
-        self.0.into_iter().fold(MethodRouter::new(), |router, (filter, handler)| router.on(filter, handler))
+        self.0.into_iter().fold(MethodRouter::new(), |router, (_, filter, handler)| router.on(filter, handler))
     }
 
     pub(super) fn intercept(&mut self, select: &dyn Fn(MethodFilter) -> Option<Interceptor>) {
-        for (filter, handler) in &mut self.0 {
+        for (_, filter, handler) in &mut self.0 {
             let Some(interceptor) = select(*filter) else { continue };
             let inner = handler.0.clone();
             handler.0 = Arc::new(move |request, state| {
@@ -97,9 +102,9 @@ impl<S: Clone + Send + Sync + 'static> Methods<S> {
         }
     }
 
-    fn on<T: 'static>(mut self, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
+    fn on<T: 'static>(mut self, name: &'static str, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
         let handler = BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state)));
-        self.0.push((filter, handler));
+        self.0.push((name, filter, handler));
         self
     }
 }

@@ -24,8 +24,6 @@ type Describe<T> = Arc<dyn Fn() -> T + Send + Sync>;
 pub struct HttpRoute<S> {
     /// The path pattern, in the router's syntax.
     pub path: Cow<'static, str>,
-    /// The methods, formatted for an `Allow` header. GET implies HEAD.
-    pub allowed: String,
     /// What the OpenAPI document says about the path.
     pub description: RouteDescription,
     methods: Methods<S>,
@@ -43,15 +41,20 @@ pub struct RouteDescription {
 }
 
 /// A route whose part of the OpenAPI document is written by hand, as for the APIs that others define.
-pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &str, methods: Methods<S>) -> HttpRoute<S> {
+pub fn route<S>(path: impl Into<Cow<'static, str>>, methods: Methods<S>) -> HttpRoute<S> {
     let description = RouteDescription::default();
-    HttpRoute { path: path.into(), allowed: allowed.to_owned(), description, methods, is_stateless: false }
+    HttpRoute { path: path.into(), description, methods, is_stateless: false }
 }
 
 impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
     /// A route whose part of the OpenAPI document is generated. It has no methods yet.
     pub fn new(path: impl Into<Cow<'static, str>>) -> Self {
-        route(path, "", Methods::none())
+        route(path, Methods::none())
+    }
+
+    /// The methods, formatted for an `Allow` header. GET implies HEAD.
+    pub fn allowed(&self) -> String {
+        self.methods.names().join(", ")
     }
 
     /// Describes a parameter that all methods have. Each placeholder in the path needs one.
@@ -113,14 +116,6 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
         if KEEPS_DESCRIPTIONS {
             self.description.operations.push((method, Arc::new(describe)));
         }
-        self.allow(method)
-    }
-
-    fn allow(mut self, method: &str) -> Self {
-        if !self.allowed.is_empty() {
-            self.allowed.push_str(", ");
-        }
-        self.allowed.push_str(method);
         self
     }
 }
@@ -128,11 +123,11 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
 /// Builds the router of a protocol family. Requests always run to completion, unless their route is
 /// [stateless](HttpRoute::stateless).
 pub fn router<S: HandlerState + Clone>(routes: Vec<HttpRoute<S>>, state: S) -> Router {
-    let add_route = |router: Router<S>, HttpRoute { path, allowed, methods, .. }: HttpRoute<S>| {
+    let add_route = |router: Router<S>, route: HttpRoute<S>| {
         // The router is built once, and lives as long as the process.
-        let allowed: &'static str = allowed.leak();
+        let allowed: &'static str = route.allowed().leak();
         let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
-        router.route(&path, methods.into_router().fallback(method_not_allowed))
+        router.route(&route.path, route.methods.into_router().fallback(method_not_allowed))
     };
     let (stateless, stateful): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_stateless);
     let stateful = stateful.into_iter().fold(Router::new(), add_route);
