@@ -20,7 +20,8 @@ pub(crate) struct SessionUsage<'a> {
 
 /// The usage of one session, or of a group whose members are ranked in turn.
 pub(crate) struct UsageRanking {
-    amount: usize,
+    /// Sums of disk space can exceed a 32-bit `usize`.
+    amount: u64,
     session: Option<SessionId>,
     members: BinaryHeap<Self>,
 }
@@ -29,7 +30,7 @@ impl UsageRanking {
     pub(crate) fn new<'a>(sessions: impl Iterator<Item = SessionUsage<'a>>) -> Self {
         let mut tenants = BTreeMap::<&Tenant, BTreeMap<&str, Vec<Self>>>::new();
         for SessionUsage { tenant, user, session, amount } in sessions.filter(|usage| usage.amount > 0) {
-            let leaf = Self { amount, session: Some(session), members: BinaryHeap::new() };
+            let leaf = Self { amount: amount as u64, session: Some(session), members: BinaryHeap::new() };
             tenants.entry(tenant).or_default().entry(user).or_default().push(leaf);
         }
         Self::group(tenants.into_values().map(|users| Self::group(users.into_values().map(Self::group))))
@@ -40,7 +41,7 @@ impl UsageRanking {
         Self { amount: members.iter().map(|member| member.amount).sum(), session: None, members }
     }
 
-    pub(crate) fn total(&self) -> usize {
+    pub(crate) fn total(&self) -> u64 {
         self.amount
     }
 
@@ -64,7 +65,7 @@ impl UsageRanking {
     fn reduce_largest(&mut self, reduce: &mut dyn FnMut(SessionId) -> usize) -> usize {
         if let Some(session) = self.session {
             let freed = reduce(session);
-            self.amount = if freed == 0 { 0 } else { self.amount.saturating_sub(freed) };
+            self.amount = if freed == 0 { 0 } else { self.amount.saturating_sub(freed as u64) };
             return freed;
         }
         let Some(mut largest) = self.members.pop() else { return 0 };

@@ -170,12 +170,13 @@ impl BrokerState {
             return;
         }
         let mut ranking = self.rank_message_memory();
+        let used = ranking.total() as usize;
         // Staying well below the limit keeps measurements rare.
-        if ranking.total() > limit / 8 * 7 {
-            ranking.free(ranking.total() - limit / 4 * 3, |id, missing| self.free_message_memory(id, missing));
+        if used > limit / 8 * 7 {
+            ranking.free(used - limit / 4 * 3, |id, missing| self.free_message_memory(id, missing));
             ranking = self.rank_message_memory();
         }
-        self.memory.message_bytes = ranking.total();
+        self.memory.message_bytes = ranking.total() as usize;
     }
 
     fn rank_message_memory(&self) -> UsageRanking {
@@ -214,8 +215,8 @@ impl BrokerState {
         let Some(excess) = self.disk.excess() else { return true };
         let mut ranking = UsageRanking::new(self.usage(|session| session.queue.disk_share()));
         // The shares add up to less than the rows if some of their receivers have finished with them.
-        let scaled_excess = u128::from(excess) * ranking.total() as u128 / u128::from(self.disk.used());
-        ranking.free((scaled_excess as usize).max(1), |id, _| {
+        let scaled_excess = u128::from(excess) * u128::from(ranking.total()) / u128::from(self.disk.used());
+        ranking.free(scaled_excess.clamp(1, isize::MAX as u128) as usize, |id, _| {
             let Some(session) = self.sessions.get_mut(&id) else { return 0 };
             let (dropped, share) = session.queue.free_disk_space();
             if dropped > 0 {
