@@ -48,7 +48,7 @@ impl Sites {
         audit::change("site", name, || (None, Some(audit_view(limits))));
         self.app.writer.commit_rows(vec![insert]).await?;
         let site = Site::new(id, name, SiteRecord { key_hash, limits, ..SiteRecord::default() });
-        self.by_name.write().insert(site.name.clone(), site);
+        self.insert(site);
         self.update_disk_weight();
         Ok(key)
     }

@@ -19,8 +19,11 @@ impl Sites {
     /// Runs until the gateway stops. Start it with the listeners, because silence counts from then.
     pub fn monitor(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // Separate loops, so that a stalled disk does not keep old values current.
-            let loops = async { tokio::join!(self.keep_checking(), self.keep_saving()) };
+            let loops = async {
+                self.wait_for_first_site().await;
+                // Separate loops, so that a stalled disk does not keep old values current.
+                tokio::join!(self.keep_checking(), self.keep_saving())
+            };
             self.app.stopping.run_until_cancelled(loops).await;
             self.save(true).await;
         })

@@ -26,6 +26,8 @@ pub struct Sites {
     /// For a gateway that is itself a site. Set once the site file has been applied.
     pub reporter: SetOnce<Box<dyn SiteReporter>>,
     pub(super) by_name: RwLock<BTreeMap<Arc<str>, Arc<Site>>>,
+    /// Set by the first site that is loaded or enrolled.
+    has_had_site: SetOnce<()>,
     /// Take a site's `record` before this lock.
     pub(super) by_device: RwLock<HashMap<u64, Arc<Site>>>,
     /// Held while a site is added, changed or removed.
@@ -43,6 +45,7 @@ impl Sites {
             caller: Caller::internal(&DEFAULT_TENANT.into(), base_url),
             reporter: SetOnce::new(),
             by_name: RwLock::default(),
+            has_had_site: SetOnce::new(),
             by_device: RwLock::default(),
             change_lock: Mutex::default(),
             total_disk_weight: AtomicU64::new(0),
@@ -65,7 +68,7 @@ impl Sites {
             snapshot.presence.resume(is_revoked);
             let limits = serde_json::from_str(&limits).unwrap_or_default();
             let site = Site::new(id, &name, SiteRecord { key_hash, limits, snapshot, ..SiteRecord::default() });
-            self.by_name.write().insert(site.name.clone(), site.clone());
+            self.insert(site.clone());
             by_id.insert(id, site);
         }
         let query = sqlx::query_as("SELECT device, site FROM site_device");
@@ -93,6 +96,11 @@ impl Sites {
         self.by_name.read().is_empty()
     }
 
+    /// Lets periodic jobs sleep on a gateway that has no sites.
+    pub async fn wait_for_first_site(&self) {
+        self.has_had_site.wait().await;
+    }
+
     /// The site that a device belongs to. `None` for the centre's own devices.
     pub fn site_of(&self, device: u64) -> Option<Arc<Site>> {
         self.by_device.read().get(&device).cloned()
@@ -111,6 +119,11 @@ impl Sites {
     /// This gateway's own report, for the output with this id.
     pub async fn own_report(&self, tenant: &Tenant, output: u64) -> Option<SiteHealth> {
         self.reporter.wait().await.report(tenant, output).await
+    }
+
+    pub(super) fn insert(&self, site: Arc<Site>) {
+        self.by_name.write().insert(site.name.clone(), site);
+        let _ = self.has_had_site.set(());
     }
 
     pub(super) fn update_disk_weight(&self) {

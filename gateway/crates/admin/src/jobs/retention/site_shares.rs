@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub fn run(sites: Arc<Sites>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let polls = async {
+            sites.wait_for_first_site().await;
             loop {
                 for site in sites.list() {
                     if let Err(error) = trim(&sites, &site).await {
