@@ -17,8 +17,8 @@ use memchr::memmem;
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
@@ -30,6 +30,7 @@ use rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::fingerprint::Fingerprint;
 use super::json::InvalidInput;
 
 /// What errors call PEM text that was given in a field.
@@ -151,7 +152,7 @@ pub fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, Inv
     }
 }
 
-fn connector_with_verifier(verifier: impl ServerCertVerifier + 'static) -> TlsConnector {
+fn connector_with_verifier(verifier: ServerCaVerifier) -> TlsConnector {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
@@ -191,19 +192,24 @@ fn to_roots(entries: Vec<pem::PemCertificate>) -> anyhow::Result<(RootCertStore,
     Ok((roots, certificates))
 }
 
-/// Verifies server certificates. `openssl req -x509` marks its certificate as a CA, and webpki rejects a CA as a server
-/// certificate. Like curl, this verifier accepts such a certificate if it is itself listed as trusted.
+/// Verifies server certificates.
 #[derive(Debug)]
-struct ServerCaVerifier {
-    chain_verifier: Arc<WebPkiServerVerifier>,
-    /// The certificates in the `ca` file.
-    certificates: Vec<CertificateDer<'static>>,
+enum ServerCaVerifier {
+    /// `openssl req -x509` marks its certificate as a CA, and webpki rejects a CA as a server certificate. Like curl,
+    /// this verifier accepts such a certificate if it is itself listed as trusted.
+    Listed {
+        chain_verifier: Arc<WebPkiServerVerifier>,
+        /// The certificates in the `ca` file.
+        certificates: Vec<CertificateDer<'static>>,
+    },
+    /// Trusts only the CA with this fingerprint.
+    Pinned(Fingerprint),
 }
 
 impl ServerCaVerifier {
     fn new(roots: RootCertStore, certificates: Vec<CertificateDer<'static>>) -> anyhow::Result<Self> {
         let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-        Ok(Self { chain_verifier, certificates })
+        Ok(Self::Listed { chain_verifier, certificates })
     }
 }
 
@@ -216,9 +222,15 @@ impl ServerCertVerifier for ServerCaVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.chain_verifier.verify_server_cert(certificate, intermediates, server, ocsp, now) {
+        let (chain_verifier, listed) = match self {
+            Self::Listed { chain_verifier, certificates } => (chain_verifier, certificates),
+            Self::Pinned(fingerprint) => {
+                return pinned_ca::verify(fingerprint, certificate, intermediates, server, now);
+            }
+        };
+        match chain_verifier.verify_server_cert(certificate, intermediates, server, ocsp, now) {
             // The certificate has not expired, because webpki checks that first.
-            Err(error) if is_ca_used_as_end_entity(&error) && self.certificates.contains(certificate) => {
+            Err(error) if is_ca_used_as_end_entity(&error) && listed.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
             }
@@ -232,7 +244,7 @@ impl ServerCertVerifier for ServerCaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &signature_algorithms())
     }
 
     fn verify_tls13_signature(
@@ -241,11 +253,11 @@ impl ServerCertVerifier for ServerCaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain_verifier.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain_verifier.supported_verify_schemes()
+        signature_algorithms().supported_schemes()
     }
 }
 
@@ -264,13 +276,17 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
 }
 
+fn signature_algorithms() -> WebPkiSupportedAlgorithms {
+    provider().signature_verification_algorithms
+}
+
 fn alpn() -> Vec<Vec<u8>> {
     vec![b"http/1.1".to_vec()]
 }
 
 /// Whether webpki refuses a server that presents this certificate because it is marked as a CA.
 fn is_ca(certificate: &CertificateDer<'_>) -> bool {
-    let algorithms = provider().signature_verification_algorithms.all;
+    let algorithms = signature_algorithms().all;
     // webpki checks the certificate itself before it looks for an issuer, so no roots are needed.
     let result = ParsedCertificate::try_from(certificate).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)

@@ -29,7 +29,8 @@ use tidegate_base::clock::Clock;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_core::App;
 use tidegate_core::devices::hierarchy::InventoryIndex;
-use tidegate_engine::output::formats::cumulocity::{UplinkFactory, UplinkSpec};
+use tidegate_engine::output::formats::TransportFactory;
+use tidegate_engine::output::formats::cumulocity::UplinkSpec;
 use tidegate_engine::output::transport::BatchTransport;
 use tidegate_engine::writer::Writer;
 use tidegate_server::http::caller::Caller;
@@ -71,7 +72,7 @@ impl CumulocityUplinks {
     }
 }
 
-impl UplinkFactory for CumulocityUplinks {
+impl TransportFactory<UplinkSpec> for CumulocityUplinks {
     fn create(&self, spec: UplinkSpec) -> Arc<dyn BatchTransport> {
         let UplinkSpec { push_id, tenant, base_url, options, client } = spec;
         let scope = mappings::scope(&base_url, &options.user, &options.gateway_id);

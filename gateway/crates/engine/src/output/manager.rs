@@ -27,9 +27,10 @@ use tokio_util::task::TaskTracker;
 use super::consumer::{ActiveSettings, PushConsumer, PushSettings, SkipCounter};
 use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
-use super::formats::cumulocity::UplinkFactory;
+use super::formats::TransportFactory;
+use super::formats::cumulocity::UplinkSpec;
 use super::formats::influx::points::InfluxPoints;
-use super::formats::tidegate::LinkFactory;
+use super::formats::tidegate::LinkSpec;
 use super::kinds::home_assistant::GatewayIds;
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
@@ -139,12 +140,12 @@ impl PushManager {
     }
 
     /// Sets what creates Cumulocity uplinks. Call this before any push consumer is resumed or created.
-    pub fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
+    pub fn set_uplink_factory(&self, factory: Arc<dyn TransportFactory<UplinkSpec>>) {
         self.0.services.uplinks.get_or_init(|| factory);
     }
 
     /// Like [`PushManager::set_uplink_factory`], for links to a central Tidegate.
-    pub fn set_link_factory(&self, factory: Arc<dyn LinkFactory>) {
+    pub fn set_link_factory(&self, factory: Arc<dyn TransportFactory<LinkSpec>>) {
         self.0.services.links.get_or_init(|| factory);
     }
 

@@ -8,8 +8,9 @@ use tidegate_client::connector::PushConnector;
 use tidegate_client::http::HttpPushClient;
 use tidegate_client::secret_filter::SecretFilter;
 
-use super::formats::cumulocity::UplinkFactory;
-use super::formats::tidegate::LinkFactory;
+use super::formats::TransportFactory;
+use super::formats::cumulocity::UplinkSpec;
+use super::formats::tidegate::LinkSpec;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
 use super::kinds::stream::transport::StreamSink;
@@ -21,8 +22,8 @@ pub(super) struct OutputServices {
     pub(crate) brokers: BrokerPool,
     pub(crate) streams: Arc<dyn StreamSink>,
     pub(crate) kafka: Arc<dyn KafkaSink>,
-    pub(crate) uplinks: OnceLock<Arc<dyn UplinkFactory>>,
-    pub(crate) links: OnceLock<Arc<dyn LinkFactory>>,
+    pub(crate) uplinks: OnceLock<Arc<dyn TransportFactory<UplinkSpec>>>,
+    pub(crate) links: OnceLock<Arc<dyn TransportFactory<LinkSpec>>>,
 }
 
 /// The output for which a transport is created.

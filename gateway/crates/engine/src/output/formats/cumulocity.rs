@@ -156,9 +156,3 @@ pub struct UplinkSpec {
     /// Adds the credentials and the consumer's headers to each request.
     pub client: EndpointClient,
 }
-
-/// Creates the transports of Cumulocity uplinks.
-pub trait UplinkFactory: Send + Sync {
-    /// Called whenever a push consumer starts or is edited. Must not open connections.
-    fn create(&self, spec: UplinkSpec) -> Arc<dyn BatchTransport>;
-}

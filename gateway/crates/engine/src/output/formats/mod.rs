@@ -26,9 +26,9 @@ use tidegate_base::{json, spec};
 use tidegate_client::http::EndpointClient;
 use tidegate_client::http::uri::parse_uri;
 
-use self::cumulocity::UplinkFactory;
+use self::cumulocity::UplinkSpec;
 use self::influx::points::InfluxPoints;
-use self::tidegate::LinkFactory;
+use self::tidegate::LinkSpec;
 use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
@@ -128,13 +128,19 @@ pub(super) struct RenderContext<'a> {
     pub(crate) influx_points: &'a InfluxPoints,
 }
 
+/// Creates the transports of a format that a higher crate implements.
+pub trait TransportFactory<Spec>: Send + Sync {
+    /// Called whenever an output starts or is edited. Must not open connections.
+    fn create(&self, spec: Spec) -> Arc<dyn BatchTransport>;
+}
+
 /// What a format needs to make its own HTTP requests.
 pub(super) struct HttpContext<'a> {
     pub(crate) push_id: u64,
     pub(crate) tenant: &'a Tenant,
     pub(crate) client: &'a EndpointClient,
-    pub(crate) uplinks: Option<&'a Arc<dyn UplinkFactory>>,
-    pub(crate) links: Option<&'a Arc<dyn LinkFactory>>,
+    pub(crate) uplinks: Option<&'a Arc<dyn TransportFactory<UplinkSpec>>>,
+    pub(crate) links: Option<&'a Arc<dyn TransportFactory<LinkSpec>>>,
 }
 
 type FormatParser = fn(&str, &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput>;

@@ -107,9 +107,3 @@ pub struct LinkSpec {
     /// Adds the credentials and the output's headers to each request.
     pub client: EndpointClient,
 }
-
-/// Creates the transports of links.
-pub trait LinkFactory: Send + Sync {
-    /// Called whenever an output starts or is edited. Must not open connections.
-    fn create(&self, spec: LinkSpec) -> Arc<dyn BatchTransport>;
-}

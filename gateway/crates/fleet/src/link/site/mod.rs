@@ -12,7 +12,8 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 use tidegate_client::failure::PushFailure;
-use tidegate_engine::output::formats::tidegate::{LinkFactory, LinkSpec};
+use tidegate_engine::output::formats::TransportFactory;
+use tidegate_engine::output::formats::tidegate::LinkSpec;
 use tidegate_engine::output::transport::{BatchTransport, OutgoingMessage};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
@@ -40,7 +41,7 @@ impl SiteLinks {
     }
 }
 
-impl LinkFactory for SiteLinks {
+impl TransportFactory<LinkSpec> for SiteLinks {
     fn create(&self, spec: LinkSpec) -> Arc<dyn BatchTransport> {
         let parts = self.sites.upgrade().zip(self.inputs.upgrade()).zip(self.commands.upgrade());
         let ((sites, inputs), commands) = parts.expect("invariant: whatever starts an output holds these");
