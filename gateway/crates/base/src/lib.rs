@@ -8,8 +8,10 @@
 //! - [`config`]: the settings. [`clock`]: the only source of the current time.
 //! - [`telemetry`]: logs and metrics. [`process`]: the data directory, memory and task supervision.
 //! - [`net`] and [`tls`]: outgoing connections, their address policy, and certificates.
+//! - [`compact`]: sorting with little machine code.
 
 pub mod clock;
+pub mod compact;
 pub mod config;
 pub mod counter;
 pub mod fast_hash;
@@ -28,4 +30,5 @@ pub mod telemetry;
 pub mod text;
 pub mod time;
 pub mod tls;
+pub mod typed_measurement;
 pub mod units;

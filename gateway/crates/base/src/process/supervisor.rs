@@ -5,12 +5,31 @@
 //! are not supervised: their panic only fails that client.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 
 /// Wraps a long-running task. `name` identifies it in the log.
-pub async fn supervised<T>(name: &'static str, task: impl Future<Output = T>) -> T {
-    AssertUnwindSafe(task).catch_unwind().await.unwrap_or_else(|_| exit(name))
+///
+/// The task is boxed, so that all tasks have one type. tokio would otherwise compile its task code for each of them.
+pub fn supervised<T>(name: &'static str, task: impl Future<Output = T> + Send + 'static) -> SupervisedTask<T> {
+    SupervisedTask { name, task: Box::pin(task) }
+}
+
+/// The future that [`supervised`] returns.
+#[must_use = "a task does nothing until it is spawned"]
+pub struct SupervisedTask<T> {
+    name: &'static str,
+    task: BoxFuture<'static, T>,
+}
+
+impl<T> Future for SupervisedTask<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        supervised_thread(self.name, || self.task.as_mut().poll(context))
+    }
 }
 
 /// Like [`supervised`], for the body of a thread.

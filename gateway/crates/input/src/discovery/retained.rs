@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_broker::{OWN_CLIENT_ID, RetainedSummary};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -53,7 +54,7 @@ impl RetainedScan {
         reviewed.extend(discovery.entries(EntryState::Waiting).into_iter().filter(|entry| entry.publisher.is_some()));
         Self {
             unreviewed_entries: reviewed.iter().map(|entry| entry.key().to_owned()).collect(),
-            filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect(),
+            filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect_map(),
             unread_entries: discovery.entries(EntryState::Active).iter().map(|entry| entry.key().to_owned()).collect(),
         }
     }
@@ -92,7 +93,7 @@ impl RetainedScan {
         let mut page: Vec<BoundMessage> =
             by_topic.into_values().map(|(message, bindings)| (message, bindings.into_iter().collect())).collect();
         // If several topics have the same value, the newest must come last.
-        page.sort_by_key(|(message, _)| message.time_ms);
+        page.compact_sort_by_key(|(message, _)| message.time_ms);
         page
     }
 }
@@ -101,7 +102,7 @@ fn read_states(input: &BatchCommitter, filter: &str) -> Vec<Arc<RawMessage>> {
     let (mut messages, _) = read(input, filter, None);
     // The input does not get these when they are published either.
     messages.retain(|message| !(has_wildcard(filter) && message.topic.starts_with('$')));
-    messages.sort_by_key(|message| Reverse(message.time_ms));
+    messages.compact_sort_by_key(|message| Reverse(message.time_ms));
     messages.truncate(MAX_STATES_PER_FILTER);
     messages
 }

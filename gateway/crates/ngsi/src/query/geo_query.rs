@@ -2,17 +2,13 @@
 
 use std::borrow::Cow;
 
-use geo::algorithm::line_measures::{Distance as _, Euclidean, Haversine};
-use geo::{
-    Coord, Geometry, LineString, MapCoords as _, MultiLineString, MultiPoint, MultiPolygon, Point, Polygon, Relate as _,
-};
+use geo::{Coord, Geometry, LineString, MultiLineString, MultiPoint, MultiPolygon, Point, Polygon, Relate as _};
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, parse_tree};
 
+use super::geo_distance::distance_metres;
 use crate::entity_model::{AttributeKind, Entity};
 
-/// The length of one degree of latitude, at the mean radius of the earth.
-const METRES_PER_DEGREE: f64 = 111_195.08;
 /// Maximum number of points in one geometry.
 const MAX_POINTS: usize = 10_000;
 /// Enough JSON values for a geometry of [`MAX_POINTS`] that is given as a string.
@@ -140,22 +136,6 @@ impl GeoRelation {
             _ => matrix.is_intersects(),
         }
     }
-}
-
-/// Uses the haversine formula for two points. Other geometries are projected onto a plane, which is accurate enough
-/// over a few hundred kilometres.
-fn distance_metres(a: &Geometry<f64>, b: &Geometry<f64>) -> f64 {
-    if let (Geometry::Point(a), Geometry::Point(b)) = (a, b) {
-        return Haversine.distance(*a, *b);
-    }
-    let latitude = geo::CoordsIter::coords_iter(b).next().map_or(0.0, |coord: Coord<f64>| coord.y);
-    let project = |geometry: &Geometry<f64>| {
-        geometry.map_coords(|Coord { x, y }| Coord {
-            x: x * METRES_PER_DEGREE * latitude.to_radians().cos(),
-            y: y * METRES_PER_DEGREE,
-        })
-    };
-    Euclidean.distance(&project(a), &project(b))
 }
 
 /// Parses a GeoJSON geometry.

@@ -4,6 +4,7 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tidegate_base::clock::Clock;
 
 use super::signing_keys::SigningKey;
@@ -74,6 +75,11 @@ impl JwtCodec {
 
     /// Verifies the signature and returns the claims. Does not check expiry.
     pub fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, JwtError> {
+        serde_json::from_str(self.verified_claims(token)?.get()).map_err(|_| JwtError::Malformed)
+    }
+
+    /// Not generic, so that jsonwebtoken's parsers are compiled once.
+    fn verified_claims(&self, token: &str) -> Result<Box<RawValue>, JwtError> {
         let header = if self.has_typ_header { TYPED_HEADER } else { HEADER };
         let has_expected_header = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));
         if !has_expected_header || token.len() > self.max_bytes {
