@@ -19,10 +19,21 @@ async fn start_with_commit_delay() -> (Gateway, String) {
     (gateway, device)
 }
 
-async fn commit_count(gateway: &Gateway) -> u64 {
+pub(crate) async fn commit_count(gateway: &Gateway) -> u64 {
     let metrics = gateway.get("/metrics").await.expect(200).text();
     let count = metrics.lines().find_map(|line| line.strip_prefix("tidegate_commit_seconds_count "));
     count.unwrap().parse().unwrap()
+}
+
+/// Two rounds that each wait for a deferred commit take a second or more. A busy machine gets further attempts.
+pub(crate) async fn expect_no_wait(description: &str, mut round: impl AsyncFnMut()) {
+    eventually(description, async || {
+        let start = Instant::now();
+        round().await;
+        round().await;
+        (start.elapsed() < Duration::from_millis(800)).then_some(())
+    })
+    .await;
 }
 
 /// Sends `count` measurements at short intervals, without waiting for responses. Returns the time of each response
@@ -121,7 +132,8 @@ async fn idle_gateway_releases_heap_memory() {
 // Hashing the first password takes 7 MiB.
 #[tokio::test]
 async fn first_start_retains_little_more_memory_than_a_restart() {
-    let (first, mut later) = (Gateway::start().await, Gateway::start().await);
+    let first = Gateway::builder().without_database().start().await;
+    let mut later = Gateway::start().await;
     later.restart().await;
     let usual = later.anonymous_kib();
     eventually("the first start uses less than 4 MiB more", async || {

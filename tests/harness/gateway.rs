@@ -17,7 +17,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use tempfile::TempDir;
 
 use super::http_client::{HttpClient, HttpError, basic_auth};
-use super::{Consumer, TestRequest, TestResponse, eventually, measurement, plugin_cache};
+use super::{Consumer, TestRequest, TestResponse, empty_database, eventually, measurement, plugin_cache};
 
 /// The administrator.
 pub(crate) const USER: &str = "edge/admin";
@@ -30,6 +30,7 @@ pub(crate) struct GatewayBuilder {
     config: String,
     env: Vec<(String, String)>,
     cold_cache: bool,
+    has_database: bool,
 }
 
 impl GatewayBuilder {
@@ -44,9 +45,15 @@ impl GatewayBuilder {
         self
     }
 
-    /// Lets the gateway generate the administrator's password.
+    /// Lets the gateway create its database and generate the administrator's password.
     pub(crate) fn without_password(mut self) -> Self {
         self.env.retain(|(name, _)| name != "TIDEGATE_ADMIN_PASSWORD");
+        self.without_database()
+    }
+
+    /// Lets the gateway create its database, instead of starting it on an empty one that is already migrated.
+    pub(crate) fn without_database(mut self) -> Self {
+        self.has_database = false;
         self
     }
 
@@ -56,10 +63,10 @@ impl GatewayBuilder {
         self
     }
 
-    /// Starts with an empty cache of compiled plugins.
+    /// Starts without a data directory, and so without compiled plugins.
     pub(crate) fn cold_cache(mut self) -> Self {
         self.cold_cache = true;
-        self
+        self.without_database()
     }
 
     pub(crate) async fn start(self) -> Gateway {
@@ -76,11 +83,16 @@ impl GatewayBuilder {
         if limits_store && !self.config.contains("seal_interval_seconds") {
             self.config = self.config.replace("[store]\n", "[store]\nseal_interval_seconds = 0\n");
         }
+        // The store's settings also apply while the database is created.
+        let configures_store = self.config.contains("store") || self.env.iter().any(|(name, _)| name.contains("STORE"));
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config.toml"), &self.config).unwrap();
         let mut gateway = Gateway { process: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
         if !self.cold_cache {
             plugin_cache::restore(&gateway.data_dir());
+        }
+        if self.has_database && !configures_store {
+            empty_database::install(&gateway.data_dir()).await;
         }
         gateway.start_process().await;
         gateway
@@ -111,7 +123,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn builder() -> GatewayBuilder {
-        let builder = GatewayBuilder { config: String::new(), env: Vec::new(), cold_cache: false }
+        let builder = GatewayBuilder { config: String::new(), env: Vec::new(), cold_cache: false, has_database: true }
             .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD);
         // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];

@@ -3,6 +3,7 @@
 mod components;
 mod consumer;
 mod device_observer;
+mod empty_database;
 mod fixtures;
 mod gateway;
 mod http_client;
