@@ -1,7 +1,7 @@
 // Drives the console in headless Chromium: `node --test tests/console/*.test.js`. `.ci/run` installs and sets what the
 // tests need:
 //
-// - `chromium`, `certutil` and `openssl` on the path.
+// - `chromium`, `certutil` and `openssl` on the path. `chromium-headless-shell` is optional, and nearly halves the time.
 // - `TEST_BINARY`: the gateway.
 // - `TIDEGATE_NODE_MODULES`: a directory with playwright-core, axe-core and mqtt.
 // - `TIDEGATE_PYTHON`: a Python with asyncua.
@@ -32,11 +32,12 @@ export const SOURCES = new URL("../../gateway/console/", import.meta.url).pathna
 let browser;
 after(async () => (await browser)?.close());
 
-/** `localNames` resolve to 127.0.0.1. */
-export function launchBrowser({ env = {}, localNames = [] } = {}) {
+/** `localNames` resolve to 127.0.0.1. The headless shell is Chromium's engine without the browser's own interface. */
+export function launchBrowser({ env = {}, localNames = [], program = "chromium-headless-shell" } = {}) {
   const rules = [...localNames.map((name) => `MAP ${name} 127.0.0.1`), "MAP * ~NOTFOUND", "EXCLUDE 127.0.0.1"];
+  const findProgram = `command -v ${program} || command -v chromium`;
   return require("playwright-core").chromium.launch({
-    executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
+    executablePath: execFileSync("sh", ["-c", findProgram], { encoding: "utf8" }).trim(),
     // The browser must contact nothing but the gateway.
     args: ["--no-proxy-server", `--host-resolver-rules=${rules.join(", ")}`],
     env: { ...process.env, ...env, DBUS_SYSTEM_BUS_ADDRESS: "disabled:", DBUS_SESSION_BUS_ADDRESS: "disabled:" },

@@ -26,7 +26,9 @@ async function openBrowserTrusting(t, ca) {
   const database = path.join(home, ".pki/nssdb");
   fs.mkdirSync(database, { recursive: true });
   execFileSync("certutil", ["-d", `sql:${database}`, "-A", "-a", "-t", "C,,", "-n", "tidegate"], { input: ca });
-  const browser = await launchBrowser({ env: { HOME: home }, localNames: ["energy", ...OTHER_HOSTS.map(hostOf)] });
+  const localNames = ["energy", ...OTHER_HOSTS.map(hostOf)];
+  // The full browser, so that certificates are verified as they are for users.
+  const browser = await launchBrowser({ env: { HOME: home }, localNames, program: "chromium" });
   t.after(async () => {
     await browser.close();
     fs.rmSync(home, { recursive: true, maxRetries: 5 });
