@@ -1,0 +1,52 @@
+//! Makes the allocator keep freed memory while the broker is busy.
+//!
+//! An idle gateway returns each freed page to the system at once, until the writer's next commit. Live messages need no
+//! commit, so every burst would have to fault its buffers in again.
+
+use tidegate_base::process::memory;
+
+/// The broker is busy if it handles this many publications and deliveries within [`PERIOD_MS`].
+const BUSY_PACKETS: usize = 1_024;
+const PERIOD_MS: i64 = 1_000;
+
+#[derive(Default)]
+pub(crate) struct HeapRetention {
+    packets: usize,
+    counting_since_ms: i64,
+    /// When the commit task must call [`memory::release_while_idle`].
+    pub(crate) release_at_ms: Option<i64>,
+}
+
+impl HeapRetention {
+    /// Counts a publication. Returns whether the broker has just become busy.
+    pub(crate) fn record(&mut self, receivers: usize, now_ms: i64) -> bool {
+        self.packets += 1 + receivers;
+        if self.packets < BUSY_PACKETS {
+            return false;
+        }
+        let is_busy = now_ms - self.counting_since_ms <= PERIOD_MS;
+        self.packets = 0;
+        self.counting_since_ms = now_ms;
+        if !is_busy {
+            return false;
+        }
+        // This is repeated, because the writer undoes it when it becomes idle.
+        memory::retain_freed();
+        self.release_at_ms.replace(now_ms + 2 * PERIOD_MS).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_heavy_traffic_keeps_memory_and_postpones_its_release() {
+        let mut retention = HeapRetention::default();
+        assert!(!(0..10_000).any(|number| retention.record(1, 10 * number)));
+        assert_eq!(retention.release_at_ms, None);
+        let starts = (100_000..110_000).filter(|now_ms| retention.record(3, *now_ms)).count();
+        assert_eq!(starts, 1);
+        assert!(matches!(retention.release_at_ms, Some(111_000..=112_000)));
+    }
+}
