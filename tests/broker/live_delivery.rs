@@ -1,6 +1,6 @@
 //! Delivery ahead of the commit, and acknowledgement without one. Most tests block the disk, so they need no timing.
 
-use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use flowsdk::mqtt_serde::control_packet::{MqttControlPacket as _, MqttPacket};
 use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::puback::MqttPubAck;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
@@ -117,6 +117,23 @@ async fn the_last_puback_releases_the_publisher_during_the_flush_of_another_clie
     expect_ack(&mut broker.publisher, retained).await;
     broker.retain("state", "off").await;
     assert_eq!(broker.gateway.metric(STORED).await, 0.0);
+}
+
+#[tokio::test]
+async fn a_burst_of_several_batches_is_delivered_and_acknowledged_in_order() {
+    let (broker, _switches) = start("").await;
+    let mut subscriber = broker.new_session("display", "burst", 1).await;
+    let mut publisher = Mqtt5Login::new("sensor").connect(broker.addr()).await;
+    let ids = 1..=500u16;
+    let packet = |id: u16| MqttPublish { packet_id: Some(id), ..publication("burst", 1, id.to_string()) };
+    let burst: Vec<u8> = ids.clone().flat_map(|id| packet(id).to_bytes().unwrap()).collect();
+    publisher.send_bytes(&burst).await;
+    for id in ids.clone() {
+        expect_lines(&mut subscriber, &[&format!("burst {id}")]).await;
+    }
+    for id in ids {
+        expect_ack(&mut publisher, Some(id)).await;
+    }
 }
 
 #[tokio::test]

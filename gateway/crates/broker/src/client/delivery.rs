@@ -15,26 +15,29 @@ use crate::topics::subscriptions::SessionId;
 impl BrokerSession {
     /// Takes the next packets from the session's queue.
     pub(super) async fn take_deliveries(&mut self, quota: usize) -> Result<Vec<SessionEvent>, Reason> {
+        let mut events = Vec::new();
         let must_read = {
             let mut state = self.broker.state.lock();
             if !state.can_send(self.id, quota) {
-                return Ok(Vec::new());
+                return Ok(events);
             }
             let queue = &mut state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue;
-            queue.span_to_read().is_some() || !queue.ids_to_read().is_empty()
+            let must_read = queue.span_to_read().is_some() || !queue.ids_to_read().is_empty();
+            if !must_read {
+                self.in_flight = state.send(self.id, quota, self.broker.now_ms(), &mut events);
+                // Replaced retained messages are counted without enforcing the limit.
+                state.add_message_memory(0);
+            }
+            must_read
         };
-        let mut read_bytes = 0;
         if must_read {
             // Boxed, so that this rare path does not enlarge the future of every call.
-            read_bytes = Box::pin(read_queue(&self.broker, self.id)).await.map_err(|error| {
+            let read_bytes = Box::pin(read_queue(&self.broker, self.id)).await.map_err(|error| {
                 tracing::error!(%error, cause = ?error, "cannot read the queue of an MQTT session");
                 Reason::from("the session's queue cannot be read")
             })?;
-        }
-        let (mut events, now_ms) = (Vec::new(), self.broker.now_ms());
-        {
             let mut state = self.broker.state.lock();
-            self.in_flight = state.send(self.id, quota, now_ms, &mut events);
+            self.in_flight = state.send(self.id, quota, self.broker.now_ms(), &mut events);
             // Only now, because freeing memory could otherwise undo the read before anything is sent.
             state.add_message_memory(read_bytes);
         }

@@ -37,6 +37,10 @@ use super::topics::replays::ReplayDetector;
 use super::topics::subscriptions::SessionId;
 use super::wakeups::Wakeups;
 
+/// Limits [`PublicationBatch::ack_waits`]. If a publisher's whole window moved as one batch, the publisher, the broker
+/// and the subscribers would take turns instead of working at the same time.
+const MAX_BATCH_ACK_WAITS: usize = 80;
+
 /// A publication or PUBREL that has not been reported to the connection as complete.
 enum PendingCompletion {
     /// The session for reserved topics will report it.
@@ -50,6 +54,11 @@ enum PendingCompletion {
 }
 
 impl PendingCompletion {
+    /// Whether the broker has a result for it.
+    fn is_finished(&self) -> bool {
+        matches!(self, Self::Done(_)) || self.receipt_result().is_some()
+    }
+
     fn receipt_result(&self) -> Option<Result<(), &WriteError>> {
         match self {
             Self::Open { receipt, .. } => receipt.result(),
@@ -64,11 +73,13 @@ struct PublicationBatch {
     /// `arrived_at` in backlog time. Reading that time takes two locks and several clock readings.
     arrived_ms: i64,
     wakeups: Wakeups,
+    /// How many of the publications wait for their receivers' PUBACKs.
+    ack_waits: usize,
 }
 
 impl PublicationBatch {
     fn new(broker: &Broker) -> Self {
-        Self { arrived_at: Instant::now(), arrived_ms: broker.now_ms(), wakeups: Wakeups::default() }
+        Self { arrived_at: Instant::now(), arrived_ms: broker.now_ms(), wakeups: Wakeups::default(), ack_waits: 0 }
     }
 }
 
@@ -248,6 +259,10 @@ impl Session for BrokerSession {
 
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
         self.publish_delayed(publication, 0)
+    }
+
+    fn is_batch_full(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.ack_waits >= MAX_BATCH_ACK_WAITS)
     }
 
     fn end_batch(&mut self) {

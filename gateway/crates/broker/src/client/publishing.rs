@@ -109,11 +109,13 @@ impl BrokerSession {
         routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
         self.match_count += routed.match_count;
         let has_receiver = !routed.receivers.is_empty() || !routed.durable_subscribers.is_empty();
+        let last_waiting_id = self.waiting_ids.back().copied();
         let receipt =
             state.dispatch(&self.signals, &mut self.waiting_ids, routed, batch.arrived_at, &mut batch.wakeups);
         let Some(receipt) = receipt else {
             return Ok(PendingCompletion::Done(success(has_receiver)));
         };
+        batch.ack_waits += usize::from(self.waiting_ids.back().copied() > last_waiting_id);
         self.is_write_memory_full = state.is_write_memory_full();
         Ok(PendingCompletion::Open { receipt, has_receiver })
     }
@@ -142,13 +144,13 @@ impl BrokerSession {
         match self.pending.front() {
             None => false,
             Some(PendingCompletion::Reserved) => !self.reserved_completions.is_empty(),
-            Some(PendingCompletion::Done(_)) => true,
-            Some(open) => open.receipt_result().is_some(),
+            Some(own) => own.is_finished(),
         }
     }
 
     /// Reports completions in the order of the publications, up to the first failure.
     pub(super) fn take_completions(&mut self, events: &mut Vec<SessionEvent>) -> Result<(), Reason> {
+        events.reserve(self.pending.iter().take_while(|pending| pending.is_finished()).count());
         while self.has_completion() {
             if let Some(Err(error)) = self.pending.front().and_then(PendingCompletion::receipt_result) {
                 return Err(write_failure(error));

@@ -14,6 +14,8 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many late PUBACKs a slow session must send before it is waited for again. Each further timeout doubles it.
 const MIN_BACKOFF_ACKS: u16 = 8;
 const MAX_BACKOFF_ACKS: u16 = 4_096;
+/// The table does not shrink below the usual window of a publisher, whose next burst would only grow it again.
+const KEPT_CAPACITY: usize = 256;
 
 /// Whether it is worth waiting for a session's PUBACKs.
 ///
@@ -132,7 +134,7 @@ impl<M, R> AckWaits<M, R> {
         let remaining = self.waits.values().filter(|wait| wait.message.is_some());
         self.next_check_at = remaining.map(|wait| wait.deadline).min();
         // Each check visits the whole capacity.
-        self.waits.shrink_to(4 * self.waits.len());
+        self.waits.shrink_to(KEPT_CAPACITY.max(4 * self.waits.len()));
         overdue
     }
 

@@ -5,6 +5,7 @@ mod usage;
 mod waiting;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
@@ -45,6 +46,11 @@ struct InFlightMessage {
 impl InFlightMessage {
     fn message_id(&self) -> Option<i64> {
         self.pending_id.or_else(|| self.message.as_ref()?.row_id())
+    }
+
+    /// Whether it was sent on this connection, and only waits for the client.
+    fn awaits_client(&self) -> bool {
+        self.uses_quota && matches!(self.step, HandshakeStep::AwaitPublishAck | HandshakeStep::AwaitComplete)
     }
 
     /// Whether a restart would continue its handshake.
@@ -101,6 +107,9 @@ pub(super) struct SessionQueue {
     tail: QueueTail,
     /// In the order of sending, and so of packet ids, which wrap around.
     in_flight: VecDeque<InFlightMessage>,
+    /// Set only if [`InFlightMessage::awaits_client`] holds for all of them. That is the usual case, and saves visiting
+    /// them several times for each batch of packets.
+    all_await_client: bool,
     last_packet_id: u16,
     /// Whether the client may have messages from before a crash, whose packet ids were never stored.
     has_lost_packet_ids: bool,
@@ -128,6 +137,7 @@ impl SessionQueue {
             waiting,
             tail: QueueTail::default(),
             in_flight,
+            all_await_client: false,
             last_packet_id,
             has_lost_packet_ids: false,
             has_progressed: false,
@@ -213,7 +223,12 @@ impl SessionQueue {
 
     /// The number of messages that count towards the client's receive maximum.
     pub(super) fn used_quota(&self) -> usize {
-        self.in_flight.iter().filter(|entry| entry.uses_quota).count()
+        self.in_flight.len() - self.in_flight.range(self.range_to_check()).filter(|entry| !entry.uses_quota).count()
+    }
+
+    /// The messages in flight that may need a packet from us, or date from an earlier connection.
+    fn range_to_check(&self) -> Range<usize> {
+        if self.all_await_client { 0..0 } else { 0..self.in_flight.len() }
     }
 
     /// Replaces `mqtt.queue_bytes` and `mqtt.queue_seconds`.
@@ -353,6 +368,7 @@ impl SessionQueue {
         self.retained.shrink_to_fit();
         self.waiting.compact(|message| message.options.qos > 0);
         self.tail.drop_volatile(0, |message| message.options.qos == 0);
+        self.all_await_client = false;
         for entry in &mut self.in_flight {
             (entry.step, entry.uses_quota) = (HandshakeStep::ResendPublish, false);
             entry.receipt = None;
@@ -377,7 +393,8 @@ impl SessionQueue {
 
     /// The messages that will be sent next, in order.
     fn upcoming(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
-        let resends = self.in_flight.iter_mut().filter(|entry| entry.step == HandshakeStep::ResendPublish);
+        let resends =
+            self.in_flight.range_mut(self.range_to_check()).filter(|entry| entry.step == HandshakeStep::ResendPublish);
         resends.filter_map(|entry| entry.message.as_mut()).chain(self.waiting.next_messages())
     }
 
@@ -465,7 +482,7 @@ impl SessionQueue {
     /// Whether [`SessionQueue::send`] would make progress, after reading from the disk if necessary.
     pub(super) fn can_send(&self, window: SendWindow) -> bool {
         let mut must_resend = false;
-        for entry in &self.in_flight {
+        for entry in self.in_flight.range(self.range_to_check()) {
             if entry.step == HandshakeStep::SendRelease {
                 return true;
             }
@@ -491,7 +508,7 @@ impl SessionQueue {
         };
         let (mut bytes, mut is_blocked) = (0, false);
         let mut has_overdue_resends = false;
-        for entry in &mut self.in_flight {
+        for entry in self.in_flight.range_mut(self.range_to_check()) {
             match (entry.step, &mut entry.message) {
                 (HandshakeStep::SendRelease, _) => {
                     entry.step = HandshakeStep::AwaitComplete;
@@ -513,6 +530,7 @@ impl SessionQueue {
         if has_overdue_resends {
             self.cancel_resends(QueuedMessage::is_overdue);
         }
+        self.all_await_client = self.in_flight.range(self.range_to_check()).all(InFlightMessage::awaits_client);
         let mut overdue_count = 0;
         events.reserve(self.waiting_count().min(window.quota).min(window.max_in_flight));
         while !is_blocked && bytes < MAX_SEND_BYTES && self.can_send_new(window) {
@@ -575,7 +593,10 @@ impl SessionQueue {
         self.has_progressed |= entry.outlasts_restart();
         let is_released = matches!(entry.step, HandshakeStep::SendRelease | HandshakeStep::AwaitComplete);
         match (kind, entry.qos) {
-            (AckType::PubRec, 2) if !is_error => (entry.message, entry.step) = (None, HandshakeStep::SendRelease),
+            (AckType::PubRec, 2) if !is_error => {
+                (entry.message, entry.step) = (None, HandshakeStep::SendRelease);
+                self.all_await_client = false;
+            }
             (AckType::PubAck, 1) | (AckType::PubRec, 2) => {
                 if let Some(receipt) = entry.receipt.take().filter(|_| !is_error) {
                     receipt.confirm();

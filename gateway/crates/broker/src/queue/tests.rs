@@ -117,6 +117,7 @@ impl Model {
     }
 
     fn send(&mut self, receive_maximum: usize) {
+        assert!(!self.queue.all_await_client || self.queue.in_flight.iter().all(InFlightMessage::awaits_client));
         if let Some(span) = self.queue.span_to_read() {
             self.queue.expand(span, self.rows_of(span));
         }

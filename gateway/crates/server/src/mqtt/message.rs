@@ -32,12 +32,14 @@ pub struct ApplicationMessage {
 
 impl ApplicationMessage {
     /// The size of its topic, payload and properties.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.topic.len() + self.payload.len() + self.properties.len()
     }
 
     /// The expiry interval minus the whole seconds that the message has waited.
+    #[inline]
     #[must_use]
     pub fn remaining_seconds(&self, now_ms: i64) -> Option<u32> {
         let waited = u32::try_from((now_ms - self.time_ms).max(0) / 1_000).unwrap_or(u32::MAX);
@@ -46,6 +48,7 @@ impl ApplicationMessage {
 
     /// Whether its expiry interval has passed. A message with the interval 0 lasts a second, so that it reaches the
     /// subscribers that are connected.
+    #[inline]
     #[must_use]
     pub fn is_expired(&self, now_ms: i64) -> bool {
         self.expiry_seconds.is_some_and(|seconds| now_ms - self.time_ms >= i64::from(seconds.max(1)) * 1_000)

@@ -209,6 +209,11 @@ pub trait Session: Send {
     /// Fails if the publication is not allowed and the client must be disconnected.
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason>;
 
+    /// Whether the connection should end the batch early, and let its receivers run.
+    fn is_batch_full(&self) -> bool {
+        false
+    }
+
     /// Called after the publications that arrived together, before the connection waits for anything.
     fn end_batch(&mut self) {}
 

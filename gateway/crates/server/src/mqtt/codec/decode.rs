@@ -43,6 +43,7 @@ const PACKET_NAMES: [&str; 16] = [
 
 /// The most bytes that can precede a payload: the fixed header, the topic, the packet id and the properties.
 pub(crate) const MAX_PUBLISH_HEADER_BYTES: usize = 5 + (2 + u16::MAX as usize) + 2 + (4 + MAX_PROPERTY_BYTES);
+pub(crate) const PLAIN_PUBACK_BYTES: usize = 4;
 /// Size limit for packets other than PUBLISH. It allows for several hundred topic filters.
 const MAX_CONTROL_PACKET_BYTES: usize = 64 << 10;
 /// The number of topic aliases in each direction.
@@ -100,17 +101,19 @@ impl PacketDecoder {
         self.max_payload_bytes + MAX_PUBLISH_HEADER_BYTES
     }
 
-    /// A shortcut for the most frequent packet: a valid PUBACK without a reason code. Anything else is left to
-    /// [`PacketDecoder::decode`].
+    /// A shortcut for the most frequent packet: the valid PUBACKs without a reason code at the start of `buffer`. The
+    /// caller removes [`PLAIN_PUBACK_BYTES`] for each. Anything else is left to [`PacketDecoder::decode`].
     #[inline]
-    pub(crate) fn decode_plain_puback(&self, buffer: &mut BytesMut) -> Option<PacketAck> {
-        let packet @ [first, length, high, low] = *buffer.first_chunk::<4>()?;
-        let packet_id = u16::from_be_bytes([high, low]);
-        if self.bytes_to_skip > 0 || first != AckType::PubAck as u8 || length != 2 || packet_id == 0 {
-            return None;
-        }
-        buffer.advance(packet.len());
-        Some(PacketAck { kind: AckType::PubAck, packet_id, is_error: false })
+    pub(crate) fn plain_pubacks<'a>(&self, buffer: &'a [u8]) -> impl ExactSizeIterator<Item = PacketAck> + use<'a> {
+        let (packets, _) = buffer.as_chunks::<PLAIN_PUBACK_BYTES>();
+        let is_plain =
+            |packet: &&[u8; PLAIN_PUBACK_BYTES]| packet[..2] == [AckType::PubAck as u8, 2] && packet[2..] != [0, 0];
+        let count = if self.bytes_to_skip > 0 { 0 } else { packets.iter().take_while(is_plain).count() };
+        packets[..count].iter().map(|&[_, _, high, low]| PacketAck {
+            kind: AckType::PubAck,
+            packet_id: u16::from_be_bytes([high, low]),
+            is_error: false,
+        })
     }
 
     /// Decodes the next complete packet in `buffer`. An oversized payload is skipped instead of closing the connection,

@@ -858,11 +858,12 @@ fn the_shortcut_for_pubacks_leaves_all_other_bytes_to_the_decoder() {
     let mut decoder = PacketDecoder::new(ProtocolVersion::V3_1, 16);
     let puback = [0x40, 2, 1, 7];
     let mut buffer = BytesMut::from(&puback.repeat(2)[..]);
-    let ack = decoder.decode_plain_puback(&mut buffer).map(ClientPacket::Ack);
-    assert_eq!(decoder.decode(&mut buffer), Ok(ack));
+    for ack in decoder.plain_pubacks(&buffer.clone()) {
+        assert_eq!(decoder.decode(&mut buffer), Ok(Some(ClientPacket::Ack(ack))));
+    }
     assert!(buffer.is_empty());
     for other in [&puback[..3], &[0x40, 2, 0, 0], &[0x40, 3, 1, 7, 0x80], &[0x50, 2, 1, 7], &[0x42, 2, 1, 7]] {
-        assert_eq!(decoder.decode_plain_puback(&mut BytesMut::from(other)), None, "{other:?}");
+        assert_eq!(decoder.plain_pubacks(&[&puback, other].concat()).len(), 1, "{other:?}");
     }
 
     // The rest of an oversized payload can look like a PUBACK.
@@ -870,5 +871,5 @@ fn the_shortcut_for_pubacks_leaves_all_other_bytes_to_the_decoder() {
     buffer.resize(decoder.max_packet_bytes(), 0);
     assert!(matches!(decoder.decode(&mut buffer), Ok(Some(ClientPacket::Publish(_)))));
     buffer.extend_from_slice(&puback);
-    assert_eq!(decoder.decode_plain_puback(&mut buffer), None);
+    assert_eq!(decoder.plain_pubacks(&buffer).len(), 0);
 }

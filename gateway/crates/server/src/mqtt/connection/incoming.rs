@@ -1,10 +1,12 @@
 //! Handles the packets that a client sends.
 
+use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::handshake::RECEIVE_MAXIMUM;
+use super::packet_ids::PacketIds;
 use super::{Connection, ConnectionEnd, PendingPublication};
-use crate::mqtt::codec::decode::ClientPacket;
+use crate::mqtt::codec::decode::{ClientPacket, PLAIN_PUBACK_BYTES};
 use crate::mqtt::codec::encode::put_pingresp;
 use crate::mqtt::codec::{AckType, IncomingPublication, PacketAck, Reason, ReasonCode, SubscribeRequest};
 use crate::mqtt::message::MAX_SESSION_PACKET_ID;
@@ -19,6 +21,17 @@ struct AckBatch {
     tags: Vec<DeliveryTag>,
     /// Those for packet ids that the session assigned.
     packets: Vec<PacketAck>,
+}
+
+impl AckBatch {
+    #[inline]
+    fn add(&mut self, ack: PacketAck, unacknowledged: &mut PacketIds) {
+        if ack.kind == AckType::PubAck && ack.packet_id > MAX_SESSION_PACKET_ID {
+            self.tags.extend(unacknowledged.release(ack.packet_id));
+        } else {
+            self.packets.push(ack);
+        }
+    }
 }
 
 pub(super) fn publication_bytes(IncomingPublication { topic, payload, properties, .. }: &IncomingPublication) -> usize {
@@ -40,10 +53,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         // The limit applies between reads, so that the publications of one read stay in one batch.
         let was_full = self.is_pending_full();
         loop {
-            while let Some(ack) = self.decoder.decode_plain_puback(&mut self.incoming.buffer) {
-                self.incoming.finish_packet();
-                self.handle_ack(ack, acks);
-            }
+            self.take_plain_pubacks(acks);
             // A PUBACK only frees resources, and a pending publication may be waiting for it.
             self.is_paused = !self.decoder.next_may_be_puback(&self.incoming.buffer)
                 && (was_full || self.session.is_busy() || !self.incoming.can_decode(self.pending_memory_bytes()));
@@ -53,8 +63,15 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             let Some(packet) = self.decoder.decode(&mut self.incoming.buffer)? else { return Ok(()) };
             self.incoming.finish_packet();
             match packet {
-                ClientPacket::Publish(publication) => self.publish(publication)?,
-                ClientPacket::Ack(ack) => self.handle_ack(ack, acks),
+                ClientPacket::Publish(publication) => {
+                    self.publish(publication)?;
+                    if self.session.is_batch_full() {
+                        self.session.end_batch();
+                        tokio::task::yield_now().await;
+                    }
+                }
+                ClientPacket::Ack(ack) if ack.kind == AckType::PubRel => self.release(ack.packet_id),
+                ClientPacket::Ack(ack) => acks.add(ack, &mut self.unacknowledged),
                 // Boxed, so that these rare packets do not enlarge the future of every connection.
                 ClientPacket::Subscribe { packet_id, requests } => {
                     self.session.end_batch();
@@ -76,14 +93,18 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    fn handle_ack(&mut self, ack: PacketAck, acks: &mut AckBatch) {
-        match ack.kind {
-            AckType::PubRel => self.release(ack.packet_id),
-            AckType::PubAck if ack.packet_id > MAX_SESSION_PACKET_ID => {
-                acks.tags.extend(self.unacknowledged.release(ack.packet_id));
-            }
-            _ => acks.packets.push(ack),
+    fn take_plain_pubacks(&mut self, acks: &mut AckBatch) {
+        let pubacks = self.decoder.plain_pubacks(&self.incoming.buffer);
+        let count = pubacks.len();
+        if count == 0 {
+            return;
         }
+        acks.packets.reserve(count);
+        for ack in pubacks {
+            acks.add(ack, &mut self.unacknowledged);
+        }
+        self.incoming.buffer.advance(count * PLAIN_PUBACK_BYTES);
+        self.incoming.finish_packet();
     }
 
     async fn pass_acks(&mut self, acks: &mut AckBatch) -> Result<(), Reason> {

@@ -1,11 +1,12 @@
 //! The read half of a connection. It sizes its buffer to the client's traffic, within the gateway's memory budgets.
 
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadHalf};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::access::ClientConnection;
 use crate::access::limits::{ConnectionLimit, PacketReservation, PipelineShare};
@@ -45,6 +46,8 @@ pub(super) struct BufferedReader<S> {
     /// Since when we have been waiting for progress, and the bytes that have arrived since then.
     waiting_since: Option<Instant>,
     progress_bytes: usize,
+    /// The timeout of a busy connection's reads. Postponing a timer takes no lock, unlike registering a new one.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: AsyncRead> BufferedReader<S> {
@@ -64,6 +67,7 @@ impl<S: AsyncRead> BufferedReader<S> {
             packet_timeout,
             waiting_since: None,
             progress_bytes: 0,
+            timer: None,
         }
     }
 
@@ -166,22 +170,32 @@ impl<S: AsyncRead> BufferedReader<S> {
             let read = self.half.read_buf(&mut self.buffer);
             let result = if is_large_packet || self.chunk_bytes > MIN_CHUNK_BYTES {
                 let timeout = if is_large_packet { self.packet_timeout } else { IDLE_TIME };
-                timeout_at(*self.waiting_since.get_or_insert_with(Instant::now) + timeout, read).await
+                let deadline = *self.waiting_since.get_or_insert_with(Instant::now) + timeout;
+                let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+                if timer.deadline() != deadline {
+                    timer.as_mut().reset(deadline);
+                }
+                tokio::select! {
+                    biased;
+                    bytes = read => Some(bytes),
+                    () = timer => None,
+                }
             } else {
-                Ok(read.await)
+                self.timer = None;
+                Some(read.await)
             };
             match result {
-                Ok(bytes) => {
+                Some(bytes) => {
                     let bytes = bytes?;
                     self.record_read(bytes, space);
                     return Ok(bytes > 0);
                 }
-                Err(_) if is_large_packet => {
+                None if is_large_packet => {
                     let limit = ConnectionLimit::StalledPacket;
                     self.peer.handle().evict(limit);
                     return Err(io::Error::new(io::ErrorKind::TimedOut, limit.description()));
                 }
-                Err(_) => {
+                None => {
                     self.chunk_bytes = MIN_CHUNK_BYTES;
                     self.restart_packet_timeout();
                     self.prepare(self.packet_bytes, self.pending_bytes);
@@ -205,6 +219,7 @@ impl<S: AsyncRead> BufferedReader<S> {
                 self.chunk_bytes = (2 * self.chunk_bytes).min(MAX_CHUNK_BYTES);
                 self.may_shrink_at = Instant::now() + SHRINK_DELAY;
             }
+            None if self.chunk_bytes == MIN_CHUNK_BYTES => {}
             None if bytes < self.chunk_bytes / 4 && self.may_shrink_at <= Instant::now() => {
                 self.chunk_bytes = (self.chunk_bytes / 2).max(MIN_CHUNK_BYTES);
             }

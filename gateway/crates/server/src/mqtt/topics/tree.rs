@@ -50,6 +50,9 @@ impl<T> TopicTree<T> {
     /// Visits the values of the filters that match a topic. A filter that starts with a wildcard does not match a topic
     /// that starts with `$`.
     pub fn for_each_match<'a>(&'a self, topic: &str, visit: &mut impl FnMut(&'a T)) {
+        if self.children.is_empty() {
+            return;
+        }
         let mut levels = topic.split('/').peekable();
         if let Some(root) = levels.next_if(|first| first.starts_with('$')).map_or(Some(self), |first| self.child(first))
         {
