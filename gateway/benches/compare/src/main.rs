@@ -94,7 +94,7 @@ fn run_command() -> Result<()> {
         ["builds" | "profile", ..] if writes_page => bail!("the page has no section for {}", names[0]),
         ["builds"] => compare_builds(is_quick),
         ["profile", load] => profile(load, 1, is_quick),
-        ["profile", load @ ("topics" | "offline"), sessions] => {
+        ["profile", load @ ("topics" | "offline" | "rumqttd"), sessions] => {
             profile(load, sessions.parse().context("invalid number of sessions")?, is_quick)
         }
         _ => {
@@ -123,8 +123,8 @@ fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {
     let decoder = match load {
         "json" => Some(Decoder::Json),
         "javascript" => Some(Decoder::JavaScript),
-        "rules" | "topics" | "offline" => None,
-        _ => bail!("the load must be json, javascript, rules, topics or offline, not {load:?}"),
+        "rules" | "topics" | "offline" | "rumqttd" => None,
+        _ => bail!("the load must be json, javascript, rules, topics, offline or rumqttd, not {load:?}"),
     };
     let run = BenchmarkRun::prepare(executables::build_gateway()?, None, is_quick)?;
     let testbed = Testbed::new(&run)?;
@@ -134,7 +134,7 @@ fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {
     if load == "rules" {
         return rounds::profile(&testbed, rules::start_gateway(&testbed, &testbed.run.current, rules::SATURATING)?);
     }
-    let broker = Broker::tidegate(&testbed, &run.current)?;
+    let broker = if load == "rumqttd" { Broker::rumqttd(&testbed)? } else { Broker::tidegate(&testbed, &run.current)? };
     if load == "offline" {
         topics::add_offline_session(&testbed, &broker)?;
     }

@@ -119,11 +119,11 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Puts load on one gateway, for long enough to attach a profiler.
+/// Puts load on one server, for long enough to attach a profiler.
 pub(crate) fn profile(testbed: &Testbed<'_>, system: impl System + 'static) -> Result<()> {
     log_progress(&format!("process id: {}", system.processes()[0].id()));
     let mut comparison = Comparison::new(testbed, "profile");
-    comparison.add(&testbed.run.current.name, system);
+    comparison.add("round", system);
     comparison.measure(Disk::Fast, PROFILE_ROUNDS).map(drop)
 }
 
