@@ -4,6 +4,7 @@
 mod commands;
 mod isolation;
 mod quotas;
+mod shared_commits;
 mod silence;
 
 use std::sync::atomic::{AtomicU64, Ordering};

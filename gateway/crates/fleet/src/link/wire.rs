@@ -53,6 +53,9 @@ pub(super) enum LinkRequest {
     Data {
         output: u64,
         items: Vec<DataItem>,
+        /// Whether the response may take a second, because the site has nothing else to send before then.
+        #[serde(default)]
+        can_wait: bool,
     },
     /// New and changed devices. The response is a [`Refusals`].
     Devices(Vec<DeviceProfile>),

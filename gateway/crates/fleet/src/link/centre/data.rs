@@ -2,6 +2,9 @@
 //!
 //! Rules learn how long each message has waited, at the site and on the link. So they treat a backlog like one from
 //! another broker, even if a wrong clock makes its times look recent.
+//!
+//! Batches of measurements from sites that can wait share one commit a second. Rules see them at once, and an action
+//! ends the wait. Alarms and states are never deferred: they are urgent, and hold the locks of their devices.
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
@@ -11,8 +14,9 @@ use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject, store_posted};
 use tidegate_core::reported::Arrival;
-use tidegate_engine::writer::Change;
+use tidegate_engine::writer::{Change, DEFERRED_INTERVAL};
 use tidegate_store::{Statement, Value};
+use tokio::time::Instant;
 
 use super::delivered::{DeliveredBatches, MessageKey};
 use super::state::Centre;
@@ -103,6 +107,7 @@ impl Centre {
         output: u64,
         items: &[DataItem],
         transit_ms: u64,
+        can_wait: bool,
     ) -> Result<(), ApiError> {
         let app = &self.sites.app;
         // After an error, only the store knows whether the commit has happened.
@@ -137,8 +142,11 @@ impl Centre {
             let body = serde_json::to_string(&delivered).expect("invariant: all keys are text");
             let values = vec![Value::Text(body), Value::Int(sender.site.id.cast_signed())];
             let save = Statement { sql: "UPDATE site SET delivered = ? WHERE id = ?", values };
-            store_posted(app, &self.sites.caller, batch.objects, &batch.reports, Change::writing_rows(vec![save]))
-                .await?;
+            let mut change = Change::writing_rows(vec![save]);
+            if can_wait && items.iter().all(|item| item.api == Api::Measurements.as_str()) {
+                change.defer_until = Some(app.writer.deferred_commit_at().min(Instant::now() + DEFERRED_INTERVAL));
+            }
+            store_posted(app, &self.sites.caller, batch.objects, &batch.reports, change).await?;
         }
         *cached = Some(delivered);
         Ok(())

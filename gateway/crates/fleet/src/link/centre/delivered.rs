@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 /// A crash makes a site repeat the batches of about one second, and each of them has waited for a flush.
 const MAX_BATCHES: usize = 32;
 const MAX_IDS: usize = 8000;
+/// Small batches share an entry up to this size. Then the rows of many sites fit into one page of a commit.
+const MAX_MERGED_IDS: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(super) struct MessageKey {
@@ -25,6 +27,19 @@ struct DeliveredBatch {
     times: (i64, i64),
     /// The differences between the sorted ids, starting from 0. They are short, and each request writes all of them.
     steps: Vec<u64>,
+    /// How many further batches this entry includes.
+    #[serde(default)]
+    merged: usize,
+}
+
+impl DeliveredBatch {
+    fn ids(&self) -> Vec<u64> {
+        let mut ids = self.steps.clone();
+        for index in 1..ids.len() {
+            ids[index] = ids[index].saturating_add(ids[index - 1]);
+        }
+        ids
+    }
 }
 
 /// The column `site.delivered`, oldest first.
@@ -35,15 +50,11 @@ impl DeliveredBatches {
     /// For each of the messages, whether it is stored already.
     pub(super) fn find_repeats(&self, output: u64, keys: &[MessageKey]) -> Vec<bool> {
         let mut repeats = vec![false; keys.len()];
-        for DeliveredBatch { times: (earliest_ms, latest_ms), steps, .. } in
-            self.0.iter().filter(|it| it.output == output)
-        {
-            let mut ids = steps.clone();
-            for index in 1..ids.len() {
-                ids[index] = ids[index].saturating_add(ids[index - 1]);
-            }
+        for batch in self.0.iter().filter(|batch| batch.output == output) {
+            let (earliest_ms, latest_ms) = batch.times;
+            let ids = batch.ids();
             for (key, is_repeat) in keys.iter().zip(&mut repeats) {
-                *is_repeat |= (earliest_ms..=latest_ms).contains(&&key.time_ms) && ids.binary_search(&key.id).is_ok();
+                *is_repeat |= (earliest_ms..=latest_ms).contains(&key.time_ms) && ids.binary_search(&key.id).is_ok();
             }
         }
         repeats
@@ -51,16 +62,29 @@ impl DeliveredBatches {
 
     pub(super) fn add(&mut self, output: u64, keys: &[MessageKey]) {
         let times = || keys.iter().map(|key| key.time_ms);
-        let Some(times) = times().min().zip(times().max()) else { return };
+        let Some(mut times) = times().min().zip(times().max()) else { return };
         let mut steps: Vec<u64> = keys.iter().map(|key| key.id).collect();
+        let mut merged = 0;
+        let fits = |last: &mut DeliveredBatch| last.output == output && last.steps.len() + keys.len() <= MAX_MERGED_IDS;
+        if let Some(last) = self.0.pop_back_if(fits) {
+            steps.extend(last.ids());
+            times = (times.0.min(last.times.0), times.1.max(last.times.1));
+            merged = last.merged + 1;
+        }
         steps.sort_unstable();
         for index in (1..steps.len()).rev() {
             steps[index] -= steps[index - 1];
         }
-        self.0.push_back(DeliveredBatch { output, times, steps });
-        while self.0.len() > MAX_BATCHES || self.0.iter().map(|batch| batch.steps.len()).sum::<usize>() > MAX_IDS {
+        self.0.push_back(DeliveredBatch { output, times, steps, merged });
+        while self.can_forget_oldest() {
             self.0.pop_front();
         }
+    }
+
+    fn can_forget_oldest(&self) -> bool {
+        let later_batches: usize = self.0.iter().skip(1).map(|batch| 1 + batch.merged).sum();
+        let ids: usize = self.0.iter().map(|batch| batch.steps.len()).sum();
+        later_batches >= MAX_BATCHES || ids > MAX_IDS
     }
 }
 
@@ -84,8 +108,21 @@ mod tests {
     }
 
     #[test]
+    fn small_batches_are_remembered_as_long_in_a_short_row() {
+        let released = r#"[{"output":1,"times":[0,0],"steps":[0]}]"#;
+        let mut delivered: DeliveredBatches = serde_json::from_str(released).expect("the released format");
+        let keys = Vec::from_iter((0..100).map(|index| key(2 * index, index.cast_signed())));
+        for count in 2..=keys.len() {
+            delivered.add(1, &keys[count - 1..count]);
+            assert!(!delivered.find_repeats(1, &keys[count.saturating_sub(MAX_BATCHES)..count]).contains(&false));
+            assert!(delivered.0.len() <= 3);
+        }
+        assert_eq!(delivered.find_repeats(1, &[key(195, 98)]), [false]);
+    }
+
+    #[test]
     fn the_oldest_batch_is_forgotten_at_either_limit() {
-        for (size, kept) in [(1, MAX_BATCHES), (1000, MAX_IDS / 1000)] {
+        for (size, kept) in [(MAX_MERGED_IDS as u64, MAX_BATCHES), (1000, MAX_IDS / 1000)] {
             let mut delivered = DeliveredBatches::default();
             for batch in 0..=kept as u64 {
                 delivered.add(1, &Vec::from_iter((0..size).map(|index| key(batch * size + index, 0))));

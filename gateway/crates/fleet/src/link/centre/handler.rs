@@ -97,14 +97,15 @@ impl Centre {
         received: Instant,
     ) -> Result<Response, ApiError> {
         match request {
-            LinkRequest::Data { output, items } => {
+            LinkRequest::Data { output, items, can_wait } => {
                 let mut progress = link.data.lock().await;
                 // The site has given this request up, and its messages may be too old to be recognized.
                 if sent_ms < progress.sent_ms {
                     return Ok(StatusCode::PRECONDITION_FAILED.into_response());
                 }
                 progress.sent_ms = sent_ms;
-                self.store_data(sender, &mut progress.delivered, output, &items, link.now_ms() - sent_ms).await?;
+                let transit_ms = link.now_ms() - sent_ms;
+                self.store_data(sender, &mut progress.delivered, output, &items, transit_ms, can_wait).await?;
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
             LinkRequest::Existing(addresses) => self.withdraw_others(&sender.site, &addresses).await?,

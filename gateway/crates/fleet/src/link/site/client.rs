@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use tidegate_client::failure::{PushFailure, PushFailureKind};
 use tidegate_client::http::{EndpointClient, LongPoll, SplittableRequest};
 use tidegate_engine::output::compress;
+use tidegate_engine::writer::DEFERRED_INTERVAL;
 use tidegate_server::http::json_response::to_json;
 use tokio::time::Instant;
 
@@ -76,6 +77,9 @@ impl LinkClient {
             LinkRequest::Data { items, .. } if items.len() > 1 => builder.extension(SplittableRequest),
             _ => builder,
         };
+        if matches!(request, LinkRequest::Data { can_wait: true, .. }) {
+            builder = builder.extension(LongPoll(DEFERRED_INTERVAL));
+        }
         let mut body = Bytes::from(to_json(request));
         if body.len() >= MIN_GZIP_BYTES {
             body = compress(body).await;

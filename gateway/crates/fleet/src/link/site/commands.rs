@@ -189,6 +189,7 @@ impl SiteLink {
             // After the result, the centre would take an older reading for a manual change.
             let catch_up = async {
                 commands.wait_for_results(&[relayed.id], MAX_RESULT_DELAY).await;
+                app.deferred_data.commit(&tenant).await;
                 let newest_id = queue.map_or(0, |queue| queue.newest_id());
                 let _ = delivered.wait_for(|id| *id >= newest_id).await;
             };

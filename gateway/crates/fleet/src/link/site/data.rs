@@ -50,11 +50,13 @@ impl SiteLink {
         // A test only logs in.
         batch.retain(|message| !message.is_test());
         let output = self.app.push_manager.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
+        let is_relaxed = output.can_wait_after(batch.len());
         let output = output.created_ms.cast_unsigned().rotate_left(u32::BITS) ^ output.id;
         for _ in 0..MAX_ATTEMPTS {
             let items = self.to_items(&batch).await?;
             let last_id = items.last().map_or(0, |item| item.id);
-            match self.client.try_send(&LinkRequest::Data { output, items }).await {
+            let can_wait = is_relaxed && !self.has_work_behind(last_id);
+            match self.client.try_send(&LinkRequest::Data { output, items, can_wait }).await {
                 Ok(None) => {}
                 Ok(Some(_)) => {
                     self.delivered.send_modify(|id| *id = last_id.max(*id));
@@ -67,6 +69,11 @@ impl SiteLink {
             }
         }
         Err(unstable_epoch())
+    }
+
+    /// Whether further messages or the result of a command wait for the delivery of this message.
+    fn has_work_behind(&self, id: u64) -> bool {
+        self.delivered.receiver_count() > 0 || self.queue().is_none_or(|queue| queue.newest_id() != id)
     }
 
     async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, PushFailure> {
