@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rumqttc::QoS;
+use serde_json::json;
 
-use crate::admin_requests::get;
+use crate::admin_requests::{get, put};
 use crate::gateway::{Gateway, GatewayBinary, STOP_TIMEOUT};
 use crate::http_client::HttpClient;
 use crate::inputs::clients::{ReadingLoad, ReadingSystem};
 use crate::inputs::tidegate::{Decoder, create_consumer, create_input};
 use crate::load::Load;
 use crate::mqtt_brokers::Broker;
+use crate::outputs::endpoint::DelayedEndpoint;
 use crate::process::ChildGuard;
 use crate::report::Target;
 use crate::requests::{RequestTemplate, TYPES, now};
@@ -35,6 +37,8 @@ const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
 #[derive(Clone, Copy, PartialEq)]
 enum Ingest {
     Input(QoS),
+    /// Zigbee2MQTT with QoS 0, a rule that reads each reading and never acts, and an output to InfluxDB.
+    Home,
     Http,
     /// Each request has one measurement from every device.
     HttpBulk,
@@ -58,11 +62,12 @@ const HTTP: Workload = Workload {
 const INPUT_QOS_0: Workload = Workload { ingest: Ingest::Input(QoS::AtMostOnce), ..HTTP };
 const INPUT_QOS_1: Workload = Workload { ingest: Ingest::Input(QoS::AtLeastOnce), ..HTTP };
 
-const WORKLOADS: [Workload; 11] = [
+const WORKLOADS: [Workload; 12] = [
     Workload { max_kb_per_message: Some(12.0), ..INPUT_QOS_1 },
     Workload { has_consumer: false, max_kb_per_message: Some(12.0), ..INPUT_QOS_1 },
     INPUT_QOS_0,
     Workload { has_consumer: false, max_kb_per_message: Some(3.0), ..INPUT_QOS_0 },
+    Workload { ingest: Ingest::Home, has_consumer: false, max_kb_per_message: Some(5.0), ..HTTP },
     Workload { per_second: 1.0, ..HTTP },
     HTTP,
     Workload { has_consumer: false, ..HTTP },
@@ -114,6 +119,7 @@ impl Workload {
     fn name(&self) -> String {
         let ingest = match self.ingest {
             Ingest::Input(qos) => format!("input, QoS {}", qos as u8),
+            Ingest::Home => return format!("input, QoS 0, {}/s, a rule and an InfluxDB output", self.per_second),
             Ingest::Http => "HTTP".to_owned(),
             Ingest::HttpBulk => format!("HTTP, {DEVICES} per request"),
         };
@@ -143,26 +149,42 @@ impl Workload {
         let delay = self.commit_delay_ms.map(|delay| ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", delay));
         // The first stop moves the new schema from the write-ahead log to the database file, which must not count.
         testbed.start_gateway_in(&data, binary, &[])?.stop()?;
-        let gateway = testbed.start_gateway_in(&data, binary, delay.as_slice())?;
+        let settings = [delay.as_slice(), &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")]].concat();
+        let gateway = testbed.start_gateway_in(&data, binary, &settings)?;
         let duration = if run.is_quick { QUICK_DURATION } else { DURATION };
         match self.ingest {
             Ingest::Input(qos) => self.publish_readings(&testbed, gateway, qos, duration),
+            Ingest::Home => self.publish_readings(&testbed, gateway, QoS::AtMostOnce, duration),
             Ingest::Http | Ingest::HttpBulk => self.post_measurements(&testbed, gateway, duration),
         }
     }
 
     fn publish_readings(&self, testbed: &Testbed<'_>, gateway: Gateway, qos: QoS, duration: Duration) -> Result<f64> {
         let http = gateway.http;
-        create_input(&gateway, Decoder::Json)?;
+        let is_home = self.ingest == Ingest::Home;
+        let decoder = if is_home { Decoder::Zigbee2Mqtt } else { Decoder::Json };
+        create_input(&gateway, decoder)?;
+        let mut influx = is_home.then(|| add_rule_and_output(http)).transpose()?;
         let consumer = self.has_consumer.then(|| create_consumer(&gateway)).transpose()?;
         let per_second = Some(self.per_second);
-        let load = ReadingLoad { plugs: DEVICES, qos, in_flight: 1, per_second, ..ReadingLoad::SATURATING };
+        let load = ReadingLoad {
+            plugs: DEVICES,
+            qos,
+            in_flight: 1,
+            per_second,
+            firmware: decoder.firmware(),
+            ..ReadingLoad::SATURATING
+        };
         let system = ReadingSystem::connect(testbed, Broker::from_gateway(gateway)?, consumer, load)?;
         let mut total = 0;
         let mut publish = |duration| -> Result<u64> {
             let count = system.publish(&testbed.sent, duration)?;
             total += count;
             wait_until_stored(http, total)?;
+            if let Some(influx) = &mut influx {
+                influx.wait_for(count, DRAIN_TIMEOUT)?;
+                influx.restart_numbers();
+            }
             if self.has_consumer {
                 system.inboxes()[0].wait(count, DRAIN_TIMEOUT)?;
                 system.inboxes()[0].take(count)?;
@@ -207,6 +229,16 @@ impl Workload {
         let after = stop_and_count_written_bytes(&gateway.process)?;
         Ok((after - before) as f64 / messages as f64)
     }
+}
+
+/// Returns the endpoint that stands in for InfluxDB.
+fn add_rule_and_output(gateway: SocketAddr) -> Result<DelayedEndpoint> {
+    let endpoint = DelayedEndpoint::start(Duration::from_millis(5))?;
+    let rule = json!({"values": {"power": "*/power"}, "when": "power > 3000", "then": [{"alarm": "Overload"}]});
+    let output = json!({"uri": format!("http://{}/write?db=home", endpoint.address), "format": "influx"});
+    let site = json!({"rules": {"overload": rule}, "outputs": {"influx": output}});
+    put(&mut HttpClient::connect(gateway)?, "/tidegate/v1/site", &site)?;
+    Ok(endpoint)
 }
 
 /// Waits until the gateway has exactly `count` measurements. With QoS 0, nothing else shows that they were stored.

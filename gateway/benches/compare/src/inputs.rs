@@ -19,7 +19,8 @@ use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
 /// Each decoder, and its target as a multiple of Node-RED's rate.
-const DECODERS: [(Decoder, f64); 2] = [(Decoder::Json, 4.0), (Decoder::JavaScript, 1.2)];
+const DECODERS: [(Decoder, f64); 2] = [(Decoder::Json, 4.0), (Decoder::JavaScript, 1.3)];
+const MIN_SLOW_JSON_RATIO: f64 = 0.9;
 const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(5, 1_500)), (Disk::Slow, Rounds::new(3, 600))];
 
 pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
@@ -46,6 +47,8 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
                 row.add_target(Target::at_least(ratio, min_ratio));
                 let name = format!("peak memory, {}", decoder.name());
                 memory_rows.push(results_row(&name, disk, columns(), SystemResult::describe_peak_memory));
+            } else if matches!(decoder, Decoder::Json) {
+                row.add_target(Target::at_least(ratio, MIN_SLOW_JSON_RATIO));
             }
             rows.push(row);
         }

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::admin_requests::{exchange, put};
-use crate::gateway::USER;
+use crate::gateway::{GatewayBinary, USER};
 use crate::http_client::{self, HttpClient};
 use crate::observed_rounds::{ObservedRound, ROUNDS, STOP_TIMEOUT, comparison_row, observe, observe_gateway};
 use crate::peer::TELEGRAF;
@@ -45,16 +45,20 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let testbed = Testbed::new(run)?;
     let (_server, url) = start_server(&testbed)?;
     let [mut one, mut one_telegraf, mut many, mut many_telegraf, mut few] = std::array::from_fn(|_| Vec::new());
+    let mut many_earlier = Vec::new();
     let rounds = if run.is_quick { 1 } else { ROUNDS };
     for round in 1..=rounds {
         log_progress(&format!("Modbus, round {round} of {rounds}"));
-        one.push(poll_with_gateway(&testbed, &url, ONE_CONNECTION)?);
+        one.push(poll_with_gateway(&testbed, &run.current, &url, ONE_CONNECTION)?);
         one_telegraf.push(poll_with_telegraf(&testbed, &url, ONE_CONNECTION)?);
         many_telegraf.push(poll_with_telegraf(&testbed, &url, MANY_CONNECTIONS)?);
-        many.push(poll_with_gateway(&testbed, &url, MANY_CONNECTIONS)?);
-        few.push(poll_with_gateway(&testbed, &url, FEW_CONNECTIONS)?);
+        many.push(poll_with_gateway(&testbed, &run.current, &url, MANY_CONNECTIONS)?);
+        if let Some(earlier) = &run.earlier {
+            many_earlier.push(poll_with_gateway(&testbed, earlier, &url, MANY_CONNECTIONS)?);
+        }
+        few.push(poll_with_gateway(&testbed, &run.current, &url, FEW_CONNECTIONS)?);
     }
-    Ok(vec![
+    let mut rows = vec![
         comparison_row(
             "1 connection, beside Telegraf",
             [&one, &one_telegraf],
@@ -68,7 +72,12 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
             MAX_CPU_RATIO,
         ),
         comparison_row("100 connections, beside 10", [&many, &few], ObservedRound::cpu_micros, MAX_SCALING_RATIO),
-    ])
+    ];
+    if let Some(earlier) = &run.earlier {
+        let load = format!("100 connections, {} beside Telegraf", earlier.name);
+        rows.push(comparison_row(&load, [&many_earlier, &many_telegraf], ObservedRound::cpu_per_value, MAX_CPU_RATIO));
+    }
+    Ok(rows)
 }
 
 /// Compiles and starts the server of the tests. Also returns its URL.
@@ -86,8 +95,13 @@ fn start_server(testbed: &Testbed<'_>) -> Result<(ChildGuard, String)> {
     Ok((server, format!("tcp://127.0.0.1:{port}")))
 }
 
-fn poll_with_gateway(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<ObservedRound> {
-    let gateway = testbed.start_gateway(&testbed.run.current, &[])?;
+fn poll_with_gateway(
+    testbed: &Testbed<'_>,
+    binary: &GatewayBinary,
+    url: &str,
+    load: PollLoad,
+) -> Result<ObservedRound> {
+    let gateway = testbed.start_gateway(binary, &[])?;
     put(&mut HttpClient::connect(gateway.http)?, "/tidegate/v1/site", &site(url, load))?;
     let observation = observe_gateway(testbed, &gateway.process)?;
     let stored_values = count_values(&mut HttpClient::connect(gateway.http)?, &observation.period)?;

@@ -2,7 +2,7 @@
 //!
 //! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
-mod endpoint;
+pub(crate) mod endpoint;
 
 use std::time::{Duration, Instant};
 

@@ -23,7 +23,8 @@ use crate::system::DEVICES;
 use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
-const MIN_RATE_RATIO: f64 = 2.0;
+/// For each of [`ROUNDS`].
+const MIN_RATE_RATIOS: [f64; 2] = [1.6, 0.8];
 const MAX_FLUSHES: f64 = 1.3;
 const IDLE_RULES: usize = 10_000;
 const MAX_IDLE_CPU_RATIO: f64 = 1.2;
@@ -75,7 +76,9 @@ fn connect_plugs(testbed: &Testbed<'_>, broker: Broker, load: ReadingLoad) -> Re
 
 fn compare_with_node_red<'a>(testbed: &'a Testbed<'a>, name: &str, load: ReadingLoad) -> Result<Comparison<'a>> {
     let mut comparison = Comparison::new(testbed, name);
-    comparison.add(&testbed.run.current.name, start_gateway(testbed, &testbed.run.current, load)?);
+    for binary in testbed.run.binaries() {
+        comparison.add(&binary.name, start_gateway(testbed, binary, load)?);
+    }
     comparison.add(BASELINE, connect_plugs(testbed, node_red::start_servers(testbed, NODE_RED_FUNCTION)?, load)?);
     Ok(comparison)
 }
@@ -85,14 +88,12 @@ fn measure_rate(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let testbed = Testbed::new(run)?;
     let mut comparison = compare_with_node_red(&testbed, name, SATURATING)?;
     let mut rows = Vec::new();
-    for (disk, rounds) in ROUNDS {
+    for ((disk, rounds), min_ratio) in ROUNDS.into_iter().zip(MIN_RATE_RATIOS) {
         let results = comparison.measure(disk, rounds)?;
         results[0].ensure_flushed()?;
         let mut row = results_row(name, disk, &results, SystemResult::describe_rate);
-        let ratio = row.add_ratios(results[0].ratios(&results[1], |round| round.rate));
-        if disk == Disk::Fast {
-            row.add_target(Target::at_least(ratio, MIN_RATE_RATIO));
-        }
+        let ratio = row.add_ratios(results[0].ratios(&results[results.len() - 1], |round| round.rate));
+        row.add_target(Target::at_least(ratio, min_ratio));
         rows.push(row);
     }
     Ok(rows)

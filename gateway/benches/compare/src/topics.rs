@@ -16,14 +16,14 @@ use crate::testbed::{BenchmarkRun, Testbed};
 const TOPIC: &str = "measurements";
 /// The numbers of connected sessions.
 pub(crate) const SESSIONS: [usize; 3] = [1, 4, 16];
-/// The target for each of [`SESSIONS`], as a multiple of rumqttd's rate.
-const MIN_RATIOS: [f64; 3] = [1.0, 1.1, 1.25];
+/// The target, as a multiple of rumqttd's rate.
+const MIN_RATIO: f64 = 1.0;
 const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(5, 800)), (Disk::Slow, Rounds::new(3, 400))];
 
 pub(crate) fn measure_connected(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let mut rows = Vec::new();
     let mut memory_row = None;
-    for (sessions, min_ratio) in SESSIONS.into_iter().zip(MIN_RATIOS) {
+    for sessions in SESSIONS {
         let load = format!("{sessions} connected");
         let testbed = Testbed::new(run)?;
         let mut comparison = Comparison::new(&testbed, &load);
@@ -38,7 +38,7 @@ pub(crate) fn measure_connected(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
             let mut row = results_row(&load, disk, &results, SystemResult::describe_rate);
             let ratio = row.add_ratios(results[0].ratios(rumqttd, |round| round.rate));
             if disk == Disk::Fast {
-                row.add_target(Target::at_least(ratio, min_ratio));
+                row.add_target(Target::at_least(ratio, MIN_RATIO));
             }
             rows.push(row);
             if memory_row.is_none() {

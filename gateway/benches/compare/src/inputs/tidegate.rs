@@ -40,7 +40,7 @@ impl Decoder {
         }
     }
 
-    fn firmware(self) -> Firmware {
+    pub(crate) fn firmware(self) -> Firmware {
         match self {
             Self::Json | Self::JavaScript => Firmware::Tasmota,
             Self::Zigbee2Mqtt => Firmware::Zigbee2Mqtt,

@@ -14,8 +14,8 @@ use serde_json::Value;
 /// The sequence numbers in a request that has been answered.
 type Delivery = Result<Vec<u64>>;
 
-pub(super) struct DelayedEndpoint {
-    pub(super) address: SocketAddr,
+pub(crate) struct DelayedEndpoint {
+    pub(crate) address: SocketAddr,
     deliveries: mpsc::Receiver<Delivery>,
     /// The size of the requests since the last call of [`DelayedEndpoint::take_bytes`].
     bytes: Arc<AtomicU64>,
@@ -25,7 +25,7 @@ pub(super) struct DelayedEndpoint {
 
 impl DelayedEndpoint {
     /// Starts an endpoint that responds `delay` after it has read a request. Its threads end with the process.
-    pub(super) fn start(delay: Duration) -> Result<Self> {
+    pub(crate) fn start(delay: Duration) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let (sender, deliveries) = mpsc::channel();
         let endpoint = Self { address: listener.local_addr()?, deliveries, bytes: Arc::default(), received: 0 };
@@ -48,7 +48,7 @@ impl DelayedEndpoint {
     }
 
     /// Waits until exactly `total` messages have been received and answered.
-    pub(super) fn wait_for(&mut self, total: u64, timeout: Duration) -> Result<()> {
+    pub(crate) fn wait_for(&mut self, total: u64, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
         while self.received < total {
             let delivery = self.deliveries.recv_timeout(deadline.saturating_duration_since(Instant::now()));
@@ -59,6 +59,11 @@ impl DelayedEndpoint {
         }
         ensure!(self.received == total && self.deliveries.try_recv().is_err(), "more than {total} messages arrived");
         Ok(())
+    }
+
+    /// Expects the next message to have the number 0.
+    pub(crate) fn restart_numbers(&mut self) {
+        self.received = 0;
     }
 
     pub(super) fn take_bytes(&self) -> u64 {
@@ -89,13 +94,23 @@ fn serve_request(
         let compressed = std::mem::take(&mut body);
         GzDecoder::new(&compressed[..]).read_to_end(&mut body)?;
     }
-    let numbers = match serde_json::from_slice(&body)? {
-        Value::Array(measurements) => measurements.iter().map(sequence_number).collect::<Result<_>>()?,
-        measurement => vec![sequence_number(&measurement)?],
-    };
+    let numbers = if head.starts_with("post /write") { numbers_in_lines(&body)? } else { numbers_in_json(&body)? };
     thread::sleep(respond_at.saturating_duration_since(Instant::now()));
     connection.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
     Ok(Some(numbers))
+}
+
+/// Reads the counters of plugs from InfluxDB's line protocol.
+fn numbers_in_lines(body: &[u8]) -> Result<Vec<u64>> {
+    let counters = std::str::from_utf8(body)?.split([' ', ',']).filter_map(|field| field.strip_prefix("C1="));
+    counters.map(|digits| Ok(digits.parse()?)).collect()
+}
+
+fn numbers_in_json(body: &[u8]) -> Result<Vec<u64>> {
+    match serde_json::from_slice(body)? {
+        Value::Array(measurements) => measurements.iter().map(sequence_number).collect(),
+        measurement => Ok(vec![sequence_number(&measurement)?]),
+    }
 }
 
 fn sequence_number(measurement: &Value) -> Result<u64> {
