@@ -2,6 +2,7 @@
 
 mod administration;
 mod bad_days;
+mod deferred_readings;
 mod failing_store;
 mod failures;
 mod firing_times;

@@ -7,12 +7,11 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::json;
 
-use super::{commit_count, stored_count};
+use super::{commit_count, expect_no_wait, stored_count};
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{
     Gateway, Mqtt5Login, MqttClient, PASSWORD, USER, eventually, measurement, measurement_subscription, publication,
 };
-use crate::live_stream::LiveStream;
 
 const ROW: &str = "211,21";
 const JSON_TOPIC: &str = "measurement/measurements/create";
@@ -35,17 +34,6 @@ async fn connect_stream_client(gateway: &Gateway) -> MqttClient {
 async fn publish_acknowledged(client: &mut MqttClient, topic: &str, payload: &str) {
     client.publish(topic, 1, payload).await;
     assert!(matches!(client.next().await, Some(MqttPacket::PubAck3(_))));
-}
-
-/// Two rounds that each wait for a deferred commit take a second or more. A busy machine gets further attempts.
-async fn expect_no_wait(description: &str, mut round: impl AsyncFnMut()) {
-    eventually(description, async || {
-        let start = Instant::now();
-        round().await;
-        round().await;
-        (start.elapsed() < Duration::from_millis(800)).then_some(())
-    })
-    .await;
 }
 
 #[tokio::test]
@@ -107,7 +95,7 @@ async fn later_packets_do_not_wait_for_a_deferred_measurement() {
 }
 
 #[tokio::test]
-async fn watchers_and_consumers_get_qos_0_measurements_at_once() {
+async fn consumers_get_qos_0_measurements_at_once() {
     let gateway = Gateway::start().await;
     let (mut device, id) = connect_device(&gateway).await;
     gateway.subscribe(&measurement_subscription("Sub1", &id)).await;
@@ -115,14 +103,6 @@ async fn watchers_and_consumers_get_qos_0_measurements_at_once() {
     expect_no_wait("a prompt notification", async || {
         device.publish("s/us", 0, ROW).await;
         consumer.receive().await;
-    })
-    .await;
-    consumer.close().await;
-
-    let mut watcher = LiveStream::open(&gateway, USER, "values=true").await;
-    expect_no_wait("a prompt value", async || {
-        device.publish("s/us", 0, ROW).await;
-        watcher.next().await;
     })
     .await;
 }

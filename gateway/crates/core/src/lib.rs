@@ -70,6 +70,7 @@ pub mod response;
 pub mod retention_period;
 pub mod subscriptions;
 pub mod value_deletion;
+pub mod value_preview;
 
 /// The state of the application. It dereferences to [`SharedState`].
 pub struct App {

@@ -28,8 +28,9 @@ pub use super::parsed_object::{ObjectLimits, ParsedObject};
 use super::processing_mode::ProcessingOptions;
 use super::range_counts::CheckedReading;
 use super::ranges;
-use super::reported::{Reaction, ReportedValues, ValueReport};
+use super::reported::{ObserverNeed, Reaction, ReportedValues, ValueReport};
 use super::subscriptions::sent_values::FirstReports;
+use super::value_preview::ValuePreview;
 
 /// What [`store_objects`] has committed and left out.
 pub struct StoredBatch<'a> {
@@ -50,16 +51,55 @@ pub struct StoredBatch<'a> {
 pub fn store_objects<'a: 'f, 'f>(
     app: &'f Arc<App>,
     caller: &'f Caller,
+    objects: Vec<(u64, ParsedObject)>,
+    reports: &'a mut Vec<(u64, DiscreteReport)>,
+    change: Change,
+    now_ms: i64,
+) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
+    store_previewed(app, caller, objects, reports, change, ValuePreview::default(), now_ms)
+}
+
+/// Shows the next values of a deferred batch to the rules, up to the message `last_sequence`.
+pub fn preview_values<'a>(
+    app: &'a App,
+    tenant: &'a Tenant,
+    mut objects: Vec<(u64, ParsedObject)>,
+    mut reports: Vec<(u64, DiscreteReport)>,
+    last_sequence: u64,
+    preview: &'a mut ValuePreview,
+) -> BoxFuture<'a, Result<(), ApiError>> {
+    Box::pin(async move {
+        let observer = app.observer().ok_or(WriteError::Stopping)?;
+        ranges::enforce(app, tenant, &mut objects, &mut reports);
+        let observed = observer.observe(tenant, &mut reported(&objects, &reports));
+        let mut request = ProcessingOptions::skipping_full_topics().into_request();
+        request.change.effect = WriteEffect::Bookkeeping;
+        request.change.defer_until = Some(app.writer.deferred_commit_at());
+        let mut reaction = react(app, tenant, observed, &mut request).await?;
+        preview.next_sequence = last_sequence + 1;
+        preview.uncommitted.extend(reaction.uncommitted.take());
+        if request.change.link.is_some() || request.change.defer_until.is_none() {
+            preview.step = Some((request, reaction));
+        }
+        Ok(())
+    })
+}
+
+/// Like [`store_objects`], for a batch that may have been passed to [`preview_values`].
+pub fn store_previewed<'a: 'f, 'f>(
+    app: &'f Arc<App>,
+    caller: &'f Caller,
     mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a mut Vec<(u64, DiscreteReport)>,
     change: Change,
+    preview: ValuePreview,
     now_ms: i64,
 ) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
     Box::pin(async move {
         let tenant = &caller.principal.tenant;
         let checked = ranges::enforce(app, tenant, &mut objects, reports);
         let object_count = objects.len();
-        let unwritten = observe_and_commit(app, caller, objects, reports, change, now_ms).await?;
+        let unwritten = observe_and_commit(app, caller, objects, reports, change, preview, now_ms).await?;
         Ok(StoredBatch { object_count, checked, unwritten })
     })
 }
@@ -72,9 +112,11 @@ pub fn store_posted<'a>(
     reports: &'a [(u64, DiscreteReport)],
     change: Change,
 ) -> BoxFuture<'a, Result<(), ApiError>> {
-    Box::pin(
-        async move { observe_and_commit(app, caller, objects, reports, change, app.clock.now_ms()).await.map(drop) },
-    )
+    Box::pin(async move {
+        observe_and_commit(app, caller, objects, reports, change, ValuePreview::default(), app.clock.now_ms())
+            .await
+            .map(drop)
+    })
 }
 
 async fn observe_and_commit<'a>(
@@ -83,6 +125,7 @@ async fn observe_and_commit<'a>(
     mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a [(u64, DiscreteReport)],
     mut change: Change,
+    mut preview: ValuePreview,
     now_ms: i64,
 ) -> Result<UnwrittenValues<'a>, ApiError> {
     let tenant = &caller.principal.tenant;
@@ -91,11 +134,15 @@ async fn observe_and_commit<'a>(
     }
     // Inputs start before rules, which must not miss the messages that were stored raw.
     let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
-    let observed = observer.observe(tenant, &mut reported(&objects, reports));
+    let mut observed = observer.observe(tenant, &mut reported(&objects, reports));
+    observed.retain(|report| !preview.has_seen(report.arrival.sequence));
     stage_retained(&mut objects, reports, &mut change);
     record_activity(app, &objects, reports);
-    let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
-    let reaction = react(app, tenant, observed, &mut request).await?;
+    let (mut request, decided) = preview.take_request(change);
+    let reaction = match decided {
+        Some(reaction) => reaction,
+        None => react(app, tenant, observed, &mut request).await?,
+    };
     commit(app, caller, request, objects, reports, reaction, now_ms).await
 }
 
@@ -134,14 +181,14 @@ fn with_history(reports: &[(u64, DiscreteReport)]) -> impl Iterator<Item = &(u64
     reports.iter().filter(|(_, report)| !report.arrival.skips_history)
 }
 
-/// Whether a rule or a pending command waits for one of these values.
-pub fn has_waiting_observer(
+/// What rules and pending commands need of these values.
+pub fn observer_need(
     app: &App,
     tenant: &Tenant,
     objects: &[(u64, ParsedObject)],
     reports: &[(u64, DiscreteReport)],
-) -> bool {
-    app.observer().is_some_and(|observer| observer.awaits(tenant, &mut reported(objects, reports)))
+) -> ObserverNeed {
+    app.observer().map(|observer| observer.need(tenant, &mut reported(objects, reports))).unwrap_or_default()
 }
 
 pub(super) async fn react(

@@ -52,7 +52,7 @@ impl ReportedValues<'_> {
     /// Calls `visit` with every reading, in the sender's order.
     pub fn for_each(self, visit: impl FnMut(Reading<'_>)) {
         match self {
-            Self::Measurement(measurement) => StoredReadings::Measurement(&measurement.body).for_each(visit),
+            Self::Measurement(measurement) => measurement.readings().for_each(visit),
             Self::Discrete(report) => StoredReadings::Discrete(&report.values).for_each(visit),
         }
     }
@@ -154,12 +154,27 @@ pub struct Reaction {
     pub reports: Vec<(u64, DiscreteReport)>,
     /// Dropped once the request is queued, so that reactions are committed in the order in which they were decided.
     pub order_guard: Option<Box<dyn Send + Sync>>,
+    /// The reports of a deferred request that have changed only the observer's memory. While the caller keeps them, an
+    /// observer that has to load the stored values again does not lose them.
+    pub uncommitted: Option<Arc<Vec<ValueReport>>>,
+}
+
+/// What the observer needs of values whose commit could be deferred.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ObserverNeed {
+    /// It does not use them.
+    #[default]
+    Nothing,
+    /// It must see them now; see `value_preview.rs`.
+    Preview,
+    /// They must be committed now.
+    Commit,
 }
 
 /// Acts on the values that devices report.
 pub trait ValueObserver: Send + Sync {
-    /// Whether these values must not wait for a deferred commit.
-    fn awaits(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> bool;
+    /// Whether these values can wait for a deferred commit.
+    fn need(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> ObserverNeed;
 
     /// Sees all reported values, and returns those for [`ValueObserver::react`].
     fn observe(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> Vec<ValueReport>;

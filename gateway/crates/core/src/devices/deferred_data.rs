@@ -1,5 +1,5 @@
-//! Commits device data that is waiting for the next deferred commit, before a device is deleted. Otherwise a reading
-//! that arrived before the deletion would create its device again.
+//! Commits device data that is waiting for the next deferred commit, for work that must not overtake it. For example, a
+//! reading that arrived before the deletion of its device would create the device again.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl DeferredData {
     }
 
     /// The caller must hold no object lock, because the commits may need it.
-    pub(crate) async fn commit(&self, tenant: &Tenant) {
+    pub async fn commit(&self, tenant: &Tenant) {
         let sources = self.sources_of(tenant);
         let commits: Vec<_> = sources.iter().map(|source| source.commit_deferred()).collect();
         let _ = timeout(COMMIT_TIMEOUT, join_all(commits)).await;

@@ -25,6 +25,7 @@ use crate::error::ApiError;
 const MAX_CACHE_BYTES: usize = 12 << 20;
 
 /// The discrete values that one message has for one device and time.
+#[derive(Clone)]
 pub struct DiscreteReport {
     /// When the values were measured, in ms since the epoch.
     pub time_ms: i64,

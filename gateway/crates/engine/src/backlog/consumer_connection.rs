@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::BodyCache;
-use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats};
+use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats, Demand};
 use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
 use super::topic_log::{TopicEntry, TopicLog, count_lost, position};
@@ -61,6 +61,7 @@ impl ConsumerConnection {
                 cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
             ConnectedGroup {
                 group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
+                demand: Demand::Prompt,
                 pending_gaps: gaps.newest_first().collect(),
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
@@ -96,6 +97,13 @@ impl ConsumerConnection {
     #[must_use]
     pub fn unsubscribed(&self) -> &CancellationToken {
         &self.unsubscribed
+    }
+
+    /// Declares how soon the consumer needs new messages. It starts with [`Demand::Prompt`].
+    pub(crate) fn set_demand(&self, demand: Demand) {
+        if let Some((connected, ..)) = self.connected_state(&mut self.topic.log().consumers) {
+            connected.demand = demand;
+        }
     }
 
     /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result

@@ -11,6 +11,18 @@ use super::gap_messages::{self, Gaps};
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 
+/// How soon the readers of a topic need a new message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Demand {
+    /// Nobody is connected.
+    #[default]
+    Absent,
+    /// They collect messages anyway, or show them to a person. So a reading can wait for the next deferred commit.
+    Relaxed,
+    /// One of them passes each message on as it arrives.
+    Prompt,
+}
+
 /// Consumers by name.
 pub(super) type Consumers = FastHashMap<Box<str>, ConsumerState>;
 
@@ -44,6 +56,7 @@ pub(super) struct DeliveryStats {
 
 pub(super) struct ConnectedGroup {
     pub(super) group: ConsumerGroup,
+    pub(super) demand: Demand,
     pub(super) unsubscribed: CancellationToken,
     /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) group_changed: watch::Sender<()>,

@@ -59,6 +59,7 @@ pub use body_cache::BodyCache;
 use bytes::Bytes;
 pub use consumer_connection::AttachRequest;
 pub(crate) use consumer_connection::ConsumerConnection;
+pub use consumer_state::Demand;
 pub use gap_messages::message_id;
 pub(crate) use held_messages::HeldMetadata;
 pub use held_messages::HeldStatistics;

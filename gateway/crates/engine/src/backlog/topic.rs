@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tidegate_base::fast_hash::FastHashMap;
 use tokio::sync::watch;
 
+use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
@@ -168,10 +169,11 @@ impl Topic {
         log.consumers.len() - log.parked_count
     }
 
-    /// Whether a client or an output is attached to one of the consumers.
-    #[must_use]
-    pub(crate) fn has_connected_consumers(&self) -> bool {
-        self.log().consumers.values().any(|consumer| consumer.connected.is_some())
+    /// The highest demand among the attached clients and outputs.
+    pub(super) fn demand(&self) -> Demand {
+        let log = self.log();
+        let connected = log.consumers.values().filter_map(|consumer| consumer.connected.as_ref());
+        connected.map(|connected| connected.demand).max().unwrap_or_default()
     }
 
     /// Total size of the messages in the backlog.

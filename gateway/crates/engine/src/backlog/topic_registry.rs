@@ -9,6 +9,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 
 use super::backlog_clock::{BacklogClock, BacklogTimeCheckpoint, TimeSample};
+use super::consumer_state::Demand;
 use super::gap_messages::Gap;
 use super::held_messages::HoldingSubscription;
 use super::idle_topics::IdleTopics;
@@ -87,10 +88,13 @@ impl TopicRegistry {
         if topic.is_some() || !key.non_persistent { topic } else { self.idle().get(key) }
     }
 
-    /// Whether a connected consumer, an output or a watcher waits for the topic's new messages.
+    /// The highest demand among the topic's consumers, outputs and watchers.
     #[must_use]
-    pub(crate) fn has_live_readers(&self, key: &TopicKey) -> bool {
-        self.get(key).is_some_and(|topic| topic.has_connected_consumers()) || self.watchers().is_watched(key)
+    pub(crate) fn demand(&self, key: &TopicKey) -> Demand {
+        match self.get(key).map(|topic| topic.demand()).unwrap_or_default() {
+            Demand::Absent if self.watchers().is_watched(key) => Demand::Relaxed,
+            demand => demand,
+        }
     }
 
     /// Whether the topic exists, which means that it has a consumer.

@@ -23,7 +23,7 @@ use super::rendering::{MessageRenderer, test_frame};
 use super::status::PushStatus;
 use super::target_options::PushTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, Transport};
-use crate::backlog::{TopicKey, message_id};
+use crate::backlog::{Demand, TopicKey, message_id};
 
 /// What a user can change about a push consumer.
 pub struct PushSettings {
@@ -92,6 +92,12 @@ impl PushConsumer {
             Transport::Batched(transport, _) => transport.background_error(),
             Transport::Single(_) => None,
         }
+    }
+
+    /// Whether a slow response to a batch of this size delays nothing, because the next batch needs time to fill.
+    #[must_use]
+    pub fn can_wait_after(&self, messages: usize) -> bool {
+        self.options().is_some_and(|options| options.demand() == Demand::Relaxed && messages < options.max_messages())
     }
 
     /// The loop through inputs in which the consumer has recently skipped messages.

@@ -33,7 +33,7 @@ use super::transport::{
     BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, RefusalPolicy,
     Transport,
 };
-use crate::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
+use crate::backlog::{BodyCache, ConsumerConnection, Demand, TopicKey, message_id};
 use crate::writer::Writer;
 
 /// How long a request in flight may still take when the gateway stops, or when the consumer is edited or paused.
@@ -136,7 +136,7 @@ impl PushSender<'_> {
     /// Delivers until the gateway stops or the consumer is unsubscribed. Detaches from the consumer on return.
     pub(super) async fn run(mut self) -> PushExit {
         let unsubscribed = self.connection.unsubscribed().clone();
-        // When the messages that wait for a fuller batch were first seen.
+        // Since when messages may have waited for a fuller batch.
         let mut waiting_since = None;
         let mut state = DeliveryState::default();
         while !self.stopping.is_cancelled() {
@@ -154,6 +154,8 @@ impl PushSender<'_> {
                     () = sleep_until(batch_deadline.unwrap_or_else(Instant::now)), if batch_deadline.is_some() => Ok(()),
                 }
             } else {
+                // A slow response counts towards the delay of the messages that arrive meanwhile.
+                waiting_since = Some(Instant::now());
                 tokio::select! {
                     biased;
                     () = unsubscribed.cancelled() => Err(PushExit::Unsubscribed),
@@ -167,10 +169,17 @@ impl PushSender<'_> {
         PushExit::Stopping
     }
 
+    /// Returns the current options, and declares their demand to the topic. `None` while the consumer is paused.
+    fn apply_options(&self) -> Option<DeliveryOptions> {
+        let options = self.notifier.options();
+        self.connection.set_demand(options.as_ref().map_or(Demand::Absent, DeliveryOptions::demand));
+        options
+    }
+
     /// Claims the next messages. While a batch is incomplete, this claims none and returns when the batch is due.
     fn claim(&self, waiting_since: &mut Option<Instant>) -> (Vec<u64>, Option<Instant>) {
-        let Some(options) = self.notifier.options() else { return (Vec::new(), None) };
-        let Transport::Batched(_, BatchLimits { max_messages, max_bytes, max_delay }) = options.transport else {
+        let Some(options) = self.apply_options() else { return (Vec::new(), None) };
+        let Transport::Batched(_, BatchLimits { max_messages, max_bytes, max_delay, .. }) = options.transport else {
             return (self.connection.claim(options.max_messages(), MAX_IN_FLIGHT_BYTES), None);
         };
         let (count, bytes) = self.connection.unacknowledged(max_messages);
@@ -194,7 +203,7 @@ impl PushSender<'_> {
         state.size.end_search();
         state.refusals = RefusalCounter::default();
         loop {
-            let delay = match self.notifier.options() {
+            let delay = match self.apply_options() {
                 None => Duration::MAX,
                 Some(options) => tokio::select! {
                     delay = self.attempt(&options, &ids, state) => delay,

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::dead_letters::DeadLetters;
 use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
+use crate::backlog::Demand;
 
 /// The header that holds a [`NotificationPath`].
 pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";
@@ -138,6 +139,13 @@ impl DeliveryOptions {
         match &self.transport {
             Transport::Single(transport) => transport.window().min(self.max_in_flight),
             Transport::Batched(_, limits) => limits.max_messages,
+        }
+    }
+
+    pub(super) fn demand(&self) -> Demand {
+        match &self.transport {
+            Transport::Single(_) => Demand::Prompt,
+            Transport::Batched(_, limits) => limits.demand,
         }
     }
 
@@ -268,4 +276,5 @@ pub struct BatchLimits {
     pub(crate) max_bytes: usize,
     /// How long the first message waits for further ones.
     pub(crate) max_delay: Duration,
+    pub(crate) demand: Demand,
 }

@@ -5,6 +5,7 @@ use tidegate_store::ObjectRow;
 
 use super::tests::{TestWriter, change_with, insert_user, key, message};
 use super::*;
+use crate::backlog::Demand;
 
 type Outcome = oneshot::Receiver<Result<(), WriteError>>;
 
@@ -40,18 +41,18 @@ async fn deferred_change_is_committed_by_a_later_change_and_at_the_stop() {
 }
 
 #[tokio::test]
-async fn message_is_deferred_only_without_a_connected_consumer_or_a_watcher() {
+async fn message_is_deferred_unless_a_consumer_needs_it_promptly() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open(dir.path()).await;
     let topic = key("a");
     let change = || change_with(vec![message(&topic, 10)]);
     let connection = fixture.attach(&topic, "c").await.unwrap();
     expect_committed(defer(&fixture, change()).await).await;
-    drop(connection);
 
+    connection.set_demand(Demand::Relaxed);
     let watcher = fixture.topics.watchers().watch(topic.clone());
-    expect_committed(defer(&fixture, change()).await).await;
-    drop(watcher);
+    expect_deferred(&fixture, change()).await;
+    drop((connection, watcher));
 
     let outcome = expect_deferred(&fixture, change()).await;
     let connection = fixture.attach(&topic, "c").await.unwrap();
@@ -80,6 +81,7 @@ async fn deletion_covers_deferred_measurements() {
         created_ms: 0,
         body: r#""a":1"#.into(),
         series: 0,
+        typed: None,
     };
     let outcome = expect_deferred(&fixture, Change { measurements: vec![row], ..Change::default() }).await;
     fixture.writer.delete_rows(vec![Statement { sql: "DELETE FROM measurement", values: Vec::new() }]).await.unwrap();

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidegate_core::error::ApiError;
+use tidegate_core::value_preview::ValuePreview;
 use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::http::caller::Caller;
@@ -176,6 +177,7 @@ impl InputWorker {
             self.flush().await;
         }
         let next_batch_at = next_batch_at?;
+        self.uncommitted.preview().await;
         let next_commit_at = self.advance_commits();
         let next_retry_at = match &self.retry_pass {
             Some((_, continues_at)) => Some(*continues_at),
@@ -461,8 +463,16 @@ impl InputWorker {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         }
 
-        let results =
-            DecodedResults { batch, dispositions, objects, reports, missing_device, outcomes, inventory_revision };
+        let results = DecodedResults {
+            batch,
+            dispositions,
+            objects,
+            reports,
+            missing_device,
+            outcomes,
+            inventory_revision,
+            preview: ValuePreview::default(),
+        };
         self.uncommitted.add(results, states, &state_shares);
         Ok(last_seq)
     }

@@ -9,7 +9,10 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::discrete::cache::DiscreteReport;
-use tidegate_core::mixed_batch::{ParsedObject, has_waiting_observer};
+use tidegate_core::mixed_batch::{ParsedObject, observer_need};
+use tidegate_core::reported::ObserverNeed;
+use tidegate_core::value_preview::ValuePreview;
+use tidegate_engine::backlog::Demand;
 use tidegate_plugin::StatefulOutcome;
 
 use super::batch::{Batch, Disposition};
@@ -26,6 +29,7 @@ pub(crate) struct DecodedResults {
     pub(crate) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
     /// The revision of the inventory before the devices were looked up.
     pub(crate) inventory_revision: u64,
+    pub(crate) preview: ValuePreview,
 }
 
 impl DecodedResults {
@@ -74,11 +78,28 @@ impl DecodedResults {
             && self.devices().any(|device| !app.inventory.exists(tenant, device))
     }
 
-    /// Whether a connected consumer, output, watcher, rule or command may want the results. Filters are not run.
-    pub(crate) fn has_waiting_receiver(&self, app: &App, tenant: &Tenant) -> bool {
-        if self.devices().any(|device| app.current_values.feed().is_watched(tenant, device))
-            || has_waiting_observer(app, tenant, &self.objects, &self.reports)
-            || (!self.reports.is_empty() && app.subscription_index.wants_states(tenant))
+    /// What rules, commands, consumers and outputs need of the results now. Filters are not run.
+    pub(crate) fn need(&self, app: &App, tenant: &Tenant) -> ObserverNeed {
+        if self.has_waiting_reader(app, tenant) {
+            return ObserverNeed::Commit;
+        }
+        observer_need(app, tenant, &self.objects, &self.reports)
+    }
+
+    fn has_waiting_reader(&self, app: &App, tenant: &Tenant) -> bool {
+        let demand = |device: u64, (api, action): (Api, Action)| {
+            app.pipeline.demand_for(&Message {
+                tenant: tenant.clone(),
+                api: api.into(),
+                action,
+                source: itoa::Buffer::new().format(device).into(),
+                kind: None,
+                time: Box::default(),
+                body: Bytes::new(),
+            })
+        };
+        if app.subscription_index.wants_states(tenant)
+            && self.reports.iter().any(|(device, _)| demand(*device, (Api::States, Action::Create)) == Demand::Prompt)
         {
             return true;
         }
@@ -86,17 +107,9 @@ impl DecodedResults {
         let mut distinct =
             self.objects.iter().filter(|(device, object)| checked.insert((*device, std::mem::discriminant(object))));
         distinct.any(|(device, object)| {
-            notifications_of(object).iter().any(|&(api, action)| {
-                app.pipeline.has_waiting_receiver(&Message {
-                    tenant: tenant.clone(),
-                    api: api.into(),
-                    action,
-                    source: itoa::Buffer::new().format(*device).into(),
-                    kind: None,
-                    time: Box::default(),
-                    body: Bytes::new(),
-                })
-            })
+            // An alarm is urgent whoever reads it.
+            let threshold = if matches!(object, ParsedObject::Alarm(_)) { Demand::Relaxed } else { Demand::Prompt };
+            notifications_of(object).iter().any(|notification| demand(*device, *notification) >= threshold)
         })
     }
 }

@@ -12,6 +12,7 @@ use tidegate_store::WriteEffect;
 
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
+use super::uncommitted::ControlledValues;
 use crate::calendar::{Calendar, SiteSettings};
 use crate::spec::{Name, Rule, RuleSpec};
 
@@ -50,6 +51,8 @@ impl TenantRules {
     async fn replace(&self, after: Arc<RuleSet>, changed: &[Name]) -> Result<(), ApiError> {
         let before = self.committed();
         self.reserve(&before, &after, changed).await?;
+        // New rules start from the stored values, and are not shown the readings that the old rules have seen.
+        self.context.app.deferred_data.commit(self.tenant()).await;
         let mut steps = self.steps.lock().await;
         let result = self.commit_edit(&mut steps, &before, &after, changed).await;
         let committed = if result.is_ok() { after } else { before };
@@ -96,6 +99,7 @@ impl TenantRules {
             return Err(error);
         }
         live.unsaved = None;
+        steps.controlled = ControlledValues::default();
         live.edit(before, after, changed, &steps.outage).await?;
         // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
         let ended = changed.iter().filter(|name| !live.engine.has_rule(name));

@@ -39,6 +39,7 @@ mod state_store;
 mod status;
 pub(crate) mod store_outage;
 mod tenant;
+mod uncommitted;
 mod unstored;
 mod watched;
 

@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::reported::{Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
+use tidegate_core::reported::{ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 
@@ -40,16 +40,23 @@ impl Rules {
 }
 
 impl ValueObserver for Rules {
-    fn awaits(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> bool {
+    fn need(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> ObserverNeed {
         let watched = self.watched(tenant);
+        let mut is_used = false;
         for (device, values) in reported {
-            let watch = self.watch_of(watched.as_deref(), device);
-            let used = watch.and_then(|watch| values.extract(device, |name| watch.contains(name)));
-            if used.is_some() || self.context.commands.awaits(device) {
-                return true;
+            if self.context.commands.awaits(device) {
+                return ObserverNeed::Commit;
+            }
+            if !is_used && let Some(watch) = self.watch_of(watched.as_deref(), device) {
+                is_used = values.extract(device, |name| watch.contains(name)).is_some();
             }
         }
-        false
+        if !is_used {
+            return ObserverNeed::Nothing;
+        }
+        // An edited rule starts from the stored values. In a failing store, inputs show values in another way.
+        let is_edited = self.of_tenant(tenant).is_some_and(|rules| rules.published.read().edited.is_some());
+        if is_edited || self.context.app.writer.is_rejecting() { ObserverNeed::Commit } else { ObserverNeed::Preview }
     }
 
     fn observe(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> Vec<ValueReport> {

@@ -27,6 +27,7 @@ use super::context::RuleContext;
 use super::live::LiveRules;
 use super::rule_set::RuleSet;
 use super::store_outage::{StoreOutage, UnsavedWork};
+use super::uncommitted::{ControlledValues, UncommittedReports};
 use super::watched::WatchedValues;
 use crate::logic::Event;
 
@@ -86,6 +87,8 @@ pub(super) struct StepState {
     pub(super) live: Option<Box<LiveRules>>,
     chain: CommitChain,
     pub(super) outage: StoreOutage,
+    uncommitted: UncommittedReports,
+    pub(super) controlled: ControlledValues,
     /// Whether commands may have been sent that the committed states do not show.
     pub(super) has_unsaved_commands: bool,
     /// Ends once all steps so far have failed, or have been committed and their commands released.
@@ -179,6 +182,7 @@ impl TenantRules {
         }
         self.flush(steps).await?;
         steps.chain = CommitChain::default();
+        let uncommitted = steps.uncommitted.to_late_reports();
         let set = self.committed();
         let mut live =
             Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &set, &steps.outage).await?);
@@ -187,6 +191,7 @@ impl TenantRules {
         } else if !self.commits.has_succeeded.load(Ordering::Acquire) {
             live.review_start(self.context.app.previous_run);
         }
+        live.add_reports(uncommitted).await?;
         // A sensor may not repeat the reading that the failing store has refused.
         let failed_reports = mem::take(&mut *self.commits.failed_reports.lock());
         if self.context.app.writer.is_rejecting() {
@@ -277,11 +282,33 @@ impl TenantRules {
         if live.unsaved.is_some() {
             steps.outage.record_handled(&reports);
         }
+        if request.change.defer_until.is_none() {
+            reports.iter().for_each(|report| steps.controlled.forget(report.device));
+        } else if self.update_controlled(&mut steps, &reports) {
+            request.change.defer_until = None;
+        }
+        let deferred = request.change.defer_until.map(|_| Arc::new(reports.clone()));
         let mut reaction = self.finish_step(&mut steps, live, &self.committed(), Vec::new(), request, reports).await?;
         if request.change.link.is_some() {
             reaction.order_guard = Some(Box::new(steps));
+        } else if let Some(reports) = deferred {
+            steps.uncommitted.add(&reports);
+            reaction.uncommitted = Some(reports);
         }
         Ok(reaction)
+    }
+
+    /// Returns whether one of the [`ControlledValues`] has changed.
+    fn update_controlled(&self, steps: &mut StepState, reports: &[ValueReport]) -> bool {
+        let watched = self.published.read().watched.clone();
+        let mut has_changed = false;
+        for report in reports {
+            let watch = watched.of_device(&self.context.app.inventory, report.device);
+            for reading in report.readings.iter().filter(|reading| watch.is_controlled(&reading.name)) {
+                has_changed |= steps.controlled.update(report.device, reading);
+            }
+        }
+        has_changed
     }
 
     /// Runs timers and notifications until the gateway stops or the tenant is removed.

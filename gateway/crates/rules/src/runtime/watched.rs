@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::discrete::ONLINE;
 use tidegate_core::fields::parse_id_address;
 
 use crate::spec::{Name, Rule, ValueRef, Write};
@@ -26,8 +27,8 @@ pub(super) struct WatchedNames {
     pub(super) names: HashSet<Name, foldhash::fast::RandomState>,
     /// The names of which a rule keeps a daily total. Nothing else uses units.
     with_total: HashSet<Name, foldhash::fast::RandomState>,
-    /// Whether a rule sets one of its values. Any report then shows that the device is back.
-    is_target: bool,
+    /// The names that a rule sets. If there is one, any report shows that the device is back.
+    targets: HashSet<Name, foldhash::fast::RandomState>,
 }
 
 /// What rules use of one device, under all its addresses.
@@ -46,7 +47,7 @@ impl WatchedValues {
             }
             for (_, write) in rule.writes() {
                 if let Write::Set(target, _) = write {
-                    watched.entry(target).is_target = true;
+                    watched.entry(target).targets.insert(target.value.clone());
                 }
             }
         }
@@ -85,6 +86,11 @@ impl DeviceWatch<'_> {
     }
 
     pub(super) fn is_target(&self) -> bool {
-        self.0.iter().any(|watched| watched.is_target)
+        self.0.iter().any(|watched| !watched.targets.is_empty())
+    }
+
+    /// Whether the commands of rules depend on this value.
+    pub(super) fn is_controlled(&self, name: &str) -> bool {
+        (name == ONLINE && self.is_target()) || self.0.iter().any(|watched| watched.targets.contains(name))
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::{NamedDiscreteValues, StoredReadings, is_historical};
+use tidegate_base::typed_measurement::TypedMeasurement;
 
 use crate::ObjectRow;
 
@@ -32,6 +33,8 @@ pub struct FeedEntry {
 pub enum FeedValues {
     /// See [`ObjectRow::body`].
     Measurement(Bytes),
+    /// See [`ObjectRow::typed`].
+    Typed(Arc<TypedMeasurement>),
     /// On/off and text values.
     Discrete(NamedDiscreteValues),
 }
@@ -68,12 +71,6 @@ impl ValueFeed {
         ValueWatcher { feed: self.clone(), queue }
     }
 
-    /// Whether a watcher gets the values of this source.
-    #[must_use]
-    pub fn is_watched(&self, tenant: &Tenant, source: u64) -> bool {
-        self.0.read().iter().any(|queue| queue.matches(tenant, source))
-    }
-
     /// Passes entries to their watchers. The iterator runs once for each watcher.
     pub fn offer<'a>(&self, entries: &(impl Iterator<Item = (&'a Tenant, FeedEntry)> + Clone)) {
         for queue in self.0.read().iter() {
@@ -88,7 +85,7 @@ impl ValueFeed {
 
     pub(crate) fn offer_measurements(&self, rows: &[ObjectRow]) {
         self.offer(&rows.iter().filter(|row| row.has_live_values()).map(|row| {
-            let values = FeedValues::Measurement(row.body.clone());
+            let values = row.typed.clone().map_or_else(|| FeedValues::Measurement(row.body.clone()), FeedValues::Typed);
             (&row.tenant, FeedEntry { source: row.source, time_ms: row.time_ms, values })
         }));
     }
@@ -112,6 +109,7 @@ impl FeedEntry {
     pub fn readings(&self) -> StoredReadings<'_> {
         match &self.values {
             FeedValues::Measurement(fields) => StoredReadings::Measurement(fields),
+            FeedValues::Typed(measurement) => StoredReadings::Typed(measurement),
             FeedValues::Discrete(values) => StoredReadings::Discrete(values),
         }
     }
@@ -119,6 +117,7 @@ impl FeedEntry {
     fn bytes(&self) -> usize {
         match &self.values {
             FeedValues::Measurement(body) => ENTRY_BYTES + body.len(),
+            FeedValues::Typed(measurement) => ENTRY_BYTES + measurement.bytes(),
             FeedValues::Discrete(values) => {
                 let text_bytes: usize = values.iter().map(|(name, value)| name.len() + value.text_bytes()).sum();
                 ENTRY_BYTES + size_of_val(&**values) + text_bytes

@@ -5,7 +5,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::backlog::Demand;
 use crate::output::transport::BatchLimits;
+use crate::writer::DEFERRED_INTERVAL;
 
 /// The default `consumer.window`, which limits a consumer's messages in flight.
 const MAX_BATCH_MESSAGES: usize = 1_000;
@@ -34,10 +36,14 @@ pub(super) struct BatchFields {
 
 impl BatchFields {
     pub(super) fn limits(&self, default_delay: Duration) -> BatchLimits {
+        let own_delay = self.max_delay_ms.map(Duration::from_millis);
+        // A user who has asked for less delay than a deferred commit adds is in a hurry.
+        let is_prompt = own_delay.is_some_and(|delay| delay < DEFERRED_INTERVAL) || self.max_messages == Some(1);
         BatchLimits {
             max_messages: self.max_messages.unwrap_or(MAX_BATCH_MESSAGES),
             max_bytes: self.max_bytes.unwrap_or(DEFAULT_BATCH_BYTES),
-            max_delay: self.max_delay_ms.map_or(default_delay, Duration::from_millis),
+            max_delay: own_delay.unwrap_or(default_delay),
+            demand: if is_prompt { Demand::Prompt } else { Demand::Relaxed },
         }
     }
 }
