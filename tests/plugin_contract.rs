@@ -70,6 +70,25 @@ async fn plugins_built_for_contract_1_2_0_still_run() {
     publish(&mut connect(&gateway, "bridge").await, "senml/pump1", pack.to_string()).await;
     let stored = wait_for_measurements(&gateway, "pump1", 1).await;
     assert_eq!(stored[0]["temp"]["temp"]["value"].as_f64(), Some(61.5), "{stored:?}");
+    compare_with_typed_readings(&gateway).await;
+}
+
+/// The old `senml` writes JSON, and the built-in one passes typed readings. Consumers must not see a difference.
+async fn compare_with_typed_readings(gateway: &Gateway) {
+    create_input(gateway, "typed", &input("typed/+", "senml")).await;
+    gateway.subscribe(&tenant_subscription("All", &["measurements"])).await;
+    let mut consumer = gateway.consumer("All", "reader").await;
+    let mut client = connect(gateway, "bridge").await;
+    let pack = r#"[{"bn":"pump1:","n":"z","u":"°\"\b","v":1.50},{"n":"id","v":-2E3},
+        {"n":"z","vb":true},{"n":"a","u":"","v":0}]"#;
+    let mut bodies = Vec::new();
+    for topic in ["senml/pump1", "typed/pump1"] {
+        publish(&mut client, topic, pack).await;
+        let frame = consumer.receive().await;
+        let (_, after_id) = frame.body.split_once(r#""source""#).unwrap();
+        bodies.push(after_id.replace(frame.json()["time"].as_str().unwrap(), ""));
+    }
+    assert_eq!(bodies[0], bodies[1]);
 }
 
 #[tokio::test]

@@ -8,6 +8,12 @@ import { joinKey } from "./selectors.js";
 import { Measurement, numberName } from "./series.js";
 
 const FIELDS = ["device", "values", "units", "time", "type", "idType"];
+/** With more names than this, all are forgotten. */
+const MAX_KNOWN_NAMES = 1000;
+const MAX_KNOWN_NAME_LENGTH = 80;
+
+/** @type {Map<string, [string, string]>} The results of `splitName`, whose regular expression is slow. */
+const knownNames = new Map();
 
 /**
  * @param {any} result
@@ -40,20 +46,24 @@ export function readPlainResult(result, index, arrival, trustsTime) {
   const measurement = new Measurement();
   /** @type {import("./discrete.js").DiscreteValue[]} */
   const discrete = [];
-  for (const name of Object.keys(values)) {
+  const names = Object.keys(values);
+  // Iterators and spread arguments are slow in QuickJS.
+  for (let i = 0; i < names.length; i++) {
+    const name = names[i];
     const value = values[name];
     if (typeof value === "boolean" || typeof value === "string") {
       discrete.push([name, value]);
     } else if (Number.isFinite(value) || typeof value === "bigint") {
       const unit = Object.hasOwn(units, name) ? units[name] : undefined;
-      measurement.add(...splitName(name), value, unit ? readText(unit, `${path}.units.${name}`) : undefined);
+      const parts = splitName(name);
+      measurement.add(parts[0], parts[1], value, unit ? readText(unit, `${path}.units.${name}`) : undefined);
     } else if (value === null || typeof value === "number") {
       discrete.push([numberName(...splitName(name)), null]);
     } else if (value !== undefined) {
       throw invalidArgument(`${path}.values.${name}`, "a number, a boolean, a string or null", value);
     }
   }
-  reportDiscrete(device, idType, time, discrete);
+  if (discrete.length > 0) reportDiscrete(device, idType, time, discrete);
   if (measurement.size === 0) return undefined;
   return ["measurements", device, idType, measurement.toJson(type, new EngineDate(time).toISOString())];
 }
@@ -87,7 +97,13 @@ function readTime(written, path, arrival, trustsTime) {
  * @returns {[string, string]}
  */
 function splitName(name) {
+  const known = knownNames.get(name);
+  if (known !== undefined) return known;
   const dot = name.indexOf(".");
   const fragment = joinKey("", dot < 0 ? name : name.slice(0, dot));
-  return [fragment, dot < 0 ? fragment : joinKey("", name.slice(dot + 1))];
+  /** @type {[string, string]} */
+  const parts = [fragment, dot < 0 ? fragment : joinKey("", name.slice(dot + 1))];
+  if (knownNames.size === MAX_KNOWN_NAMES) knownNames.clear();
+  if (name.length <= MAX_KNOWN_NAME_LENGTH) knownNames.set(name, parts);
+  return parts;
 }

@@ -266,8 +266,10 @@ function nameOfTopic(topic) {
 
 /** The series of one measurement. */
 export class Measurement {
-  /** @type {Map<string, Map<string, string>>} The JSON text of each series, by fragment and name. */
+  /** @type {Map<string, string>} The JSON text of each fragment's series. */
   #fragments = new Map();
+  /** @type {Set<string>} Each fragment and series, separated by a quote, which no name contains. */
+  #names = new Set();
   size = 0;
   firstName = "";
 
@@ -283,11 +285,12 @@ export class Measurement {
     this.firstName ||= selector(fragment, name);
     if (RESERVED_FRAGMENTS.has(fragment)) fragment += "_";
     if (name === "value") name += "_";
-    const series = this.#fragments.get(fragment) ?? new Map();
     let unique = name;
-    for (let suffix = 2; series.has(unique); suffix++) unique = `${name}_${suffix}`;
-    series.set(unique, `"${unique}":{"value":${value}${unit === undefined ? "" : `,"unit":${JSON.stringify(unit)}`}}`);
-    this.#fragments.set(fragment, series);
+    for (let suffix = 2; this.#names.has(`${fragment}"${unique}`); suffix++) unique = `${name}_${suffix}`;
+    this.#names.add(`${fragment}"${unique}`);
+    const series = `"${unique}":{"value":${value}${unit === undefined ? "" : `,"unit":${JSON.stringify(unit)}`}}`;
+    const earlier = this.#fragments.get(fragment);
+    this.#fragments.set(fragment, earlier === undefined ? series : `${earlier},${series}`);
   }
 
   /**
@@ -296,7 +299,10 @@ export class Measurement {
    * @param {string} time
    */
   toJson(type, time) {
-    const fragments = Array.from(this.#fragments, ([name, series]) => `"${name}":{${[...series.values()].join()}}`);
-    return `{"type":${JSON.stringify(type)},"time":"${time}",${fragments.join()}}`;
+    let fragments = "";
+    this.#fragments.forEach((series, name) => {
+      fragments += `,"${name}":{${series}}`;
+    });
+    return `{"type":${JSON.stringify(type)},"time":"${time}"${fragments}}`;
   }
 }

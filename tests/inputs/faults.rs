@@ -168,7 +168,20 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
         let (result, ()) = tokio::join!(try_decode(&gateway, "hostile", "hostile/a", payload), assert_others_work());
         assert_fault(result, reason);
     }
+    for (payload, reason) in [
+        ("add 1001 0 0", "1001 results, above the limit"),
+        ("add 1 24000 500", "plugins.output_bytes"),
+        ("add 1 8 2", "the span 1..2 is not a part of the text"),
+        ("add 1 9 4", "eight offsets"),
+        ("add 1 8 504", "the span 1..504 is not a part of the text"),
+        ("add 1 16 4", "1.1: occurs twice"),
+        ("add 2 8 4", "no object with an empty body"),
+        ("add 0 8 4", "an object that the API refuses"),
+    ] {
+        assert_fault(try_decode(&gateway, "hostile", "hostile/a", payload).await, reason);
+    }
     assert_eq!(find_device(&gateway, "hostile").await, None);
+    try_decode(&gateway, "hostile", "hostile/a", "add 1 8 4").await.unwrap();
     try_decode(&gateway, "hostile", "hostile/a", "harmless").await.unwrap();
     assert_eq!(version().await.get("quarantine"), None);
 
@@ -183,7 +196,7 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
     publish(&mut connect(&gateway, "late").await, "hostile/b", "harmless").await;
     assert_others_work().await;
     let status = input_status(&gateway, "hostile").await;
-    assert_eq!((&status["decoded"], measurements_of(&gateway, "hostile").await.len()), (&json!(1), 1), "{status}");
+    assert_eq!((&status["decoded"], measurements_of(&gateway, "hostile").await.len()), (&json!(2), 2), "{status}");
 
     gateway.call("POST", &format!("{PATH}/hostile/release")).await.expect(200);
     assert_eq!(wait_for_measurements(&gateway, "hostile", 2).await.len(), 2);

@@ -77,7 +77,7 @@ fn report(device: &str, values: &DeviceValues) {
 }
 
 fn to_decoded(readings::Object { api, device, body }: readings::Object) -> DecodedObject {
-    DecodedObject { api: api.to_owned(), external_id: device, external_id_type: None, body }
+    DecodedObject { api: api.to_owned(), external_id: device, external_id_type: None, body: body.submit() }
 }
 
 impl encoding::Guest for Component {

@@ -1,5 +1,6 @@
 //! A decoder that misbehaves as its payload says: `loop`, `trap`, `memory`, `many` (2,000 objects) or `state` (100 KiB
-//! of state). Any other payload gives one valid measurement for the device `hostile`.
+//! of state). `add COUNT OFFSETS END` adds typed measurements, whose units end at that byte, and returns one object
+//! for them. Any other payload gives one valid measurement for the device `hostile`.
 
 #[cfg(target_arch = "wasm32")]
 mod component {
@@ -7,6 +8,7 @@ mod component {
     use std::hint::black_box;
 
     use exports::tidegate::plugin::decoding::{Decoded, DecodedObject, Guest, Interest, RawMessage};
+    use tidegate::plugin::measurements;
 
     wit_bindgen::generate!({ path: "../../wit", world: "decoder" });
 
@@ -34,8 +36,22 @@ mod component {
                 },
                 b"many" => Ok(Decoded { objects: vec![measurement; 2000], state }),
                 b"state" => Ok(Decoded { objects: vec![measurement], state: vec![1; 100 << 10] }),
+                [b'a', b'd', b'd', b' ', arguments @ ..] => {
+                    add_measurements(&String::from_utf8_lossy(arguments));
+                    Ok(Decoded { objects: vec![DecodedObject { body: String::new(), ..measurement }], state })
+                }
                 _ => Ok(Decoded { objects: vec![measurement], state }),
             }
+        }
+    }
+
+    fn add_measurements(arguments: &str) {
+        let numbers: Vec<u32> = arguments.split(' ').flat_map(str::parse).collect();
+        let [count, offsets, end] = numbers[..] else { panic!("expected three numbers") };
+        let spans: Vec<u32> = [0, 1, 0, 1, 0, 1, 1, end].into_iter().cycle().take(offsets as usize).collect();
+        let text = format!("1°{}", "C".repeat(500));
+        for _ in 0..count {
+            measurements::add("hostile", None, &text, &spans);
         }
     }
 

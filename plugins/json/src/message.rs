@@ -245,9 +245,7 @@ impl<'a> MessageState<'a> {
             self.message.host.report_values(&device, target.id_type.as_deref(), time, discrete);
         }
         for (name, text) in events {
-            let event = event(device.clone(), &name, time, &text);
-            self.budget.count_object(device.len() + event.body.len())?;
-            self.objects.push(event);
+            self.objects.push(event(device.clone(), &name, time, &text, &mut self.budget)?);
         }
         if measurement.is_empty() {
             return Ok(());

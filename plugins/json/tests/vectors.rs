@@ -25,7 +25,8 @@ fn vectors() {
 
 #[test]
 fn numbers_keep_their_digits_and_fragments_are_not_repeated() {
-    let body = &decode("{}", r#"{"a":{"x":1.50},"b":12345678901234567890123,"a":{"y":1E+2}}"#).unwrap()[0].body;
+    let body =
+        &decode("{}", r#"{"a":{"x":1.50},"b":12345678901234567890123,"a":{"y":1E+2}}"#).unwrap()[0].body.to_json();
     let expected = r#""a":{"x":{"value":1.50},"y":{"value":1E+2}},"b":{"b":{"value":12345678901234567890123}}}"#;
     assert_eq!(*body, format!(r#"{{"type":"telemetry",{expected}"#));
 }
@@ -95,7 +96,8 @@ fn nulls_are_limited_and_displace_no_text() {
 fn byte_that_is_not_utf8_costs_no_value() {
     let host = RecordingHost::default();
     let message = vectors::raw_message(b"{\"t\":\"21.5 \xb0C\",\"unit\":\"\xb0C\",\"\xb5\":1}", &host);
-    let body = &Json::parse(r#"{"numbersWithUnits":true}"#).unwrap().decode(&message).unwrap().objects[0].body;
+    let body =
+        &Json::parse(r#"{"numbersWithUnits":true}"#).unwrap().decode(&message).unwrap().objects[0].body.to_json();
     assert_eq!(body, r#"{"type":"telemetry","t":{"t":{"value":21.5,"unit":"°C"}},"µ":{"µ":{"value":1}}}"#);
 }
 
@@ -125,7 +127,7 @@ fn decode_time(settings: &Value, text: &Value, arrival: i64) -> Result<(String, 
     let payload = json!({"ts": text, "t": 1}).to_string();
     let message = RawMessage { time: arrival, ..vectors::raw_message(payload.as_bytes(), &host) };
     let objects = Json::parse(&settings.to_string()).unwrap().decode(&message)?.objects;
-    let body: Value = serde_json::from_str(&objects[0].body).unwrap();
+    let body: Value = serde_json::from_str(&objects[0].body.to_json()).unwrap();
     Ok((body["time"].as_str().unwrap().to_owned(), !host.notices.take().is_empty()))
 }
 
@@ -178,7 +180,7 @@ fn no_small_change_of_a_message_panics() {
                 let host = RecordingHost::default();
                 let message = RawMessage { topic: "tele/a/SENSOR", ..vectors::raw_message(&changed, &host) };
                 for object in decoder.decode(&message).unwrap_or_default().objects {
-                    serde_json::from_str::<Value>(&object.body).unwrap();
+                    serde_json::from_str::<Value>(&object.body.to_json()).unwrap();
                 }
             }
         }

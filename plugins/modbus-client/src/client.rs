@@ -75,6 +75,10 @@ impl Client {
         self.delay_until(now + self.options.connect_delay_ms.max(self.frame_gap_ms()));
     }
 
+    pub(crate) fn is_rtu(&self) -> bool {
+        matches!(self.framer, Framer::Rtu(_))
+    }
+
     pub(crate) fn close(&mut self, now: u64) {
         self.retry = None;
         if let Some(attempt) = self.in_flight.take() {
@@ -179,7 +183,7 @@ impl Client {
 
     fn abandon(&mut self, attempt: Attempt, now: u64) {
         self.pause(now);
-        if matches!(self.framer, Framer::Rtu(_)) {
+        if self.is_rtu() {
             self.delay_until(now + self.options.timeout_ms);
             self.unanswered.push(attempt);
         }

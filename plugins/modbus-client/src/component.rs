@@ -4,6 +4,8 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::marker::PhantomData;
 
+use readings::body::TypedMeasurement;
+
 use crate::driver::Driver;
 use crate::profile::Profile;
 use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
@@ -52,11 +54,11 @@ impl<P: Profile + 'static> decoding::Guest for Component<P> {
         for (subject, text) in &output.notices {
             notices::report(subject, text);
         }
-        let to_object = |body| DecodedObject {
+        let to_object = |measurement: TypedMeasurement| DecodedObject {
             api: "measurements".to_owned(),
             external_id: device.clone(),
             external_id_type: None,
-            body,
+            body: measurement.submit(),
         };
         Ok(Decoded { objects: output.measurements.into_iter().map(to_object).collect(), state })
     }

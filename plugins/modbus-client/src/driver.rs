@@ -102,7 +102,7 @@ impl<P: Profile> Driver<P> {
             Event::Opened(link) => {
                 self.is_open = true;
                 self.client.open(link, now);
-                self.polls.open(now);
+                self.polls.open(now, self.client.is_rtu());
             }
             Event::Received(bytes) => {
                 // Bytes are delivered before a due timer, so endless noise could hold off the timeout.

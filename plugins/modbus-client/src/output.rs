@@ -5,44 +5,33 @@
 
 use std::fmt::{Display, Write};
 
+use readings::body::TypedMeasurement;
 use readings::measurement::MAX_SERIES;
-use readings::text::push_string;
 
 use crate::wit::{
     AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind, ValueClass, ValueFacts,
     ValueTraits,
 };
 
-const EMPTY_MEASUREMENT: &str = r#"{"type":"telemetry"}"#;
-
-/// A value's name, and the JSON that surrounds its number.
+/// A value's name and unit.
 #[derive(Debug, Clone)]
 pub struct Series {
     name: String,
-    prefix: String,
-    suffix: String,
+    unit: Option<String>,
 }
 
 impl Series {
     /// The name must be unique in its device, and valid for a fragment and a series.
     pub fn new(name: &str, unit: Option<&str>) -> Self {
-        let mut key = String::new();
-        push_string(name, &mut key);
-        let mut suffix = String::new();
-        if let Some(unit) = unit {
-            suffix.push_str(r#","unit":"#);
-            push_string(unit, &mut suffix);
-        }
-        suffix.push_str("}}");
-        Self { name: name.to_owned(), prefix: [",", &key, ":{", &key, r#":{"value":"#].concat(), suffix }
+        Self { name: name.to_owned(), unit: unit.map(str::to_owned) }
     }
 }
 
 /// What a poll says about its device.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// The JSON bodies.
-    pub measurements: Vec<String>,
+    /// The numbers.
+    pub measurements: Vec<TypedMeasurement>,
     /// The on/off and text values.
     pub discrete: Vec<NamedValue>,
     /// The names of the values that the device does not have at present.
@@ -64,16 +53,13 @@ impl Output {
     /// Adds a number, which must display as a JSON number.
     pub fn number(&mut self, series: &Series, number: impl Display) {
         if self.series_count.is_multiple_of(MAX_SERIES) {
-            self.measurements.push(EMPTY_MEASUREMENT.to_owned());
+            self.measurements.push(TypedMeasurement::telemetry(None));
         }
         self.series_count += 1;
-        let body = self.measurements.last_mut().expect("invariant: the first series starts a measurement");
-        // The series goes before the closing brace.
-        body.pop();
-        body.push_str(&series.prefix);
-        write!(body, "{number}").expect("invariant: writing to a string cannot fail");
-        body.push_str(&series.suffix);
-        body.push('}');
+        let measurement = self.measurements.last_mut().expect("invariant: the first series starts a measurement");
+        measurement.push(&series.name, series.unit.as_deref(), |text| {
+            write!(text, "{number}").expect("invariant: writing to a string cannot fail");
+        });
     }
 
     /// Adds an on/off value. It also becomes the number 1 or 0, because outputs get only measurements.

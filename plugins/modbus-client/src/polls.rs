@@ -2,6 +2,9 @@
 //!
 //! A poll that is overdue is skipped, not queued. A dead unit is polled with a backoff, and all dead units together
 //! take at most half of the bus's time from the others.
+//!
+//! Polls fall on whole seconds, which all drivers share, because the gateway needs much less CPU time for polls that are
+//! due together. RTU polls do not, because those of two inputs would collide on the bus behind a transparent converter.
 
 use std::mem;
 
@@ -20,6 +23,8 @@ const MAX_UNREACHABLE_MESSAGES: usize = 64;
 const UNREACHABLE: &str = "no answer yet, since the equipment could not be reached";
 const MAX_BACKOFF_MS: u64 = 30_000;
 const MAX_PROBLEMS: usize = 32;
+/// Polls fall on multiples of the first of these that divides their interval.
+const GRIDS_MS: [u64; 6] = [1_000, 500, 250, 200, 100, 50];
 
 #[derive(Debug)]
 struct TargetState {
@@ -46,6 +51,7 @@ struct ActivePoll {
 pub(crate) struct Polls {
     states: Vec<TargetState>,
     timeout_ms: u64,
+    is_rtu: bool,
     active: Option<ActivePoll>,
     /// The next request of the active poll.
     prepared: Option<Request>,
@@ -60,6 +66,7 @@ impl Polls {
         Self {
             states: targets.into_iter().map(TargetState::new).collect(),
             timeout_ms,
+            is_rtu: false,
             active: None,
             prepared: None,
             dead_units_wait_until: 0,
@@ -70,9 +77,15 @@ impl Polls {
 
     /// Polls all units at once after an outage, and otherwise only one that has just lost a request. Units keep their
     /// order, so that one that breaks the connection does not starve those after it.
-    pub(crate) fn open(&mut self, now: u64) {
+    pub(crate) fn open(&mut self, now: u64, is_rtu: bool) {
+        self.is_rtu = is_rtu;
+        let is_first = self.states.iter().all(|state| state.due_at == 0);
         let was_unreachable = mem::take(&mut self.was_unreachable);
         for state in &mut self.states {
+            if is_first {
+                // The clock has started on a shared second, before this instance.
+                state.due_at = now;
+            }
             if was_unreachable || (state.is_answering && state.backoff_ms > 0) {
                 state.due_at = state.due_at.min(now);
             }
@@ -125,9 +138,7 @@ impl Polls {
         while self.active.is_none() {
             let (_, target) = self.next_due().filter(|(due_at, _)| *due_at <= now)?;
             let state = &mut self.states[target];
-            // Counting from the planned time avoids drift, unless that would put two polls close together.
-            let is_on_time = now - state.due_at <= state.target.interval_ms / 2;
-            state.due_at = state.target.interval_ms + if is_on_time { state.due_at } else { now };
+            state.schedule_next(now, self.is_rtu);
             if let Some(span) = profile.next_read(target, &[]) {
                 self.prepared = Some(Request::read(state.target.unit, span));
                 self.active = Some(ActivePoll { target, started_at: now, done: Vec::new() });
@@ -241,6 +252,17 @@ impl TargetState {
             history: ReadHistory::default(),
             backoff_ms: 0,
             problems: Vec::new(),
+        }
+    }
+
+    fn schedule_next(&mut self, now: u64, is_rtu: bool) {
+        let interval_ms = self.target.interval_ms;
+        // Counting from the planned time avoids drift, unless that would put two polls close together.
+        let is_on_time = now - self.due_at <= interval_ms / 2;
+        self.due_at = interval_ms + if is_on_time { self.due_at } else { now };
+        if !is_rtu && let Some(grid_ms) = GRIDS_MS.into_iter().find(|grid_ms| interval_ms.is_multiple_of(*grid_ms)) {
+            let earliest = (self.due_at - grid_ms / 2).max(now + interval_ms / 2);
+            self.due_at = earliest.next_multiple_of(grid_ms);
         }
     }
 

@@ -202,7 +202,7 @@ impl<P: Profile> Bench<P> {
         let (device, output) = self.decoder.decode(&message.payload, state).expect("the driver's own message");
         let mut values = Map::new();
         for body in &output.measurements {
-            let fragments: Map<String, Value> = serde_json::from_str(body).expect("JSON");
+            let fragments: Map<String, Value> = serde_json::from_str(&body.to_json()).expect("JSON");
             let series = fragments.iter().filter(|(name, _)| *name != "type");
             values.extend(series.map(|(name, fragment)| (name.clone(), fragment[name]["value"].clone())));
         }

@@ -4,6 +4,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use readings::body::TypedMeasurement;
+
 use crate::driver::Driver;
 use crate::host::Host;
 use crate::values::message::decode;
@@ -45,11 +47,11 @@ impl decoding::Guest for Component {
             control::add_traits(&decoded.traits);
             commands::declare(device, None, Some(settables), "");
         }
-        let to_object = |body| DecodedObject {
+        let to_object = |measurement: TypedMeasurement| DecodedObject {
             api: "measurements".to_owned(),
             external_id: device.clone(),
             external_id_type: None,
-            body,
+            body: measurement.submit(),
         };
         Ok(Decoded { objects: decoded.measurements.into_iter().map(to_object).collect(), state })
     }

@@ -52,7 +52,7 @@ impl decoding::Guest for Component {
             api: object.api.to_owned(),
             external_id: object.device,
             external_id_type: None,
-            body: object.body,
+            body: object.body.submit(),
         });
         Ok(Decoded { objects: object.into_iter().collect(), state })
     }

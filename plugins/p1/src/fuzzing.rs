@@ -27,7 +27,7 @@ pub fn fuzz(data: &[u8]) {
     for (topic, payload) in messages {
         let decoded = decode(&settings, topic, &payload, &mut state).expect("invariant: queued messages decode");
         if let Some(measurement) = decoded.measurement {
-            serde_json::from_str::<serde_json::Value>(&measurement.body).expect("invariant: bodies are JSON");
+            serde_json::from_str::<serde_json::Value>(&measurement.body.to_json()).expect("invariant: bodies are JSON");
         }
     }
 }

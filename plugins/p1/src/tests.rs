@@ -45,7 +45,7 @@ impl Meter {
             self.notices.extend(decoded.notices.into_iter().map(|(_, text)| text));
             let Some(measurement) = decoded.measurement else { continue };
             assert_eq!(decoded.is_online, Some(true));
-            let body: Value = serde_json::from_str(&measurement.body).unwrap();
+            let body: Value = serde_json::from_str(&measurement.body.to_json()).unwrap();
             for name in body.as_object().unwrap().keys().filter(|name| *name != "type") {
                 let series = &body[name][name];
                 values[name] = format!("{} {}", series["value"], series["unit"].as_str().unwrap_or("")).trim().into();

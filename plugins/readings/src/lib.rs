@@ -3,6 +3,7 @@
 //! Everything here bounds its work and memory, because a trap or a timeout would quarantine a built-in plugin for the
 //! whole tenant, while an error affects only one message.
 
+pub mod body;
 pub mod crc;
 pub mod discrete;
 pub mod document;
@@ -41,8 +42,8 @@ pub struct Object {
     pub api: &'static str,
     /// The external id of the device.
     pub device: String,
-    /// The JSON body for the REST API.
-    pub body: String,
+    /// Typed for a measurement.
+    pub body: body::Body,
 }
 
 /// Exports the interface `decoding` of a world. `$parse` creates a `$decoder`, which needs the methods `expectations`
@@ -127,7 +128,7 @@ macro_rules! export_decoder {
                         api: api.to_owned(),
                         external_id: device,
                         external_id_type: decoder.target().id_type.clone(),
-                        body,
+                        body: body.submit(),
                     };
                     let objects = $decode(decoder, &message)?.into_iter().map(convert).collect();
                     Ok(Decoded { objects, state: Vec::new() })

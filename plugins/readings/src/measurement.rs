@@ -1,10 +1,10 @@
 //! Builds measurements that the gateway's API accepts, whatever names a payload uses.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
+use crate::Object;
+use crate::body::{Body, Reading, Span, TypedMeasurement, start_json};
 use crate::text::push_string;
-use crate::{Object, time};
 
 /// The API allows 1,000 fields, including those that are not fragments.
 pub const MAX_SERIES: usize = 990;
@@ -16,6 +16,8 @@ pub const MAX_OBJECTS: usize = 1000;
 pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
 /// The API allows 256 characters, and a name may still get a suffix.
 pub const MAX_NAME_BYTES: usize = 250;
+/// Roughly what JSON adds to the names and the number of a series.
+const SERIES_PUNCTUATION_BYTES: usize = 18;
 
 /// Top-level fields that the API interprets or ignores.
 pub const RESERVED_FRAGMENTS: [&str; 7] = ["id", "self", "source", "type", "time", "creationTime", "lastUpdated"];
@@ -116,13 +118,10 @@ impl Budget {
     }
 }
 
-/// Positions in [`Measurement::text`].
 #[derive(Debug)]
 struct Series {
-    fragment: Range<usize>,
-    name: Range<usize>,
-    /// The end of the JSON text that follows the name.
-    end: usize,
+    /// Positions in [`Measurement::text`].
+    reading: Reading,
     /// The highest suffix that was tried for a duplicate of this series.
     last_suffix: usize,
 }
@@ -152,7 +151,7 @@ impl Measurement {
     }
 
     fn names(&self, series: &Series) -> (&str, &str) {
-        (&self.text[series.fragment.clone()], &self.text[series.name.clone()])
+        (series.reading.fragment.of(&self.text), series.reading.series.of(&self.text))
     }
 
     /// Adds a series. The names must come from [`push_key`], and `number` must be a finite JSON number.
@@ -177,89 +176,71 @@ impl Measurement {
         let start = self.text.len();
         let fragment = self.push_name(fragment, RESERVED_FRAGMENTS.contains(&fragment));
         let mut name = self.push_name(name, name == RESERVED_SERIES);
-        let position = self.make_unique(&fragment, &mut name);
-        self.text.extend(["\":{\"value\":", number]);
-        if let Some(unit) = unit {
-            self.text.push_str(",\"unit\":");
-            push_string(unit, &mut self.text);
-        }
+        let position = self.make_unique(fragment, &mut name);
+        let number = Span::push(number, &mut self.text);
+        let unit = unit.map(|unit| Span::push(unit, &mut self.text));
         self.order.insert(position, self.series.len() as u16);
-        self.series.push(Series { fragment, name, end: self.text.len(), last_suffix: 1 });
-        budget.count_bytes(self.text.len() - start + 8)
+        self.series.push(Series { reading: Reading { fragment, series: name, number, unit }, last_suffix: 1 });
+        let punctuation = SERIES_PUNCTUATION_BYTES + unit.map_or(0, |_| r#","unit":"""#.len());
+        budget.count_bytes(self.text.len() - start + punctuation)
     }
 
-    fn push_name(&mut self, name: &str, is_reserved: bool) -> Range<usize> {
-        let start = self.text.len();
-        self.text.push_str(name);
+    fn push_name(&mut self, name: &str, is_reserved: bool) -> Span {
+        let mut span = Span::push(name, &mut self.text);
         if is_reserved {
             self.text.push('_');
+            span.end += 1;
         }
-        start..self.text.len()
+        span
     }
 
     /// Gives `name`, which is at the end of the text, a suffix if it is taken. Returns its position in `order`.
-    fn make_unique(&mut self, fragment: &Range<usize>, name: &mut Range<usize>) -> usize {
-        let first = match self.search(fragment, name) {
+    fn make_unique(&mut self, fragment: Span, name: &mut Span) -> usize {
+        let first = match self.search(fragment, *name) {
             Ok(position) => usize::from(self.order[position]),
             Err(position) => return position,
         };
-        let end = name.end;
+        let end = self.text.len();
         loop {
             self.series[first].last_suffix += 1;
             self.text.truncate(end);
             self.text.extend(["_", &self.series[first].last_suffix.to_string()]);
-            name.end = self.text.len();
-            if let Err(position) = self.search(fragment, name) {
+            name.end = self.text.len() as u32;
+            if let Err(position) = self.search(fragment, *name) {
                 return position;
             }
         }
     }
 
-    fn search(&self, fragment: &Range<usize>, name: &Range<usize>) -> Result<usize, usize> {
-        let bytes = |range: &Range<usize>| &self.text.as_bytes()[range.clone()];
+    fn search(&self, fragment: Span, name: Span) -> Result<usize, usize> {
+        let bytes = |span: Span| &self.text.as_bytes()[span.start as usize..span.end as usize];
         let fragment = bytes(fragment);
         let name = bytes(name);
         self.order.binary_search_by(|index| {
-            let series = &self.series[usize::from(*index)];
+            let other = &self.series[usize::from(*index)].reading;
             // Comparing slices would call `memcmp`, although most names differ in their first byte.
-            bytes(&series.fragment).iter().cmp(fragment).then_with(|| bytes(&series.name).iter().cmp(name))
+            bytes(other.fragment).iter().cmp(fragment).then_with(|| bytes(other.series).iter().cmp(name))
         })
     }
 
     /// Returns the measurement, with its fragments and series in alphabetical order.
     #[must_use]
     pub fn finish(&self, device: String, kind: &str, time: Option<i64>) -> Object {
-        let mut body = String::with_capacity(self.text.len() + 8 * self.series.len() + kind.len() + 48);
-        body.push_str("{\"type\":");
-        push_string(kind, &mut body);
-        if let Some(time) = time {
-            body.extend([",\"time\":\"", &time::format(time), "\""]);
-        }
-        let mut open = None;
-        for series in self.order.iter().map(|index| &self.series[usize::from(*index)]) {
-            let fragment = &self.text[series.fragment.clone()];
-            match open.replace(fragment) {
-                Some(previous) if previous == fragment => body.push_str(",\""),
-                Some(_) => body.extend(["},\"", fragment, "\":{\""]),
-                None => body.extend([",\"", fragment, "\":{\""]),
-            }
-            body.extend([&self.text[series.name.start..series.end], "}"]);
-        }
-        body.push_str(if open.is_some() { "}}" } else { "}" });
-        Object { api: "measurements", device, body }
+        let readings = self.order.iter().map(|index| self.series[usize::from(*index)].reading).collect();
+        let measurement = TypedMeasurement { kind: kind.to_owned(), time, text: self.text.clone(), readings };
+        Object { api: "measurements", device, body: Body::Typed(measurement) }
     }
 }
 
 /// Returns an event of the type `name`.
-#[must_use]
-pub fn event(device: String, name: &str, time: Option<i64>, text: &str) -> Object {
-    let mut body = "{\"type\":".to_owned();
-    push_string(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], &mut body);
-    if let Some(time) = time {
-        body.extend([",\"time\":\"", &time::format(time), "\""]);
-    }
+///
+/// # Errors
+/// If a limit is exceeded.
+pub fn event(device: String, name: &str, time: Option<i64>, text: &str, budget: &mut Budget) -> Result<Object, String> {
+    let mut body = start_json(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], time);
     body.push_str(",\"text\":");
     push_string(text, &mut body);
     body.push('}');
-    Object { api: "events", device, body }
+    budget.count_object(device.len() + body.len())?;
+    Ok(Object { api: "events", device, body: Body::Json(body) })
 }

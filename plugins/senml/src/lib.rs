@@ -155,9 +155,7 @@ impl<'a> Pack<'a> {
             Some(Reading::Number(number)) => Some(add_numbers(self.base.value.as_deref(), number)?),
             Some(Reading::Boolean(boolean)) => Some(if *boolean { "1" } else { "0" }.into()),
             Some(Reading::Text(text)) => {
-                let event = event(device.clone(), &name, Some(time), text);
-                self.budget.count_object(device.len() + event.body.len())?;
-                self.events.push(event);
+                self.events.push(event(device.clone(), &name, Some(time), text, &mut self.budget)?);
                 let values = vec![(selector(&fragment, &series).into_owned(), DiscreteValue::text(text))];
                 self.message.host.report_values(&device, self.decoder.target.id_type.as_deref(), Some(time), values);
                 None

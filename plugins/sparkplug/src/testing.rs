@@ -38,9 +38,12 @@ impl ModelInput {
         }
         assert!(state.len() <= 64 << 10);
         assert!(outcome.objects.len() <= 1000);
-        assert!(outcome.objects.iter().map(|object| object.body.len() + object.device.len()).sum::<usize>() < 1 << 20);
+        assert!(
+            outcome.objects.iter().map(|object| object.body.to_json().len() + object.device.len()).sum::<usize>()
+                < 1 << 20
+        );
         for object in &outcome.objects {
-            serde_json::from_str::<serde_json::Value>(&object.body).expect("invariant: bodies are JSON");
+            serde_json::from_str::<serde_json::Value>(&object.body.to_json()).expect("invariant: bodies are JSON");
         }
         self.state = state;
         outcome

@@ -167,9 +167,7 @@ impl<'a> MessageValues<'a> {
             if let Reading::Text(text) = reading
                 && !text.trim().is_empty()
             {
-                let object = event(self.device.to_owned(), name, Some(*time), text);
-                self.budget.count_object(object.device.len() + object.body.len())?;
-                self.outcome.objects.push(object);
+                self.outcome.objects.push(event(self.device.to_owned(), name, Some(*time), text, &mut self.budget)?);
             }
         }
         Ok(())

@@ -138,7 +138,7 @@ pub fn decoder<D>(
             let default = raw_message(payload.as_bytes(), &host);
             let message = RawMessage { topic: topic.as_deref().unwrap_or(default.topic), wildcards, ..default };
             let to_json = |Object { api, device, body }| {
-                let body: Value = serde_json::from_str(&body).unwrap();
+                let body: Value = serde_json::from_str(&body.to_json()).unwrap();
                 json!({"api": api, "device": device, "body": body})
             };
             let actual = decode(decoder, &message).map(|objects| objects.into_iter().map(to_json).collect::<Vec<_>>());

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json;
 use crate::json::{InvalidInput, JsonField, JsonFieldReader};
+use crate::typed_measurement::{TypedMeasurement, TypedReading};
 
 /// The fields that the `window` processor adds to a series.
 const AGGREGATES: [&str; 3] = ["min", "max", "count"];
@@ -55,6 +56,8 @@ pub enum ReadingValue<'a> {
 pub enum StoredReadings<'a> {
     /// The fields of a valid measurement, without the braces.
     Measurement(&'a [u8]),
+    /// A measurement that needs no parsing.
+    Typed(&'a TypedMeasurement),
     /// The values that are not numbers.
     Discrete(&'a [(String, DiscreteValue)]),
 }
@@ -70,6 +73,11 @@ impl StoredReadings<'_> {
                     Ok(())
                 });
                 parsed.expect("invariant: the measurement has been validated");
+            }
+            Self::Typed(measurement) => {
+                for number in measurement.readings().map(NamedValue::from) {
+                    visit(Reading { name: number.name, value: ReadingValue::Number(&number) });
+                }
             }
             Self::Discrete(values) => {
                 for (name, value) in values {
@@ -203,10 +211,19 @@ pub struct NamedValue<'a> {
     pub text: &'a str,
     /// Empty if the value has no unit.
     pub unit: Cow<'a, str>,
-    /// The JSON object of the series.
+    /// The JSON object of the series. Empty for a [`TypedReading`].
     pub raw: &'a str,
     /// The raw values of the [`AGGREGATES`].
     aggregates: [Option<&'a str>; AGGREGATES.len()],
+}
+
+impl<'a> From<TypedReading<'a>> for NamedValue<'a> {
+    #[inline]
+    fn from(TypedReading { fragment, series, number, digits, unit }: TypedReading<'a>) -> Self {
+        let name = ValueName { fragment, series };
+        let unit = unit.unwrap_or_default().into();
+        Self { name, number, text: digits, unit, raw: "", aggregates: Default::default() }
+    }
 }
 
 impl<'a> NamedValue<'a> {

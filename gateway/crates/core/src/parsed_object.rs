@@ -1,8 +1,11 @@
 //! The objects that decoders and rules produce.
 
+use std::sync::Arc;
+
 use tidegate_base::config::Config;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::time::timestamps;
+use tidegate_base::typed_measurement::TypedMeasurement;
 use tidegate_server::http::request::json_limits;
 
 use super::alarms::alarm;
@@ -11,7 +14,7 @@ use super::api::Api;
 use super::device_data::object::{Arrival, NewObject};
 use super::devices::managed_object;
 use super::events::event;
-use super::measurements::measurement;
+use super::measurements::{measurement, typed};
 
 /// Satisfies the parsers until the device is known.
 const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;
@@ -26,6 +29,18 @@ pub struct ObjectLimits {
 impl From<&Config> for ObjectLimits {
     fn from(config: &Config) -> Self {
         Self { json: json_limits(config), max_bytes: config.limits.body_bytes }
+    }
+}
+
+impl ObjectLimits {
+    fn check_size(self, bytes: usize) -> Result<(), InvalidInput> {
+        if bytes > self.max_bytes {
+            return Err(InvalidInput::new(
+                "",
+                format!("it has more than {} bytes (limits.body_bytes)", self.max_bytes),
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -44,10 +59,8 @@ pub enum ParsedObject {
 impl ParsedObject {
     /// Validates a body as its REST API does, except that `source` is ignored and `time` defaults to `time_ms`.
     pub fn parse(api: &str, body: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
-        let ObjectLimits { json: limits, max_bytes } = limits;
-        if body.len() > max_bytes {
-            return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
-        }
+        limits.check_size(body.len())?;
+        let limits = limits.json;
         let default_time;
         let mut fields = JsonFields::parse(body.as_bytes(), &limits)?;
         let api = Api::ALL.into_iter().find(|known| known.as_str() == api);
@@ -65,6 +78,17 @@ impl ParsedObject {
             Some(Api::Alarms) => alarm::parse(&fields).map(Self::Alarm),
             _ => Err(InvalidInput::new("api", "must be measurements, events, alarms or managedobjects")),
         }
+    }
+
+    /// Like [`ParsedObject::parse`], for a measurement whose body is yet to be written.
+    pub fn from_typed(
+        measurement: &Arc<TypedMeasurement>,
+        time_ms: i64,
+        limits: ObjectLimits,
+    ) -> Result<Self, InvalidInput> {
+        let new = typed::render(measurement, time_ms, &limits.json)?;
+        limits.check_size(new.body.len())?;
+        Ok(Self::Measurement(new))
     }
 
     /// Records how the object's message has arrived.

@@ -3,7 +3,7 @@
 //! Such a number makes its value unavailable. The measurement's other values stay as they are.
 
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{DiscreteValue, NamedValue, is_historical};
+use tidegate_base::reading::{DiscreteValue, NamedValue, ReadingValue, is_historical};
 use tidegate_base::units::Conversion;
 
 use crate::App;
@@ -37,21 +37,27 @@ pub(crate) fn enforce(
         }
         let NewObject { time_ms, arrival, .. } = *measurement;
         let mut unavailable = Vec::new();
-        let remainder = cut_values(&String::from_utf8_lossy(&with_braces(&measurement.body)), |value| {
-            let Some(reading) = check(*device, time_ms, value, &settings) else { return false };
-            let is_rejected = reading.is_rejected();
-            if is_rejected {
+        measurement.readings().for_each(|reading| {
+            let ReadingValue::Number(value) = reading.value else { return };
+            let Some(reading) = check(*device, time_ms, value, &settings) else { return };
+            if reading.is_rejected() {
                 unavailable.push((reading.name.clone(), DiscreteValue::Unavailable));
             }
             checked.push(reading);
-            is_rejected
         });
-        if !unavailable.is_empty() && !is_historical(&measurement.kind) {
+        if unavailable.is_empty() {
+            return true;
+        }
+        if !is_historical(&measurement.kind) {
             reports.push((*device, DiscreteReport { time_ms, values: unavailable.into(), has_objects: true, arrival }));
         }
+        let remainder = cut_values(&String::from_utf8_lossy(&with_braces(&measurement.body)), |value| {
+            check(*device, time_ms, value, &settings).is_some_and(|reading| reading.is_rejected())
+        });
         let Remainder::Body(fields) = remainder else { return remainder == Remainder::Unchanged };
         measurement.series_hash = series_hash(&fields);
         measurement.body = fields.into();
+        measurement.typed = None;
         true
     });
     checked

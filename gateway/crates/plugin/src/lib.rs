@@ -41,9 +41,7 @@ pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverS
 pub use self::calls::encoder::{EncodeRequest, EncodedCommand, TimerRequest};
 pub use self::calls::live_driver::LiveDriver;
 use self::calls::outcome::Interest;
-pub use self::calls::outcome::{
-    BatchResults, DecodedObject, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
-};
+pub use self::calls::outcome::{BatchResults, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict};
 pub use self::calls::rule::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
 pub use self::calls::stateful::{StatefulEvent, StatefulInput};
 pub use self::calls::trials::{TrialResult, TrialRunner};
@@ -67,6 +65,7 @@ pub use self::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, Binding,
     EntityAvailability, TopicBinding, UnusableEntity,
 };
+pub use self::model::decoded_object::{DecodedBody, DecodedObject};
 pub use self::model::device_value::DeviceValue;
 pub use self::model::exchange::{ExchangeEntry, ExchangeLine};
 pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};

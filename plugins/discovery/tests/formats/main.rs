@@ -159,7 +159,7 @@ fn add_values(device: &str, values: &DeviceValues, result: &mut Value) {
 /// A number with a unit becomes a pair.
 fn add_numbers(device: &str, values: &DeviceValues, result: &mut Value) {
     let Some(measurement) = values.measurement(device.to_owned()) else { return };
-    for (fragment, series) in serde_json::from_str::<BTreeMap<String, Value>>(&measurement.body).unwrap() {
+    for (fragment, series) in serde_json::from_str::<BTreeMap<String, Value>>(&measurement.body.to_json()).unwrap() {
         for (name, number) in series.as_object().into_iter().flatten() {
             let shown = number.get("unit").map_or(number["value"].clone(), |unit| json!([number["value"], unit]));
             result[format!("{device}/{}", selector(&fragment, name))] = shown;

@@ -22,6 +22,33 @@ fn pauses_and_the_delay_after_every_connect_are_kept() {
 }
 
 #[test]
+fn polls_move_to_the_nearest_whole_second_except_with_rtu() {
+    for (settings, link, start, times) in [
+        ("{}", Link::Tcp, 300, [300, 1000, 2000]),
+        ("{}", Link::Tcp, 700, [700, 2000, 3000]),
+        (r#"{"connectDelayMs": 400}"#, Link::Tcp, 300, [700, 2000, 3000]),
+        (r#"{"framing": "rtu"}"#, Link::Tcp, 300, [300, 1300, 2300]),
+        ("{}", SERIAL, 300, [306, 1300, 2300]),
+    ] {
+        let mut bench = bench(settings, link);
+        bench.run(start);
+        bench.restart(settings);
+        bench.requests.clear();
+        bench.run(2750);
+        assert_eq!(Vec::from_iter(request_times(&bench).into_iter().step_by(3).take(3)), times, "{settings}");
+    }
+}
+
+#[test]
+fn polls_return_to_whole_seconds_after_an_outage() {
+    let mut bench = bench("{}", Link::Tcp);
+    bench.run(300);
+    bench.make_unreachable(5000);
+    bench.run(7000);
+    assert_eq!(Vec::from_iter(request_times(&bench).into_iter().step_by(3)), [0, 5300, 6000, 7000]);
+}
+
+#[test]
 fn timeout_allows_for_a_slow_line() {
     let mut bench = bench(r#"{"timeoutMs": 10}"#, Link::Serial(1200));
     bench.line = Box::new(|_, answer| vec![(140, answer)]);
@@ -113,7 +140,8 @@ fn queued_poll_of_the_first_format_is_decoded() {
     let payload = [1, 1, 1, 0, 1, b'd', 0, 0, 3, 0, 2, 0, 1, 0, 12];
     let (device, output) = driver.decode(&payload, &mut Vec::new()).expect("a poll");
     assert_eq!(device, "d");
-    assert_eq!(output.measurements, [r#"{"type":"telemetry","r2":{"r2":{"value":12}}}"#]);
+    let bodies: Vec<_> = output.measurements.iter().map(readings::body::TypedMeasurement::to_json).collect();
+    assert_eq!(bodies, [r#"{"type":"telemetry","r2":{"r2":{"value":12}}}"#]);
     assert!(matches!(output.discrete[0].value, DiscreteValue::OnOff(true)));
 }
 

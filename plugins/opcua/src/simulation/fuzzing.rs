@@ -31,8 +31,11 @@ pub fn fuzz(data: &[u8]) {
         _ => {
             let site = run_dialogue(is_secure, |site| site.edit_wire = Box::new(move |wire| damage.apply(wire)));
             let mut bodies = site.messages.iter().flat_map(|message| &message.measurements);
-            let is_genuine = |body: &String| body.ends_with(":1.5}}}") || body.ends_with(":2.5}}}");
-            assert!(!is_secure || bodies.all(is_genuine), "damage in transit has become a value");
+            let is_genuine = |body: &str| body.ends_with(":1.5}}}") || body.ends_with(":2.5}}}");
+            assert!(
+                !is_secure || bodies.all(|body| is_genuine(&body.to_json())),
+                "damage in transit has become a value"
+            );
         }
     }
 }
@@ -74,7 +77,7 @@ fn run_dialogue(is_secure: bool, prepare: impl FnOnce(&mut Site)) -> Site {
 
 fn check_measurements(message: &DecodedMessage) {
     for body in &message.measurements {
-        parse_json(body);
+        parse_json(&body.to_json());
     }
 }
 

@@ -64,7 +64,7 @@ impl Site {
         let mut readings = Vec::new();
         for message in &self.messages {
             for body in &message.measurements {
-                let body: Json = serde_json::from_str(body).unwrap();
+                let body: Json = serde_json::from_str(&body.to_json()).unwrap();
                 let time = readings::time::parse(body["time"].as_str().unwrap()).unwrap();
                 if let Some(number) = body[name][name]["value"].as_f64() {
                     readings.push((time - START_MS, Some(number)));

@@ -213,7 +213,7 @@ fn requests_are_split_by_stated_and_by_unstated_limits() {
         site.set("level", double(2.0));
         site.wait(1);
         let bodies = site.messages.iter().flat_map(|message| &message.measurements);
-        assert_eq!(Vec::from_iter(bodies.map(|body| body.matches(":2}").count())), [990, 990, 20]);
+        assert_eq!(Vec::from_iter(bodies.map(|body| body.to_json().matches(":2}").count())), [990, 990, 20]);
         assert!(site.messages.iter().all(|message| message.settables.is_none()));
     }
 }

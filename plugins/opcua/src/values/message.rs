@@ -12,8 +12,7 @@
 //!         | SETTABLE name unit type is-absolute min max
 //! ```
 
-use readings::text::push_string;
-use readings::time;
+use readings::body::TypedMeasurement;
 
 use super::array_lengths::replace_length;
 use crate::binary::{DataType, Error, Reader, Result, Value, Writer};
@@ -92,8 +91,8 @@ pub(super) fn to_message(payload: Vec<u8>) -> DriverMessage {
 pub struct DecodedMessage {
     /// The external id.
     pub device: String,
-    /// The JSON bodies.
-    pub measurements: Vec<String>,
+    /// The numbers, by time.
+    pub measurements: Vec<TypedMeasurement>,
     /// The on/off and text values, by time.
     pub discrete: Vec<(Option<i64>, Vec<NamedValue>)>,
     /// The names of unavailable values, by time.
@@ -102,8 +101,6 @@ pub struct DecodedMessage {
     pub settables: Option<Vec<Settable>>,
     /// The traits of these values.
     pub traits: Vec<ValueTraits>,
-    /// The time of the last measurement.
-    measured_at: Option<i64>,
 }
 
 /// Decodes a message of the driver.
@@ -189,24 +186,11 @@ impl DecodedMessage {
 
     /// `readings::measurement` would check and sort the names again for every change.
     fn add_number(&mut self, time: i64, name: &str, unit: &str, number: &Value) {
-        if self.measured_at != Some(time) {
-            self.measured_at = Some(time);
-            self.measurements.push([r#"{"type":"telemetry","time":""#, &time::format(time), r#""}"#].concat());
+        if self.measurements.last().is_none_or(|last| last.time != Some(time)) {
+            self.measurements.push(TypedMeasurement::telemetry(Some(time)));
         }
-        let body = self.measurements.last_mut().expect("invariant: the first number starts a measurement");
-        // The series goes before the closing brace.
-        body.pop();
-        body.push(',');
-        push_string(name, body);
-        body.push_str(":{");
-        push_string(name, body);
-        body.push_str(r#":{"value":"#);
-        number.push_json(body);
-        if !unit.is_empty() {
-            body.push_str(r#","unit":"#);
-            push_string(unit, body);
-        }
-        body.push_str("}}}");
+        let measurement = self.measurements.last_mut().expect("invariant: the first number starts a measurement");
+        measurement.push(name, Some(unit).filter(|unit| !unit.is_empty()), |text| number.push_json(text));
     }
 
     fn read_settable(&mut self, reader: &mut Reader<'_>) -> Result<()> {

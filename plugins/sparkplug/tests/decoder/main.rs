@@ -40,7 +40,7 @@ fn payload(seq: u64, metrics: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn bodies(outcome: &Outcome) -> Vec<Value> {
-    outcome.objects.iter().map(|object| serde_json::from_str(&object.body).unwrap()).collect()
+    outcome.objects.iter().map(|object| serde_json::from_str(&object.body.to_json()).unwrap()).collect()
 }
 
 /// The newest live values by name, without `online`. An unavailable one is `null`.

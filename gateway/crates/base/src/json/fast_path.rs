@@ -85,7 +85,7 @@ fn string_end(bytes: &[u8], offset: usize) -> Option<usize> {
     expect_byte(bytes, offset + len, b'"')
 }
 
-fn number_end(bytes: &[u8], offset: usize) -> Option<usize> {
+pub(super) fn number_end(bytes: &[u8], offset: usize) -> Option<usize> {
     let digits_end = |offset: usize| {
         let count = bytes[offset..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         (count > 0).then_some(offset + count)

@@ -62,7 +62,7 @@ impl<'a> JsonFields<'a> {
     }
 
     fn from_unique(fields: Vec<JsonField<'a>>) -> Result<Self, InvalidInput> {
-        match first_duplicate(&fields) {
+        match first_duplicate(&fields, |field| &field.name) {
             Some(name) => Err(InvalidInput::new(name, "occurs twice")),
             None => Ok(Self(fields)),
         }
@@ -117,9 +117,9 @@ impl<'m, 'a> IntoIterator for &'m JsonFields<'a> {
 
 /// Finds the first repeated name. A short list is compared pairwise. A long list uses a hash set, so that a hostile
 /// body cannot cause quadratic work.
-pub(super) fn first_duplicate<'m>(fields: &'m [JsonField<'_>]) -> Option<&'m str> {
+pub fn first_duplicate<'m, T>(fields: &'m [T], name_of: impl Fn(&'m T) -> &'m str) -> Option<&'m str> {
     const MAX_LINEAR_SCAN: usize = 16;
-    let names = || fields.iter().map(|field| &*field.name);
+    let names = || fields.iter().map(&name_of);
     if fields.len() <= MAX_LINEAR_SCAN {
         return names()
             .enumerate()

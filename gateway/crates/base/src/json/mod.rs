@@ -25,7 +25,7 @@ use memchr::memchr;
 
 pub use self::compare::compare_numbers;
 pub(crate) use self::fields::JsonFieldReader;
-pub use self::fields::{JsonField, JsonFields, for_each_element, for_each_field, for_each_object};
+pub use self::fields::{JsonField, JsonFields, first_duplicate, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};
 pub use self::scan::{literal_len, scalar_len};
 pub use self::syntax_errors::explain_syntax_error;
@@ -153,6 +153,14 @@ pub fn number(raw: &str, field: &str) -> Result<f64, InvalidInput> {
         Ok(number) if number.is_finite() => Ok(number),
         _ => Err(InvalidInput::new(field, "is out of range")),
     }
+}
+
+/// Like [`number`], for text whose syntax has not been checked.
+pub(crate) fn parse_number(text: &str, field: &str) -> Result<f64, InvalidInput> {
+    if text.is_empty() || fast_path::number_end(text.as_bytes(), 0) != Some(text.len()) {
+        return Err(InvalidInput::new(field, "must be a number"));
+    }
+    number(text, field)
 }
 
 /// Reads a raw value as a boolean.

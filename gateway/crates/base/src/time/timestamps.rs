@@ -155,7 +155,7 @@ pub fn write_local(ms: i64, zone: &TimeZone, out: &mut Vec<u8>) {
 /// Like [`write()`], but returns a string.
 #[must_use]
 pub fn format_ms(ms: i64) -> String {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity("2021-09-03T12:29:01.664Z".len());
     write(ms, &mut out);
     String::from_utf8(out).expect(IS_ASCII)
 }

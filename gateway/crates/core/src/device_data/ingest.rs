@@ -154,6 +154,7 @@ pub(crate) fn add_to_request<'a, T: Ingestible>(
             created_ms: now_ms,
             body: new.body.clone(),
             series: new.series_hash,
+            typed: new.typed.take(),
         });
     }
     let body = T::from_new(id, new, now_ms).to_json(app, caller);

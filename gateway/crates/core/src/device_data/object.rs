@@ -2,12 +2,15 @@
 //! kept as text.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
+use tidegate_base::reading::StoredReadings;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::TimeError;
+use tidegate_base::typed_measurement::TypedMeasurement;
 
 use crate::fields::{missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text};
 
@@ -43,6 +46,15 @@ pub struct NewObject {
     pub series_hash: u64,
     /// Set for the measurements that commands and rules see.
     pub(crate) arrival: Arrival,
+    /// What the body was written from, if a decoder has passed typed readings.
+    pub(crate) typed: Option<Arc<TypedMeasurement>>,
+}
+
+impl NewObject {
+    /// The numbers of a measurement.
+    pub(crate) fn readings(&self) -> StoredReadings<'_> {
+        self.typed.as_deref().map_or(StoredReadings::Measurement(&self.body), StoredReadings::Typed)
+    }
 }
 
 /// How a message with values has reached the gateway.
@@ -104,15 +116,7 @@ pub(crate) fn parse<'a>(
         (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
             // With spare capacity, `Bytes` would allocate again.
             let body = rest.into_boxed_slice().into();
-            Ok(NewObject {
-                source,
-                kind: kind.into(),
-                time,
-                time_ms,
-                body,
-                series_hash: 0,
-                arrival: Arrival::default(),
-            })
+            Ok(NewObject { source, kind: kind.into(), time, time_ms, body, ..NewObject::default() })
         }
         _ => Err(missing_fields_error(&present().collect::<Vec<_>>())),
     }
@@ -132,10 +136,15 @@ pub(crate) fn parse_source_id(raw: &str) -> Result<u64, InvalidInput> {
 
 fn parse_short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
-    if json::is_too_long(&text) {
+    check_short_text(&text, field)?;
+    Ok(text)
+}
+
+pub(crate) fn check_short_text(text: &str, field: &str) -> Result<(), InvalidInput> {
+    if json::is_too_long(text) {
         return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
     }
-    Ok(text)
+    Ok(())
 }
 
 /// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.

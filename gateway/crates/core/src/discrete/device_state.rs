@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher as _;
 
-use tidegate_base::reading::{DiscreteValue, for_each_value};
+use tidegate_base::reading::DiscreteValue;
 use tidegate_base::time::timestamps::DAY_MS;
 
 use super::outages::Outages;
@@ -235,13 +235,10 @@ impl DiscreteState {
             return;
         }
         self.unrelated_series = Some(measurement.series_hash);
-        let Ok(fields) = str::from_utf8(&measurement.body) else { return };
-        // Searching for the series name is faster than parsing.
-        let may_contain = |name: &str| fields.contains(name.rsplit('.').next().unwrap_or_default());
-        if !self.values.iter().map(|state| state.name.as_str()).chain(self.outages.names()).any(may_contain) {
+        if self.values.is_empty() && self.outages.names().next().is_none() {
             return;
         }
-        let noted = for_each_value(&format!("{{{fields}}}"), |number| {
+        measurement.readings().for_each(|number| {
             if let Some(state) = self.values.iter_mut().find(|state| number.name.is_displayed_as(&state.name)) {
                 state.number_ms = measurement.time_ms;
                 self.unrelated_series = None;
@@ -249,9 +246,7 @@ impl DiscreteState {
             if self.outages.note_number(|name| number.name.is_displayed_as(name), measurement.time_ms) {
                 self.unrelated_series = None;
             }
-            Ok(())
         });
-        noted.expect("invariant: the measurement has been validated");
     }
 }
 

@@ -6,5 +6,8 @@ pub(crate) mod deletion;
 pub mod known_series;
 pub mod measurement;
 pub(crate) mod storage;
+pub(crate) mod typed;
+#[cfg(test)]
+mod typed_tests;
 mod value_reader;
 pub mod value_search;

@@ -162,6 +162,7 @@ async fn full_topic_rejects_messages_but_stores_objects() {
             created_ms: 4,
             body: Bytes::from_static(b"\"a\":1"),
             series: 0,
+            typed: None,
         }],
         ..change_with(vec![message(&free, 10), message(&full, 60), message(&full, 60)])
     };

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use serde::de::IgnoredAny;
 use tidegate_base::raw_message::RawMessage;
-use tidegate_base::reading::for_each_value;
 use tidegate_broker::{LastMessage, MAX_PREVIEW_BYTES, OWN_CLIENT_ID};
 use tidegate_core::App;
-use tidegate_core::api::Api;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::operations::executor::executor;
 use tidegate_plugin::{
@@ -190,14 +188,8 @@ fn has_value(outcome: &StatefulOutcome, external_id: &str, name: &str) -> bool {
     let reports = outcome.values.iter().filter(|reported| *reported.external_id == *external_id);
     let mut is_found = reports.flat_map(|reported| reported.values.iter()).any(|(reported, _)| reported == name);
     for object in &outcome.objects {
-        if *object.external_id == *external_id
-            && *object.api == *Api::Measurements.as_str()
-            && serde_json::from_str::<IgnoredAny>(&object.body).is_ok()
-        {
-            let _ = for_each_value(&object.body, |value| {
-                is_found |= value.name.is_displayed_as(name);
-                Ok(())
-            });
+        if *object.external_id == *external_id && serde_json::from_str::<IgnoredAny>(&object.body.to_json()).is_ok() {
+            object.for_each_name(&mut |found| is_found |= found.is_displayed_as(name));
         }
     }
     is_found

@@ -3,7 +3,6 @@
 use std::hash::BuildHasher as _;
 
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::reading::for_each_value;
 use tidegate_base::text::shorten;
 use tidegate_plugin::{DecodedObject, Notice};
 
@@ -30,7 +29,7 @@ struct FirstTopic {
 impl SharedSeries {
     /// Returns a notice if another topic has fed one of the object's series.
     pub(crate) fn check(&mut self, topic: &str, object: &DecodedObject) -> Option<Notice> {
-        if object.api != "measurements" {
+        if !object.is_measurement() {
             return None;
         }
         let device = (&object.external_id, &object.external_id_type);
@@ -39,13 +38,12 @@ impl SharedSeries {
             return None;
         }
         let mut notice = None;
-        // The body has been validated, so it can be read.
-        let _ = for_each_value(&object.body, |value| {
-            let series_key = self.topics.hasher().hash_one((device, value.name));
+        object.for_each_name(&mut |name| {
+            let series_key = self.topics.hasher().hash_one((device, name));
             let has_capacity = self.topics.len() < MAX_TRACKED;
             match self.topics.get(&series_key) {
                 Some(first) if first.key != topic_key && notice.is_none() => {
-                    let series = format!("{}.{}", value.name.fragment, value.name.series);
+                    let series = format!("{}.{}", name.fragment, name.series);
                     notice = Some(describe(&series, &object.external_id, [&first.shortened, topic]));
                 }
                 None if has_capacity => {
@@ -54,7 +52,6 @@ impl SharedSeries {
                 }
                 _ => {}
             }
-            Ok(())
         });
         notice
     }
@@ -87,11 +84,18 @@ fn describe(series: &str, device: &str, topics: [&str; 2]) -> Notice {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use tidegate_plugin::DecodedBody;
+
     use super::*;
 
     fn measurement(device: &str, series: &str) -> DecodedObject {
         let body = format!(r#"{{"type":"t","f":{{"{series}":{{"value":1}}}}}}"#);
-        DecodedObject { api: "measurements".into(), external_id: device.into(), external_id_type: None, body }
+        DecodedObject {
+            api: "measurements".into(),
+            external_id: device.into(),
+            external_id_type: None,
+            body: DecodedBody::Json(body),
+        }
     }
 
     #[test]

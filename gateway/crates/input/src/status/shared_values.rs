@@ -13,15 +13,18 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
-use tidegate_base::reading::{DiscreteValue, for_each_value};
+use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::shorten;
-use tidegate_core::api::Api;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::StatefulOutcome;
 
 /// For each input. A message is inspected whole, and counts as at least one value.
 const VALUES_PER_SECOND: usize = 500;
+/// An input above its share of this rate is not inspected for some seconds.
+const VALUES_PER_SECOND_IN_SUM: usize = 1_000;
+/// Well below [`MIN_SILENCE_BESIDE_OTHER_MS`].
+const MAX_SKIPPED_SECONDS: usize = 10;
 const MAX_TRACKED: usize = 8_192;
 /// At [`MAX_TRACKED`], the values that have only one writer are forgotten this often, so that all get inspected.
 const FORGET_INTERVAL_MS: u64 = 600_000;
@@ -111,6 +114,13 @@ struct InputRecord {
     shared: BTreeMap<u64, String>,
 }
 
+impl InputRecord {
+    fn is_skipped(&self, second: i64, input_count: usize) -> bool {
+        let seconds = (self.inspected * input_count / VALUES_PER_SECOND_IN_SUM).min(MAX_SKIPPED_SECONDS);
+        second.abs_diff(self.second) < seconds as u64
+    }
+}
+
 #[derive(Default)]
 struct WriterState {
     /// By the hash of the tenant, the device and the name.
@@ -135,8 +145,11 @@ impl ValueWriters {
         let state = &mut *self.0.lock();
         let identity = (tenant.clone(), input.clone());
         let second = now_ms / 1000;
-        let mut inspected =
-            state.inputs.get(&identity).filter(|own| own.second == second).map_or(0, |own| own.inspected);
+        let mut inspected = match state.inputs.get(&identity) {
+            Some(own) if own.second == second => own.inspected,
+            Some(own) if own.is_skipped(second, state.inputs.len()) => return,
+            _ => 0,
+        };
         for (message, outcome) in decoded {
             if inspected >= VALUES_PER_SECOND {
                 break;
@@ -224,11 +237,9 @@ fn periods_shared_by<'a>(
 /// Calls `visit` with the external id, its type and the name of each number, on/off value and text. The outcome's
 /// objects must be valid.
 pub(crate) fn for_each_written_value(outcome: &StatefulOutcome, mut visit: impl FnMut(&str, Option<&str>, &str)) {
-    for object in outcome.objects.iter().filter(|object| *object.api == *Api::Measurements.as_str()) {
-        let _ = for_each_value(&object.body, |value| {
-            visit(&object.external_id, object.external_id_type.as_deref(), &value.name.displayed());
-            Ok(())
-        });
+    for object in &outcome.objects {
+        let id_type = object.external_id_type.as_deref();
+        object.for_each_name(&mut |name| visit(&object.external_id, id_type, &name.displayed()));
     }
     for reported in &outcome.values {
         for (name, _) in reported.values.iter().filter(|(_, value)| *value != DiscreteValue::Unavailable) {
@@ -303,6 +314,19 @@ mod tests {
         site.write("a", 0);
         site.write("b", 0);
         assert_eq!([3600, 3601].map(|second| site.shared("a", second).len()), [1, 0]);
+    }
+
+    #[test]
+    fn many_busy_inputs_are_inspected_less_often() {
+        let site = Site::default();
+        for input in 0..40 {
+            site.write_as("edge", &input.to_string(), input * 50..input * 50 + 50, 0);
+        }
+        for second in 1..=4 {
+            site.write("quiet", second);
+            site.write("0", second);
+            assert_eq!(site.shared("0", second).len(), usize::from(second == 4), "at {second}");
+        }
     }
 
     #[test]

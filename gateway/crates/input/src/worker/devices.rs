@@ -19,7 +19,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_core::reported::Arrival;
-use tidegate_plugin::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
+use tidegate_plugin::{DecodedBody, DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
@@ -48,7 +48,11 @@ pub fn parse_objects(
     let limits = limits.into();
     let parse = |DecodedObject { api, external_id, external_id_type, body }: &DecodedObject| {
         let device = ExternalId::new(external_id_type.as_deref().unwrap_or(SERIAL_TYPE), external_id)?;
-        Ok((device, ParsedObject::parse(api, body, time_ms, limits)?))
+        let object = match body {
+            DecodedBody::Json(body) => ParsedObject::parse(api, body, time_ms, limits)?,
+            DecodedBody::Typed { measurement, .. } => ParsedObject::from_typed(measurement, time_ms, limits)?,
+        };
+        Ok((device, object))
     };
     let refused = |index: usize, error: InvalidInput| {
         let (number, count) = (index + 1, outcome.objects.len());

@@ -12,7 +12,7 @@ use crate::sandbox::bindings::decoder::Decoder;
 use crate::sandbox::bindings::decoder::exports::tidegate::plugin::decoding;
 use crate::sandbox::bindings::script::ScriptRunner;
 use crate::sandbox::bindings::script::exports::tidegate::plugin::{driving, encoding};
-use crate::{DecodedObject, StatefulOutcome};
+use crate::{DecodedBody, DecodedObject, StatefulOutcome};
 
 /// A script gets a longer payload only as bytes, because a second copy would take too much of its memory.
 const MAX_TEXT_BYTES: usize = 16 << 10;
@@ -114,7 +114,7 @@ fn call_component(
         api,
         external_id,
         external_id_type,
-        body,
+        body: DecodedBody::Json(body),
     };
     Ok(decoded.map(|decoded| (decoded.objects.into_iter().map(to_object).collect(), decoded.state.into())))
 }
@@ -144,8 +144,12 @@ fn call_script(
     if let Some(fault) = fault {
         return Ok(Err(fault));
     }
-    let to_object =
-        |(api, external_id, external_id_type, body)| DecodedObject { api, external_id, external_id_type, body };
+    let to_object = |(api, external_id, external_id_type, body)| DecodedObject {
+        api,
+        external_id,
+        external_id_type,
+        body: DecodedBody::Json(body),
+    };
     let objects = objects.into_iter().map(to_object).collect();
     Ok(Ok((objects, new_state.map_or_else(|| state.clone(), Bytes::from))))
 }

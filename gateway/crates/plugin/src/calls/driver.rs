@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
+use super::outcome::check_amounts;
 use crate::host::control_call::ControlCall;
 use crate::host::driver::state::DriverState;
 use crate::host::functions::truncate;
@@ -10,7 +11,7 @@ use crate::sandbox::bindings::script::exports::tidegate::plugin::driving;
 pub use crate::sandbox::bindings::script::exports::tidegate::plugin::driving::{
     Answer as QueryAnswer, CommandResult, DriverMessage, Step as DriverStep,
 };
-use crate::sandbox::guest::{Guest, LiveInstance, OutputLimits, check_amounts, fault_from_error, refusal_fault};
+use crate::sandbox::guest::{Guest, LiveInstance, OutputLimits, fault_from_error, refusal_fault};
 use crate::{DeviceValue, PluginFault};
 
 const MAX_SEND_BYTES: usize = 64 << 10;

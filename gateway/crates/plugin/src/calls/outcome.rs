@@ -9,6 +9,7 @@ use tidegate_base::message::Message;
 use tidegate_base::reading::NamedDiscreteValues;
 
 use crate::model::announcement::{AnnouncedValue, Announcement, Binding};
+use crate::model::decoded_object::DecodedObject;
 use crate::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
@@ -86,6 +87,16 @@ impl PluginFault {
     }
 }
 
+/// Rejects the first amount that is too large. Each comes with its unit, its limit, and the origin of that limit.
+pub(crate) fn check_amounts(amounts: &[(usize, &str, usize, &str)]) -> Result<(), PluginFault> {
+    match amounts.iter().find(|(amount, _, limit, _)| amount > limit) {
+        Some((amount, unit, limit, setting)) => {
+            Err(PluginFault::Output(format!("{amount} {unit}, above the limit of {limit} ({setting})").into()))
+        }
+        None => Ok(()),
+    }
+}
+
 /// A plugin's result for one message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -130,19 +141,6 @@ pub struct StatefulOutcome {
     pub notices: DecoderNotices,
 }
 
-/// An object from a decoder. See `decoded-object` in `wit/plugin.wit`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DecodedObject {
-    /// The name of the API.
-    pub api: String,
-    /// The external id of the device.
-    pub external_id: String,
-    /// The type of that id, unless it is the default.
-    pub external_id_type: Option<String>,
-    /// The body for the REST API.
-    pub body: String,
-}
-
 /// On/off, text and unavailable values from a decoder. See `values` and `quality` in `wit/plugin.wit`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportedValues {
@@ -179,10 +177,11 @@ impl StatefulOutcome {
     }
 
     pub(crate) fn result_bytes(&self) -> usize {
-        let object_bytes = |DecodedObject { api, external_id, external_id_type, body }: &DecodedObject| {
-            api.len() + external_id.len() + external_id_type.as_ref().map_or(0, String::len) + body.len()
-        };
-        self.objects.iter().map(object_bytes).chain(self.messages.iter().map(|message| message.body.len())).sum()
+        self.objects
+            .iter()
+            .map(DecodedObject::bytes)
+            .chain(self.messages.iter().map(|message| message.body.len()))
+            .sum()
     }
 }
 

@@ -4,23 +4,24 @@
 //! starts from the state that the previous one left. With several messages per call, each guest would have to
 //! pass that state from message to message itself.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::json::is_too_long;
 use tidegate_base::message::{Action, ApiName, Message, SourceId};
 use tidegate_base::raw_message::RawMessage;
 use wasmtime::Store;
 
+use super::decoder::DecoderExports;
 use super::filter_transform;
+use super::outcome::check_amounts;
 use crate::host::functions::{CallBatch, CallInput, HostState};
 use crate::model::announcement::{Announcement, Binding};
 use crate::sandbox::bindings::processor::Processor;
 use crate::sandbox::bindings::processor::exports::tidegate::plugin::processing;
-use crate::sandbox::guest;
 use crate::sandbox::guest::{
     CallResult, Guest, LiveInstance, OutputLimits, PluginCall, call_each, fault_from_error, refusal_fault,
 };
@@ -67,7 +68,7 @@ pub(crate) struct ChainedInput {
 
 impl ChainedInput {
     pub(crate) fn chain(inputs: Vec<StatefulInput>) -> Vec<Arc<Self>> {
-        let mut states = HashMap::with_capacity(inputs.len());
+        let mut states = FastHashMap::with_capacity_and_hasher(inputs.len(), Default::default());
         let chain = |input: StatefulInput| {
             let state = states.entry(input.source.clone()).or_insert_with(|| Arc::new(Mutex::new(input.state.clone())));
             Arc::new(Self { state: Arc::clone(state), input })
@@ -144,13 +145,11 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> 
     let LiveInstance { guest, store, output_limits, .. } = live;
     match (&*guest, &input.event) {
         (Guest::Decoder(decoder, _), StatefulEvent::Raw(message, filter)) => {
-            let decoded = decoder.decode(store, message, filter, state);
-            Ok(decoded.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
+            decode(decoder, store, message, filter, state)
         }
         (Guest::Decoder(decoder, _), StatefulEvent::Bound(message, bindings)) => {
             store.data_mut().discovery.bindings = Some(Arc::clone(bindings));
-            let decoded = decoder.decode(store, message, "", state);
-            Ok(decoded.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
+            decode(decoder, store, message, "", state)
         }
         (Guest::Processor { processor, is_script }, StatefulEvent::Message(_) | StatefulEvent::Wake) => {
             Ok(process(processor, store, input, state)?.and_then(|processed| {
@@ -166,6 +165,21 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> 
         }
         _ => Err(PluginFault::Refused("it is for another kind of message".into())),
     }
+}
+
+fn decode(
+    decoder: &DecoderExports,
+    store: &mut Store<HostState>,
+    message: &Arc<RawMessage>,
+    filter: &str,
+    state: &Bytes,
+) -> CallResult<StatefulOutcome> {
+    store.data_mut().measurements.clear();
+    let decoded = decoder.decode(store, message, filter, state);
+    Ok(match decoded.map_err(|error| fault_from_error(store, &error))? {
+        Ok(mut outcome) => store.data_mut().measurements.move_into(&mut outcome.objects).map(|()| outcome),
+        Err(text) => Err(refusal_fault(&text)),
+    })
 }
 
 fn process(
@@ -239,7 +253,7 @@ fn check_limits(outcome: StatefulOutcome, limits: OutputLimits) -> Result<Statef
         (outcome.result_bytes(), "bytes of results", limits.body_bytes, "plugins.output_bytes"),
         (outcome.state.len(), "bytes of state", limits.state_bytes, "plugins.state_bytes"),
     ];
-    guest::check_amounts(&amounts)?;
+    check_amounts(&amounts)?;
     Ok(outcome)
 }
 

@@ -17,6 +17,7 @@ use super::control_call::ControlCall;
 use super::driver::state::DriverState;
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
+use super::measurements::AddedMeasurements;
 use crate::model::announcement::DiscoveryCall;
 use crate::model::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
 use crate::sandbox::bindings::decoder::tidegate::plugin::time_zones;
@@ -145,6 +146,7 @@ pub(crate) struct HostState {
     pub(crate) raw_message: Option<Arc<RawMessage>>,
     /// What a decoder has reported during its current call.
     pub(crate) notices: DecoderNotices,
+    pub(crate) measurements: AddedMeasurements,
     /// The on/off and text values of a decoder's current call, and their number.
     pub(crate) values: Vec<ReportedValues>,
     pub(crate) value_count: usize,
@@ -179,6 +181,7 @@ impl HostState {
             batch: None,
             raw_message: None,
             notices: DecoderNotices::default(),
+            measurements: AddedMeasurements::new(limits),
             values: Vec::new(),
             value_count: 0,
             command_support: Some(Ok(CommandSupport::default())),

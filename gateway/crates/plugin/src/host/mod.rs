@@ -7,6 +7,7 @@ pub(crate) mod discovery;
 pub(crate) mod driver;
 pub(crate) mod functions;
 pub(crate) mod json_pointer;
+pub(crate) mod measurements;
 pub(crate) mod notices;
 pub(crate) mod quality;
 pub(crate) mod reported_values;

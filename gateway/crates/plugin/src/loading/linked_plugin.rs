@@ -19,6 +19,8 @@ use crate::PluginFault;
 use crate::calls::decoder::DecoderExports;
 use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
 use crate::host::functions::HostState;
+use crate::host::measurements::AddedMeasurements;
+use crate::sandbox::bindings::decoder::tidegate::plugin::measurements;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
 use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
 use crate::sandbox::bindings::driver::tidegate::plugin::{connection, cryptography, secrets};
@@ -174,6 +176,7 @@ impl World {
                 "log",
                 "notices",
                 "sender",
+                "measurements",
                 "values",
                 "quality",
                 "time-zones",
@@ -491,6 +494,7 @@ fn configure_rule(
 fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
     let mut linker = Linker::new(engine);
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    measurements::add_to_linker::<_, HasSelf<AddedMeasurements>>(&mut linker, |host| &mut host.measurements)?;
     discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     control::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     connection::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;

@@ -349,16 +349,6 @@ pub(crate) fn call_each<'a, M, T>(
     Ok(results)
 }
 
-/// Rejects the first amount that is too large. Each comes with its unit, its limit, and the origin of that limit.
-pub(crate) fn check_amounts(amounts: &[(usize, &str, usize, &str)]) -> Result<(), PluginFault> {
-    match amounts.iter().find(|(amount, _, limit, _)| amount > limit) {
-        Some((amount, unit, limit, setting)) => {
-            Err(PluginFault::Output(format!("{amount} {unit}, above the limit of {limit} ({setting})").into()))
-        }
-        None => Ok(()),
-    }
-}
-
 /// Rejects results unless there is exactly one for each message.
 pub(crate) fn check_result_count<T>(results: Vec<T>, messages: &[Arc<Message>]) -> Result<Vec<T>, PluginFault> {
     if results.len() == messages.len() {

@@ -119,6 +119,7 @@ mod tests {
             created_ms: 0,
             body: Bytes::from_static(b"\"a\":1"),
             series: 0,
+            typed: None,
         }
     }
 

@@ -2,9 +2,12 @@
 //!
 //! Every write declares its `WriteEffect`. The default is `Grows`, so a forgotten declaration cannot bypass a limit.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
+use tidegate_base::typed_measurement::TypedMeasurement;
 
 use super::bulk_insert::BulkInsert;
 use crate::PAGE_BYTES;
@@ -81,6 +84,8 @@ pub struct ObjectRow {
     pub body: Bytes,
     /// A hash of a measurement's series names, or 0 if there are none.
     pub series: u64,
+    /// What the body was written from, for the live feed.
+    pub typed: Option<Arc<TypedMeasurement>>,
 }
 
 /// A row of `msg`.

@@ -99,6 +99,7 @@ pub struct RenderedObject {
 impl RenderedObject {
     fn new(object: &DecodedObject) -> Self {
         let DecodedObject { api, external_id, external_id_type, body } = object.clone();
+        let body = body.to_json().into_owned();
         // Results are printed one per line, but a decoder may indent its JSON.
         let mut line = Vec::new();
         match serde_json::from_str::<IgnoredAny>(&body) {
@@ -395,7 +396,8 @@ mod tests {
     fn decoded_objects_are_rendered_on_one_line() {
         let render = |body: &str| {
             let (api, external_id) = ("events".to_owned(), "a".to_owned());
-            let object = DecodedObject { api, external_id, external_id_type: None, body: body.to_owned() };
+            let body = tidegate_plugin::DecodedBody::Json(body.to_owned());
+            let object = DecodedObject { api, external_id, external_id_type: None, body };
             serde_json::to_string(&RenderedObject::new(&object)).unwrap()
         };
         let device = r#"{"api":"events","externalId":"a","externalIdType":"c8y_Serial""#;

@@ -82,6 +82,7 @@ impl Fixture {
                 created_ms: 0,
                 body,
                 series: 0,
+                typed: None,
             });
         }
         self.history.writer.commit(Change { measurements: measurements.clone(), ..Change::default() }).await?;

@@ -62,6 +62,7 @@ impl Fixture {
             created_ms: 0,
             body: row.body.clone().into(),
             series: 0,
+            typed: None,
         };
         let measurements = rows.iter().map(to_object).collect();
         self.store.writer.commit(&Transaction { statements, measurements, ..Transaction::default() }).await.unwrap();
