@@ -199,6 +199,6 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
     assert_eq!((&status["decoded"], measurements_of(&gateway, "hostile").await.len()), (&json!(2), 2), "{status}");
 
     gateway.call("POST", &format!("{PATH}/hostile/release")).await.expect(200);
-    assert_eq!(wait_for_measurements(&gateway, "hostile", 2).await.len(), 2);
+    assert_eq!(wait_for_measurements(&gateway, "hostile", 3).await.len(), 3);
     wait_for_status(&gateway, "hostile", &json!({"heldMessages": 0, "waitingMessages": 0})).await;
 }
