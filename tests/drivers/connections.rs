@@ -202,3 +202,27 @@ async fn serial_port_is_checked_locked_and_reopened() {
     // Another test may get the same pseudo-terminal next.
     drop(gateway);
 }
+
+/// Takes long to send a request, and then sends by how many milliseconds its timeout was extended.
+const LATE_DRIVER: &str = r"
+let calledAt;
+export function onLine(line, context) {
+  calledAt = context.elapsedMs;
+  for (let round = 0; round < 3e6; round++);
+  context.send([0]);
+  context.setTimer(1000);
+}
+export function onTimer(context) { context.send([Math.min(255, context.elapsedMs - calledAt - 1000)]); }
+";
+
+#[tokio::test]
+async fn a_request_that_leaves_late_keeps_its_whole_timeout() {
+    let gateway = Gateway::with_config("[plugins]\ncall_ms = 10000\n").await;
+    let (listener, address) = listen().await;
+    upload_driver(&gateway, "late", LATE_DRIVER).await;
+    create_input(&gateway, "late", &driver_input(&address, "late")).await;
+    let mut stream = accept(&listener).await;
+    stream.write_all(b"ask\n").await.unwrap();
+    let extension_ms = with_timeout("the timer fires", stream.read_u16()).await.unwrap();
+    assert!(extension_ms >= 15, "{extension_ms}");
+}

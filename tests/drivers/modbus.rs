@@ -1,9 +1,13 @@
 //! The driver `modbus` on bad lines and with large maps. See `docs/reference/modbus.md`.
 
 use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use crate::drivers::{ModbusMock, PseudoTerminal, wait_for_device};
 use crate::harness::{Gateway, eventually, with_timeout};
@@ -122,4 +126,32 @@ async fn largest_maps_fit_the_sandbox_and_mistakes_reach_the_user() {
     settings["maps"]["a"] = json!(map.replacen("u16", "u32", 1));
     let refused = gateway.put("/tidegate/v1/inputs/hall", &input(&mock.url(), &settings)).await;
     refused.expect_error(422, "maps.a: row 3: address: `r40002` overlaps `r40001`");
+}
+
+#[tokio::test]
+async fn inputs_that_start_at_different_times_poll_together() {
+    let gateway = Gateway::start().await;
+    let mock = ModbusMock::start().await;
+    let last_requests = Arc::new(Mutex::new([None; 3]));
+    let times = last_requests.clone();
+    mock.on_response(move |request, response| {
+        let unit = usize::from(request[6]);
+        times.lock()[unit - 1] = Some(Instant::now());
+        response
+    });
+    for unit in 1..=3 {
+        mock.set(unit, 0, &[0; 11]);
+        let name = format!("meter{unit}");
+        let settings = json!({"seconds": 1, "maps": {"m": MAP}, "units": [{"id": unit, "device": name, "map": "m"}]});
+        create_input(&gateway, &name, &input(&mock.url(), &settings)).await;
+        eventually("the first poll", async || last_requests.lock()[usize::from(unit) - 1]).await;
+        // Spread the starts over a second.
+        sleep(Duration::from_millis(250)).await;
+    }
+    eventually("the polls coincide", async || {
+        let mut times = last_requests.lock().map(Option::unwrap);
+        times.sort();
+        (times[2] - times[0] < Duration::from_millis(100)).then_some(())
+    })
+    .await;
 }

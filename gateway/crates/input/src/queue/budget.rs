@@ -5,6 +5,7 @@ use tidegate_base::config::Config;
 use tokio::sync::Notify;
 
 use super::fair_share::Amount;
+use crate::driver::clock::DriverClock;
 use crate::driver::limits::DriverRates;
 use crate::status::shared_values::ValueWriters;
 
@@ -37,6 +38,7 @@ pub(crate) struct InputBudget {
     pub(crate) overflow: Notify,
     /// What all drivers have used of their shared rate limits.
     pub(crate) driver_rates: Mutex<DriverRates>,
+    pub(crate) driver_clock: DriverClock,
     /// Which inputs write which values, within one limit for all.
     pub(crate) value_writers: ValueWriters,
 }
@@ -57,6 +59,7 @@ impl InputBudget {
             state: Mutex::default(),
             overflow: Notify::new(),
             driver_rates: Mutex::default(),
+            driver_clock: DriverClock::default(),
             value_writers: ValueWriters::default(),
         }
     }

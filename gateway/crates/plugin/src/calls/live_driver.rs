@@ -15,7 +15,7 @@ use super::driver;
 use super::driver::{DriverEvent, DriverStep, WaitingCommand};
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::LiveInstance;
-use crate::workers::thread::Worker;
+use crate::workers::thread::{Trip, Worker};
 use crate::{DriverHost, LogLine, PluginFault, PluginInstance, Plugins};
 
 /// A driver may use one part in this many of a shared worker's time.
@@ -30,6 +30,7 @@ pub struct LiveDriver {
     /// `None` during a call, and for good if the call fails or is cancelled.
     live: Option<Box<LiveInstance>>,
     cpu_share: CpuShare,
+    is_serial: bool,
     log: Vec<LogLine>,
 }
 
@@ -49,7 +50,14 @@ impl Plugins {
         });
         let live = Some(live.await??);
         let cpu_share = CpuShare { used_until: Instant::now() };
-        Ok(LiveDriver { plugins: self.clone(), instance: instance.clone(), live, cpu_share, log: Vec::new() })
+        Ok(LiveDriver {
+            plugins: self.clone(),
+            instance: instance.clone(),
+            live,
+            cpu_share,
+            is_serial: false,
+            log: Vec::new(),
+        })
     }
 }
 
@@ -74,6 +82,11 @@ impl LiveDriver {
         commands: Vec<WaitingCommand>,
     ) -> Result<DriverStep, PluginFault> {
         let mut live = self.live.take().ok_or_else(|| PluginFault::Unavailable("its instance has ended".into()))?;
+        if let DriverEvent::Opened { baud } = event {
+            self.is_serial = baud.is_some();
+        }
+        // Neither a command nor the timing of a serial line should wait for the polls of other drivers.
+        let trip = if self.is_serial || !commands.is_empty() { Trip::Own } else { Trip::Shared };
         let call = move |Worker { caller, .. }: &mut Worker, instance: &PluginInstance| {
             let stopwatch = CpuStopwatch::start_cached();
             live.begin_call(stopwatch, caller.limits.call_timeout());
@@ -82,7 +95,8 @@ impl LiveDriver {
             (live, step.inspect_err(|fault| report_fault(caller, instance, fault)), cpu_time)
         };
         let is_isolated = self.cpu_share.is_exceeded(Instant::now());
-        let (mut live, step, cpu_time) = self.plugins.0.pool.run_on_worker(&self.instance, is_isolated, call).await?;
+        let (mut live, step, cpu_time) =
+            self.plugins.0.pool.run_on_worker(&self.instance, is_isolated, trip, call).await?;
         self.record_usage(cpu_time, live.memory_bytes());
         self.log = live.take_log();
         self.live = step.is_ok().then_some(live);

@@ -1,8 +1,19 @@
 //! Tests of the instances that talk to equipment.
 
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Barrier, mpsc};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use tidegate_base::raw_message::RawMessage;
+use tokio::time::timeout;
 
 use super::*;
+use crate::workers::thread::Trip;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn hostile_driver(limits: &PluginLimits) -> (Plugins, PluginInstance) {
     let plugins = start(limits);
@@ -55,10 +66,7 @@ async fn a_fault_ends_only_its_own_instance() {
 #[tokio::test]
 async fn instances_are_neither_shared_nor_evicted() {
     let (plugins, instance) = hostile_driver(&PluginLimits { instances: 1, idle_seconds: 0, ..quick_limits() }).await;
-    let mut drivers = Vec::new();
-    for _ in 0..120 {
-        drivers.push(plugins.start_driver(&instance).await.unwrap());
-    }
+    let mut drivers = start_drivers(&plugins, &instance, 120).await;
     for calls in 1..=3 {
         for driver in &mut drivers {
             assert_eq!(receive(driver, "").await.unwrap().send, [calls]);
@@ -91,4 +99,78 @@ async fn commands_of_a_driver_are_sent_at_most_once() {
                 export const commands = { limit: { type: 'number' } };";
     let instance = configure(&plugins, &script(&plugins, World::Driver, text).await.unwrap(), "{}").await;
     assert!(instance.default_settables()[0].at_most_once);
+}
+
+async fn start_drivers(plugins: &Plugins, instance: &PluginInstance, count: usize) -> Vec<LiveDriver> {
+    try_join_all((0..count).map(|_| plugins.start_driver(instance))).await.unwrap()
+}
+
+/// Polls a call once, which queues it.
+fn queue<F: Future>(call: F) -> Pin<Box<F>> {
+    let mut call = Box::pin(call);
+    assert!(call.as_mut().now_or_never().is_none());
+    call
+}
+
+/// Queues a job that blocks the instance's worker until the sender is dropped.
+fn block_worker(plugins: &Plugins, instance: &PluginInstance, trip: Trip) -> (mpsc::Sender<()>, impl Future) {
+    let (release, released) = mpsc::channel();
+    (release, queue(plugins.0.pool.run_on_worker(instance, false, trip, move |_, _| released.recv())))
+}
+
+#[tokio::test]
+async fn a_fault_in_a_shared_trip_fails_no_other_call() {
+    let (plugins, instance) = hostile_driver(&PluginLimits { queue_length: 1, ..quick_limits() }).await;
+    let texts = ["", "loop", "", "trap", "", "memory", ""];
+    let mut drivers = start_drivers(&plugins, &instance, texts.len()).await;
+    let (release, _blocker) = block_worker(&plugins, &instance, Trip::Own);
+    let mut calls = Vec::new();
+    for (driver, text) in drivers.iter_mut().zip(texts) {
+        calls.push(queue(driver.handle(DriverEvent::Received(text.into()), 0, Vec::new())));
+    }
+    let _endless_call = block_worker(&plugins, &instance, Trip::Shared);
+    drop(release);
+    // The replies do not wait for the end of the trip.
+    for (call, text) in calls.into_iter().zip(texts) {
+        assert_eq!(timeout(REPLY_TIMEOUT, call).await.unwrap().is_ok(), text.is_empty(), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn commands_and_serial_lines_overtake_waiting_polls() {
+    let (plugins, instance) = hostile_driver(&quick_limits()).await;
+    let [polled, commanded, serial] = &mut start_drivers(&plugins, &instance, 3).await[..] else { panic!() };
+    serial.handle(DriverEvent::Opened { baud: Some(9600) }, 0, Vec::new()).await.unwrap();
+    let running = Arc::new(Barrier::new(2));
+    let barrier = running.clone();
+    let wait_twice = move |_: &mut _, _: &_| [barrier.wait(), barrier.wait()];
+    let _first = queue(plugins.0.pool.run_on_worker(&instance, false, Trip::Shared, wait_twice));
+    running.wait();
+
+    let (release, _blocker) = block_worker(&plugins, &instance, Trip::Shared);
+    let mut poll = queue(polled.handle(DriverEvent::Timer, 0, Vec::new()));
+    let command = queue(receive(commanded, ""));
+    let frame_gap = queue(serial.handle(DriverEvent::Timer, 0, Vec::new()));
+    running.wait();
+    timeout(REPLY_TIMEOUT, command).await.unwrap().unwrap();
+    timeout(REPLY_TIMEOUT, frame_gap).await.unwrap().unwrap();
+    assert!(poll.as_mut().now_or_never().is_none());
+    drop(release);
+    poll.await.unwrap();
+}
+
+#[tokio::test]
+async fn stopping_fails_the_polls_that_wait_or_come_later() {
+    let (plugins, instance) = hostile_driver(&quick_limits()).await;
+    let [early, late] = &mut start_drivers(&plugins, &instance, 2).await[..] else { panic!() };
+    let _blocker = queue(plugins.0.pool.run_on_own_worker(&instance, |worker, _| {
+        while !worker.caller.stopped.load(Ordering::Relaxed) {
+            std::thread::yield_now();
+        }
+    }));
+    let waiting = queue(early.handle(DriverEvent::Timer, 0, Vec::new()));
+    plugins.stop();
+    for call in [waiting, Box::pin(late.handle(DriverEvent::Timer, 0, Vec::new()))] {
+        assert_eq!(call.now_or_never().unwrap().unwrap_err(), PluginFault::Stopped);
+    }
 }

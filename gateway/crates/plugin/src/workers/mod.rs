@@ -3,4 +3,5 @@
 pub(crate) mod batch_split;
 pub(crate) mod fair_lock;
 pub(crate) mod pool;
+mod shared_trip;
 pub(crate) mod thread;

@@ -11,19 +11,18 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::Receiver;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_base::telemetry::register_at_zero;
-use tokio::sync::Semaphore;
 use wasmtime::Engine;
 
 use super::batch_split::BatchSplit;
 use super::fair_lock::TenantFairLock;
-use super::thread::{MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue};
+use super::thread::{MAX_BUFFERED_BYTES, PendingBatch, Trip, Worker, WorkerCommand, WorkerQueue};
 use crate::calls::caller::{Messages, PluginCaller, TrialCall};
 use crate::faults::admission::{Admission, admit};
 use crate::faults::quarantine::Quarantine;
@@ -31,7 +30,7 @@ use crate::host::functions::{CallBatch, SharedDirectory};
 use crate::sandbox::guest::{InstanceProperties, LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use crate::sandbox::wasm_engine::EpochTicker;
-use crate::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict};
+use crate::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
 
 /// Stack for host code, in addition to the guest's. An overflow in host code would abort the process.
 const HOST_STACK_BYTES: usize = 2 << 20;
@@ -53,12 +52,12 @@ pub(crate) struct WorkerPool {
     caller: Arc<PluginCaller>,
     /// One queue per worker. The last worker is the isolation worker. It runs instances that have hit the time or
     /// memory limit, or are slow to configure, so that they cannot delay the others.
-    queues: Vec<WorkerQueue>,
+    queues: Vec<Arc<WorkerQueue>>,
     /// Instances are assigned to this many of the first workers.
     assignable_workers: usize,
     /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
     /// delay live messages.
-    trial_queue: WorkerQueue,
+    trial_queue: Arc<WorkerQueue>,
     /// Shares the trial thread fairly between tenants.
     trial_lock: TenantFairLock,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -81,19 +80,19 @@ impl WorkerPool {
         let mut threads = Vec::new();
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let assignable_workers = (cores - 1).max(1);
-        let mut spawn_worker = |name, work: fn(Worker, &Receiver<WorkerCommand>)| {
+        let mut spawn_worker = |name, work: fn(Worker, &WorkerQueue, Receiver<WorkerCommand>)| {
             let capacity = NonZeroUsize::new(limits.instances / assignable_workers).unwrap_or(NonZeroUsize::MIN);
             let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&caller.stateful_limit));
             let worker = Worker { caller: Arc::clone(&caller), cache };
-            let queue_length = limits.queue_length.clamp(1, MAX_QUEUE_LENGTH);
-            let (commands, inbox) = sync_channel(queue_length + 1);
+            let (queue, inbox) = WorkerQueue::new(limits.queue_length.clamp(1, MAX_QUEUE_LENGTH));
+            let own_queue = Arc::clone(&queue);
             threads.push(
                 thread::Builder::new()
                     .name(name)
                     .stack_size(HOST_STACK_BYTES + limits.stack_bytes)
-                    .spawn(move || supervised_thread("plugin thread", || work(worker, &inbox)))?,
+                    .spawn(move || supervised_thread("plugin thread", || work(worker, &own_queue, inbox)))?,
             );
-            Ok(WorkerQueue { capacity: queue_length, permits: Arc::new(Semaphore::new(queue_length)), commands })
+            Ok(queue)
         };
         let queues = (0..=cores).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
         let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
@@ -140,7 +139,7 @@ impl WorkerPool {
     ) -> Result<T, PluginFault> {
         let guard = self.trial_lock.acquire(Some(instance.tenant())).await?;
         let instance = instance.clone();
-        let reply = self.trial_queue.submit(move |worker| {
+        let reply = self.trial_queue.submit(Trip::Own, move |worker| {
             let _guard = guard;
             work(worker, &instance)
         });
@@ -153,7 +152,7 @@ impl WorkerPool {
         instance: &PluginInstance,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
-        self.run_on_worker(instance, false, work).await
+        self.run_on_worker(instance, false, Trip::Own, work).await
     }
 
     /// Runs `work` on the isolation worker if `is_isolated` is set, and otherwise on the worker of the instance.
@@ -161,11 +160,12 @@ impl WorkerPool {
         &self,
         instance: &PluginInstance,
         is_isolated: bool,
+        trip: Trip,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
         let queue = &self.queues[self.worker_index(instance, is_isolated.then(|| self.isolation_worker()))];
         let instance = instance.clone();
-        let reply = queue.submit(move |worker| work(worker, &instance));
+        let reply = queue.submit(trip, move |worker| work(worker, &instance));
         reply.await?.await.map_err(|_| PluginFault::Stopped)
     }
 
@@ -253,8 +253,10 @@ impl WorkerPool {
         while !pending.is_empty() {
             let mut replies = Vec::with_capacity(self.queues.len());
             for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
-                if !assigned.is_empty() {
-                    replies.push(queue.submit(move |worker| worker.run_batches(assigned, finish)).await);
+                if let Some(first) = assigned.first() {
+                    // The answers of polls arrive together, too.
+                    let trip = if first.instance.plugin().world() == World::Driver { Trip::Shared } else { Trip::Own };
+                    replies.push(queue.submit(trip, move |worker| worker.run_batches(assigned, finish)).await);
                 }
             }
             pending = Vec::new();
@@ -345,8 +347,7 @@ impl WorkerPool {
         self.caller.stopped.store(true, Relaxed);
         self.trial_lock.close();
         for queue in self.queues.iter().chain([&self.trial_queue]) {
-            queue.permits.close();
-            let _ = queue.commands.try_send(WorkerCommand::Stop);
+            queue.close();
         }
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {

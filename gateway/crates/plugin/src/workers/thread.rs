@@ -3,11 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
 use tokio::sync::{Semaphore, oneshot};
 
+use super::shared_trip::SharedTrip;
 use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
 use crate::host::functions::CallBatch;
 use crate::loading::compiler::lower_priority;
@@ -38,29 +39,51 @@ type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 pub(crate) enum WorkerCommand {
     Run(Job),
+    RunSharedTrip,
     /// Wakes the thread so that it sees that the pool is stopped.
     Stop,
 }
 
-/// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
+/// How a job gets to its worker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Trip {
+    Own,
+    /// See [`SharedTrip`].
+    Shared,
+}
+
+/// The queue of one worker.
 pub(crate) struct WorkerQueue {
-    pub(crate) capacity: usize,
-    pub(crate) permits: Arc<Semaphore>,
-    pub(crate) commands: SyncSender<WorkerCommand>,
+    capacity: usize,
+    permits: Arc<Semaphore>,
+    commands: SyncSender<WorkerCommand>,
+    shared_trip: SharedTrip<Job>,
 }
 
 impl WorkerQueue {
-    /// Whether no job is queued or running.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.permits.available_permits() == self.capacity
+    pub(crate) fn new(capacity: usize) -> (Arc<Self>, Receiver<WorkerCommand>) {
+        // The shared trip and the stop command need no permit. So sending never blocks.
+        let (commands, inbox) = sync_channel(capacity + 2);
+        let permits = Arc::new(Semaphore::new(capacity));
+        (Arc::new(Self { capacity, permits, commands, shared_trip: SharedTrip::new() }), inbox)
     }
 
-    /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
+    /// Whether no job is queued or running.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.permits.available_permits() == self.capacity && self.shared_trip.is_idle()
+    }
+
+    /// Submits a job, after waiting for a slot in the queue if it needs one. If the job is dropped, the reply channel
+    /// closes.
     pub(crate) async fn submit<T: Send + 'static>(
         &self,
+        trip: Trip,
         work: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> Result<oneshot::Receiver<T>, PluginFault> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?;
+        let permit = match trip {
+            Trip::Own => Some(Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?),
+            Trip::Shared => None,
+        };
         let (reply, receiver) = oneshot::channel();
         let job = Box::new(move |worker: &mut Worker| {
             if !reply.is_closed() {
@@ -70,8 +93,23 @@ impl WorkerQueue {
                 let _ = reply.send(result);
             }
         });
-        self.commands.try_send(WorkerCommand::Run(job)).map_err(|_| PluginFault::Stopped)?;
+        if trip == Trip::Own {
+            self.commands.try_send(WorkerCommand::Run(job)).map_err(|_| PluginFault::Stopped)?;
+        } else if self.shared_trip.join(job, Instant::now()) {
+            self.queue_shared_trip();
+        }
         Ok(receiver)
+    }
+
+    fn queue_shared_trip(&self) {
+        if self.commands.try_send(WorkerCommand::RunSharedTrip).is_err() {
+            self.shared_trip.cancel();
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.permits.close();
+        let _ = self.commands.try_send(WorkerCommand::Stop);
     }
 }
 
@@ -82,26 +120,37 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn run_at_low_priority(self, inbox: &Receiver<WorkerCommand>) {
+    pub(crate) fn run_at_low_priority(self, queue: &WorkerQueue, inbox: Receiver<WorkerCommand>) {
         if let Err(error) = lower_priority() {
             tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
         }
-        self.run(inbox);
+        self.run(queue, inbox);
     }
 
-    pub(crate) fn run(mut self, inbox: &Receiver<WorkerCommand>) {
+    pub(crate) fn run(mut self, queue: &WorkerQueue, inbox: Receiver<WorkerCommand>) {
         loop {
             let command = match self.cache.time_until_expiry() {
                 None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 Some(timeout) => inbox.recv_timeout(timeout),
             };
             match command {
-                _ if self.caller.stopped.load(Relaxed) => return,
+                _ if self.caller.stopped.load(Relaxed) => break,
                 Ok(WorkerCommand::Run(job)) => self.run_job(job),
-                Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Ok(WorkerCommand::RunSharedTrip) => self.run_shared_trip(queue),
+                Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {}
             }
             self.cache.drop_idle();
+        }
+        // In this order, so that a job that joins later fails to queue the trip.
+        drop(inbox);
+        queue.shared_trip.cancel();
+    }
+
+    fn run_shared_trip(&mut self, queue: &WorkerQueue) {
+        let has_more = queue.shared_trip.run(Instant::now, |job| self.run_job(job));
+        if has_more {
+            queue.queue_shared_trip();
         }
     }
 

@@ -75,7 +75,9 @@ impl DriverSupervisor<'_> {
             let fault = match context.app.plugins.start_driver(&self.host.setup.plugin).await {
                 Ok(instance) => {
                     let instance = instance.with_host(self.host.clone());
-                    self.connect_until_fault(RunningDriver::new(instance, queue)).await
+                    let next_commit = context.app.writer.deferred_commit_at();
+                    let origin = queue.budget.driver_clock.origin(Instant::now(), next_commit);
+                    self.connect_until_fault(RunningDriver::new(instance, queue, origin)).await
                 }
                 Err(fault) => fault,
             };

@@ -44,7 +44,8 @@ impl From<String> for SessionEnd {
 pub(super) struct RunningDriver<'a> {
     instance: LiveDriver,
     queue: &'a InputQueue,
-    started: Instant,
+    /// When the driver's clock showed zero.
+    origin: Instant,
     rates: DriverRates,
     /// What has not been charged to `rates` yet.
     usage: DriverUsage,
@@ -55,11 +56,11 @@ pub(super) struct RunningDriver<'a> {
 }
 
 impl<'a> RunningDriver<'a> {
-    pub(super) fn new(instance: LiveDriver, queue: &'a InputQueue) -> Self {
+    pub(super) fn new(instance: LiveDriver, queue: &'a InputQueue, origin: Instant) -> Self {
         Self {
             instance,
             queue,
-            started: Instant::now(),
+            origin,
             rates: DriverRates::default(),
             usage: DriverUsage::default(),
             idle_until: None,
@@ -124,13 +125,13 @@ impl<'a> RunningDriver<'a> {
     }
 
     fn wake_time(&self, elapsed_ms: Option<u64>) -> Option<Instant> {
-        self.started.checked_add(Duration::from_millis(elapsed_ms?))
+        self.origin.checked_add(Duration::from_millis(elapsed_ms?))
     }
 
     async fn call(&mut self, event: DriverEvent, commands: Vec<WaitingCommand>) -> Result<DriverStep, PluginFault> {
         self.usage.calls += 1;
         let offered: Vec<u64> = commands.iter().map(|command| command.id).collect();
-        let step = self.instance.handle(event, self.started.elapsed().as_millis() as u64, commands).await;
+        let step = self.instance.handle(event, self.origin.elapsed().as_millis() as u64, commands).await;
         if let Err(fault) = &step {
             // An offered command may be the cause, and would crash each new instance until it expires.
             for id in offered {
@@ -227,7 +228,13 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         let link = &self.driver.queue.driver;
         let commands = if self.established_at.is_none() { link.commands.waiting() } else { Vec::new() };
         let is_opened = matches!(event, DriverEvent::Opened { .. });
+        let called_at = Instant::now();
         let mut step = self.driver.call(event, commands).await.map_err(SessionEnd::Fault)?;
+        if !step.send.is_empty() {
+            // The time that a request has waited for other drivers must not count towards its timeout.
+            let delay_ms = called_at.elapsed().as_millis() as u64;
+            step.wake_at = step.wake_at.map(|time| time.saturating_add(delay_ms));
+        }
         if is_opened {
             // The problems of the last connection stay only if the driver repeats them.
             step.problems.get_or_insert_default();
