@@ -399,7 +399,8 @@ impl Inputs {
         self.update_subscription(&input.queue, None, input.active().spec.local_filter());
         self.start_source(&input);
         let queue = input.queue.clone();
-        let work = self.context.stopping.clone().run_until_cancelled_owned(async move {
+        // Each future that wraps an unboxed one doubles its size.
+        let work = Box::pin(async move {
             if must_load_plugins {
                 input.load_plugins().await;
             }
@@ -411,6 +412,7 @@ impl Inputs {
                 input.request_announcements()
             );
         });
+        let work = self.context.stopping.clone().run_until_cancelled_owned(work);
         self.context.tasks.spawn(supervised("input", async move {
             work.await;
             queue.close();
