@@ -205,3 +205,41 @@ test("Home on a phone", async (t) => {
     await checkPage(page, "everyday-radiator");
   });
 });
+
+test("discovery takes over from an input with a family", async (t) => {
+  const gateway = await startGateway(t);
+  const decoder = { plugin: "json", settings: { family: "zigbee2mqtt", time: "/time" } };
+  await gateway.api("PUT", "/tidegate/v1/inputs/zigbee", { topic: "zigbee2mqtt/#", decoder });
+  const client = await gateway.mqtt();
+  const topic = "zigbee2mqtt/lamp";
+  const report = (state) => client.publishAsync(topic, JSON.stringify(state), { qos: 1 });
+  await client.publishAsync("homeassistant/light/lamp/light/config", JSON.stringify({
+    name: null, schema: "json", brightness: true, supported_color_modes: ["color_temp"], stat_t: topic,
+    cmd_t: `${topic}/set`, dev: { ids: "lamp", name: "lamp" },
+  }), { qos: 1, retain: true });
+  const page = await openConsole(t, gateway);
+  const { click, seeCount, seeToast } = actionsOn(page);
+  await page.getByText("Other inputs may already read them: zigbee.").waitFor();
+  await click("Add Zigbee2MQTT / ESPHome devices");
+  await seeToast("Added 1 input");
+
+  const time = new Date(Date.now() - 3 * 3_600_000);
+  await eventually("both inputs write the brightness", async () => {
+    await report({ state: "OFF", brightness: 100, color_temp: 300, time });
+    const { parts } = await gateway.api("GET", "/tidegate/v1/status");
+    return parts.some(({ state }) => state === "overlap");
+  });
+  await visit(page, "#/");
+  await page.getByText("The input zigbee overwrites values of discovered devices.").waitFor();
+  assert.equal(await page.getByRole("slider").count(), 0);
+
+  await gateway.api("DELETE", "/tidegate/v1/inputs/zigbee");
+  await report({ state: "ON", brightness: 100, color_temp: 300 });
+  await visit(page, "#/");
+  await seeCount(".home-slider", 2);
+  assert.match(await page.locator(".home-slider").first().innerText(), /^Brightness/);
+  assert.match(await page.locator(".home-value[data-key=state]").innerText(), /Off\s+3 h ago/);
+  await seeCount(".overview-problems li", 0);
+  await visit(page, "#/devices");
+  assert.match(await page.locator(".values").innerText(), /^Light On\s+State Off 3 h ago/);
+});

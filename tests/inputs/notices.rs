@@ -122,10 +122,21 @@ async fn two_inputs_that_write_one_value_are_reported_until_one_is_deleted() {
             assert_notice(&gateway, input, &format!("shared-value:{value}"), &text).await;
         }
     }
-    let (_, output, _) = gateway.run(&["status"], "");
-    assert!(output.contains("the inputs home and zigbee both write door/contact, door/temperature"), "{output}");
-    assert!(!output.contains("linkquality"), "{output}");
+    let (is_healthy, output, _) = gateway.run(&["status"], "");
+    assert!(!is_healthy && output.contains("zigbee: writes values that the input home has discovered"), "{output}");
 
     gateway.delete("/tidegate/v1/inputs/zigbee").await.expect(204);
     assert_eq!(texts(&input_status(&gateway, "home").await), [""; 0]);
+
+    // The two inputs for Tasmota share `POWER` on purpose.
+    create_input(&gateway, "tele", &json_with("tele/+/+", &json!({"family": "tasmota"}))).await;
+    create_input(&gateway, "stat", &json_with("stat/+/RESULT", &json!({"family": "tasmota"}))).await;
+    for _ in 0..2 {
+        publish(&mut client, "tele/fan/STATE", r#"{"POWER":"ON","Dimmer":5}"#).await;
+        publish(&mut client, "stat/fan/RESULT", r#"{"POWER":"ON"}"#).await;
+    }
+    assert_notice(&gateway, "tele", "shared-value:fan/POWER", "the inputs 'stat' and 'tele' both write").await;
+    let (is_healthy, output, _) = gateway.run(&["status"], "");
+    assert!(is_healthy && output.contains("the inputs stat and tele both write fan/POWER"), "{output}");
+    assert!(!output.contains("Dimmer"), "{output}");
 }

@@ -10,6 +10,9 @@ import { INPUTS, canChange, getAll, unusedName } from "./resources.js";
 import { hasRole } from "./session.js";
 import { button, linkButton, notice, row, toast } from "./ui.js";
 
+/** @type {Record<string, string>} The format in which the devices of a decoder's `family` announce themselves. */
+const FAMILY_FORMATS = { zigbee2mqtt: "homeassistant", esphome: "homeassistant", tasmota: "tasmota", shelly: "shelly" };
+
 /** @param {string} format */
 async function addInput(format) {
   const name = unusedName(format, await getAll(INPUTS));
@@ -18,11 +21,18 @@ async function addInput(format) {
 
 /**
  * @param {string[]} formats
+ * @param {any[]} inputs
  * @param {(chosen: string[]) => unknown} add
  */
-function offerNotice(formats, add) {
+function offerNotice(formats, inputs, add) {
+  const overlapping = inputs
+    .filter(({ enabled, decoder }) => enabled !== false && formats.includes(FAMILY_FORMATS[decoder?.settings?.family]))
+    .map(({ name }) => name);
   return formats.length > 0 && h("div", { "data-key": `offers:${formats}` }, notice("info",
     h("p", null, "Devices have announced themselves. Add them with their names, values and switches."),
+    overlapping.length > 0 && h("p", null, `Other inputs may already read them: ${overlapping.join(", ")}. `,
+      "If so, delete those afterwards, and check your rules: ",
+      "values can get other names, and a door's contact becomes true when it is open."),
     row(formats.length > 1 && button("Add all", () => add(formats), { kind: "primary" }),
       formats.map((format) => button(`Add ${DISCOVERY_FORMATS[format]} devices`, () => add([format]))))));
 }
@@ -54,6 +64,8 @@ export function approvalNotice(inputs, onChange) {
 export function discoveryOffers(signal) {
   const element = h("div", { class: "stack", hidden: true });
   let isAdding = false;
+  /** @type {any[] | undefined} All inputs. They are loaded only once, because an offer can stay for good. */
+  let existing;
   /** @param {string[]} formats */
   async function add(formats) {
     isAdding = true;
@@ -69,10 +81,11 @@ export function discoveryOffers(signal) {
   }
   async function refresh() {
     const { offers, inputs } = await get("/tidegate/v1/discovery", {}, signal);
+    if (offers.length > 0) existing ??= await getAll(INPUTS);
     if (isAdding) return;
     const formats = offers.map((/** @type {any} */ { format }) => format);
     // The notices have keys, because `patch` would otherwise keep buttons that act on an earlier list.
-    patch(element, offerNotice(formats, add), approvalNotice(inputs, refresh));
+    patch(element, offerNotice(formats, existing ?? [], add), approvalNotice(inputs, refresh));
     element.hidden = !element.hasChildNodes();
   }
   if (canChange(INPUTS)) {

@@ -17,9 +17,12 @@ const MAX_SUMMARY_VALUES = 4;
 const MAX_SUMMARY_CHARS = 30;
 /** The limit of `Intl.NumberFormat`. */
 const MAX_DECIMALS = 20;
+/** Twice the interval of Tasmota's reports. */
+const MAX_LAG_MS = 600_000;
 const REDRAW_MS = 250;
 /** What devices are usually installed for, in the order in which they are shown. */
-const MAIN = [/temperature/i, /humidity|moisture/i, /(^|[._])(state|action|contact|closed|occupancy|a?power\d*)$/i,
+const MAIN = [/(?<!color_)temperature/i, /humidity|moisture/i,
+  /^(light|switch)$|(^|[._])(state|action|contact|closed|occupancy|a?power\d*)$/i,
   /(^|[._])(co2|pressure|illuminance|brightness|energy|today|total)$/i];
 /** Values about the device itself, unless it says otherwise. */
 const DIAGNOSTIC =
@@ -96,6 +99,16 @@ export function shortReading(reading) {
 /** @param {Value} reading */
 export function ageOf({ time, retained }) {
   return retained ? "Last known" : timeAgo(time);
+}
+
+/**
+ * The age of a value that is much older than its device's "last seen", and would otherwise look as recent.
+ * @param {any} device
+ * @param {Value} reading
+ */
+export function ownAge({ lastSeen }, reading) {
+  return Date.parse(lastSeen) - Date.parse(reading.time) > MAX_LAG_MS &&
+    h("small", { class: "muted" }, " ", ageOf(reading));
 }
 
 /**
@@ -186,7 +199,7 @@ export function valueSummary(device) {
     values.slice(0, MAX_SUMMARY_VALUES).map((value) => h("span", { title: dateTime(value.time) },
       h("span", { class: "muted" }, shorten(value.label, MAX_SUMMARY_CHARS)), " ",
       h("strong", null, shorten(shortReading(value).join(" ").trim(), MAX_SUMMARY_CHARS)),
-      value.quality && [" ", qualityBadge(value)])),
+      value.quality ? [" ", qualityBadge(value)] : ownAge(device, value))),
     rest > 0 && h("span", { class: "muted" }, `+${number(rest)} more`));
 }
 

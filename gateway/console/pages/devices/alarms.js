@@ -20,7 +20,7 @@ const STATUSES = ["ACTIVE", "ACKNOWLEDGED", "CLEARED"];
 /** @param {string} type That of a rule's alarm has the rule's name. */
 function origin(type) {
   const rule = /^(?:rule:|rule-command:|tidegate_Problem_rule )([\w-]+)/.exec(type)?.[1];
-  return rule ? ["Rule ", ruleLabel(rule)] : type;
+  return rule ? ["Rule ", ruleLabel(rule)] : type.replace(/^tidegate_Problem_/, "Gateway: ");
 }
 
 /**
@@ -98,6 +98,6 @@ export async function alarmCard({ query, signal }, source, onChange) {
 
 /** @param {Page} page */
 export async function renderAlarms(page) {
-  const header = pageHeader("Alarms", { description: "Problems that devices have reported, the newest first." });
+  const header = pageHeader("Alarms", { description: "Problems that devices, rules and the gateway have reported, the newest first." });
   fill(page.root, header, await alarmCard(page));
 }

@@ -7,6 +7,7 @@ import { number } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, timeAgo } from "../../lib/ui.js";
+import { ownAge } from "../../lib/values.js";
 import { modelOf, unusableList } from "../devices/common.js";
 import { CONTROLS, readingsOf } from "./readings.js";
 
@@ -17,7 +18,7 @@ const MAX_MAIN = 4;
 const MAX_DIAGNOSTIC = 8;
 const LOW_BATTERY_PERCENT = 15;
 /** What a lamp remembers while it is off. */
-const LAMP_SETTING = /^(brightness|color|effect)/;
+const LAMP_SETTING = /^(light\.)?(brightness|color|effect)/;
 /** @type {[import("../../lib/icons.js").IconName, RegExp][]} The first that matches a name or label applies. */
 const SYMBOLS = [
   ["heating", /setpoint|target.temp|heat|radiator|boiler/i],
@@ -47,7 +48,9 @@ function symbolOf(device, main) {
  * @param {Reading[]} main
  */
 function selectShown(main) {
-  const isOff = main.some(({ name, value }) => /^(state|light)$/.test(name) && value === false);
+  // A discovered lamp may still have the `state` of an earlier input.
+  const lamp = main.find(({ name }) => name === "light") ?? main.find(({ name }) => name === "state");
+  const isOff = lamp?.value === false;
   const current = main.filter(({ name }) => !(isOff && LAMP_SETTING.test(name)));
   const [switches, ...others] = CONTROLS.map((kind) => current.filter(({ control }) => control === kind));
   return [switches, current.filter(({ control }) => !control), others.flat()].flatMap((some) => some.slice(0, MAX_MAIN));
@@ -78,7 +81,8 @@ export function deviceCard(device, show, choose) {
       isOffline ? badge("Offline", "bad") : hasLowBattery && badge("Low battery", "warning"),
       all.length > 0 && hasRole("INVENTORY_ADMIN") &&
         button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
-    h("div", { class: "home-values" }, shown.map((reading) => show(device, reading)),
+    h("div", { class: "home-values" },
+      shown.map((reading) => show(device, reading, !reading.control && ownAge(device, reading))),
       readings.length === 0 && h("p", { class: "muted" }, device.values ? "No values yet" : "Your roles hide values")),
     unusableList(device),
     h("footer", { class: "muted" },

@@ -16,7 +16,7 @@ import { controlKind, createControl, sliderControl } from "../devices/widgets.js
 
 /** @import { Value } from "../../lib/values.js" */
 /** @typedef {Value & {control?: string}} Reading `control` is one of `CONTROLS`. */
-/** @typedef {(device: any, reading: Reading) => HTMLElement} ShowReading */
+/** @typedef {(device: any, reading: Reading, age?: HTMLElement | false) => HTMLElement} ShowReading */
 
 /** The controls that Home has, in the order of a card. Fields are only on the device's page. */
 export const CONTROLS = ["switch", "slider", "colour", "choice", "button"];
@@ -109,7 +109,7 @@ export function readingView(signal, redraw) {
     }
   });
 
-  return (device, reading) => {
+  return (device, reading, age) => {
     const { name, label, value, control } = reading;
     const settable = device.settable?.[name];
     const target = DEVICES + path`/id:${device.objectId}`;
@@ -133,11 +133,12 @@ export function readingView(signal, redraw) {
     const mark = (device.online !== false || reading.quality !== "stale") && qualityBadge(reading);
     const classes = `home-value home-${control ?? typeof value} ${control ? "home-control" : ""}`;
     return h("div", {
-      class: `${classes} ${reading.quality ? "doubtful" : ""}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS,
+      class: `${classes} ${reading.quality || age ? "doubtful" : ""}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS,
     },
     h("span", { class: "muted", title: name }, !(isControlled && control === "button") && label, mark && [" ", mark]),
     isControlled && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
     (!isControlled || isNoChoice) && h("strong", null, text, " ", unit),
+    age,
     isControlled && controlElement(title, settable, { ...reading, value: requested ?? value }, set));
   };
 }

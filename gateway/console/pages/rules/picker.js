@@ -81,7 +81,8 @@ export function pickValue(isTarget, allowsEach, onPick) {
   /** @param {string} text */
   async function search(text) {
     latestText = text;
-    const response = await get(DEVICES, { search: text, pageSize: MAX_DEVICES }).catch((error) => error);
+    const query = { search: text, byArea: true, pageSize: MAX_DEVICES };
+    const response = await get(DEVICES, query).catch((error) => error);
     if (text !== latestText) return;
     if (response instanceof Error) return fill(results, errorNotice(response));
     const found = /** @type {any[]} */ (response.devices);

@@ -1,9 +1,10 @@
-//! The `inputs` lines of the status: held, dropped and refused messages, and inputs that cannot read, store or
-//! keep up.
+//! The `inputs` lines of the status: held, dropped and refused messages, inputs that cannot read, store or keep up,
+//! and inputs that write the same values.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_input::{Input, InputStatistics};
@@ -45,7 +46,8 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         refused += statistics.refused;
         set_aside += statistics.set_aside_messages;
     }
-    problems.sort_by_key(|problem| STATES.iter().position(|known| *known == problem.state));
+    problems.compact_sort_by_key(|problem| STATES.iter().position(|known| *known == problem.state));
+    problems.extend(check_overlaps(inputs, viewer));
     let mut summary = format!(
         "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",
         pluralize(inputs.len(), "input"),
@@ -72,6 +74,31 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
 fn sees_payloads(input: &Input, viewer: &Principal) -> bool {
     (input.queue.tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
         || viewer.allows(Role::TidegateOperator)
+}
+
+/// Finds ordinary inputs that write discovered values. An announcement can give a value the opposite meaning, as with
+/// Zigbee2MQTT's `contact`. Two ordinary inputs often share a value on purpose, such as Tasmota's `POWER`.
+fn check_overlaps(inputs: &[Arc<Input>], viewer: &Principal) -> Vec<StatusProblem> {
+    let (discovering, ordinary): (Vec<_>, Vec<_>) =
+        inputs.iter().partition(|input| input.active().spec.discovery.is_some());
+    let mut problems = Vec::new();
+    for input in ordinary {
+        let name = &input.queue.name;
+        let shared = input.shared_values();
+        let mut of_tenant = discovering.iter().filter(|other| other.queue.tenant == input.queue.tenant);
+        let Some(other) = of_tenant.find(|other| shared.iter().any(|value| value.inputs.contains(&other.queue.name)))
+        else {
+            continue;
+        };
+        let suffix = tenant_suffix(&input.queue.tenant, viewer);
+        let text = format!(
+            "{name}{suffix}: writes values that the input {} has discovered, so a closed door can show as open; delete \
+             {name}, or narrow its topic; see `tidegate input show {name}`",
+            other.queue.name
+        );
+        problems.push(StatusProblem::about(format!("input {name}"), &suffix, "overlap", text));
+    }
+    problems
 }
 
 /// Names the first pair of inputs that write the same values. The notices have any further ones.

@@ -48,6 +48,7 @@ fn predicate(state: &str) -> &'static str {
         "scarce" => "has too little free space",
         "full" => "has reached a limit",
         "conflict" => "is claimed by several gateways",
+        "overlap" => "overwrites values of discovered devices",
         "fallback" => "uses a fallback address",
         "paused" => "is paused",
         "quarantined" => "is quarantined",
