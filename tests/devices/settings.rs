@@ -172,6 +172,8 @@ async fn settings_are_edited_by_any_address_and_belong_to_their_tenant() {
     let gateway = Gateway::start().await;
     let id = create_device(&gateway, "Tank", SERIAL, "tank").await;
     send(&gateway, &id, "level", 5, 1).await;
+    let error = run(&gateway, &format!("device configure id:{id} --hidden false")).unwrap_err();
+    assert!(error.contains("--unset hidden"), "{error}");
     let printed = run(&gateway, &format!("device configure id:{id} levle --max 9.5 --hidden")).unwrap();
     assert_has(&printed, &["device: tank", "levle - - - - 9.5 - true", "did you mean 'level'?"]);
     run(&gateway, "device configure tank level --unit cm --max-age 90m --class gauge").unwrap();

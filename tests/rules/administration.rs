@@ -141,6 +141,11 @@ async fn site_file_brings_commands_and_their_rule_together() {
     let has_value = async || gateway.get("/tidegate/v1/devices/fan").await.text().contains("temperature").then_some(());
     eventually("the fan's first value", has_value).await;
 
+    assert!(gateway.run(&["device", "rename", "fan", "Extractor"], "").0);
+    let by_name = gateway.put(RULE, &hot_with("values", json!({"t": "extractor/temperature"}))).await;
+    assert_contains(&by_name.text(), &["a device with that name has the id 'fan'"]);
+    gateway.delete(RULE).await.expect(204);
+
     let site = format!("{INPUT}{COMMANDS}{VENTILATE}[site]\ntimeZone = \"Europe/Berlin\"\n");
     for (right, wrong, expected) in [
         (COMMANDS, "\n", ["site.toml:10: rules.ventilate.then[0].set:", "commands"]),

@@ -123,6 +123,11 @@ impl ConfigureArgs {
 
     /// The fields to set, and null for those to remove.
     fn changes(&self) -> anyhow::Result<Map<String, Value>> {
+        // Options of other commands take `true` or `false`. Here, that word would be read as the name of a value.
+        ensure!(
+            !(self.hidden && matches!(self.value.as_deref(), Some("true" | "false"))),
+            "--hidden takes no true or false: write --hidden to hide, or --unset hidden to show"
+        );
         let known: &[&str] = if self.value.is_some() { &VALUE_FIELDS } else { &DEVICE_FIELDS };
         let mut changes = Map::new();
         for field in self.unset.iter().filter(|field| *field != "all") {

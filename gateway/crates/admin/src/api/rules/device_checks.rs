@@ -20,6 +20,9 @@ use crate::AdminState;
 const MAX_DEVICE_SUGGESTIONS: usize = 20;
 const MAX_DEVICE_NAMES: usize = 10_000;
 const DEVICE_NAMES: &str = "SELECT DISTINCT value FROM external_id WHERE tenant = ? LIMIT ?";
+const ID_BY_NAME: &str = "
+    SELECT external_id.value FROM managed_object_key AS device CROSS JOIN external_id ON external_id.object = device.id
+    WHERE device.tenant = ? AND device.name = ? COLLATE NOCASE LIMIT 1";
 
 #[derive(Clone)]
 pub(super) enum Finding {
@@ -271,6 +274,12 @@ impl<'a> DeviceChecks<'a> {
         self.missing_devices += 1;
         if self.missing_devices > MAX_DEVICE_SUGGESTIONS || !self.principal.allows(Role::InventoryRead) {
             return Ok(String::new());
+        }
+        // The console shows names, which need not resemble the ids.
+        let query = sqlx::query_scalar(ID_BY_NAME).bind(self.principal.tenant.as_str()).bind(address);
+        let id: Option<String> = query.fetch_optional(&self.app.store).await?;
+        if let Some(id) = id {
+            return Ok(format!("; rules use ids, and a device with that name has the id '{id}'"));
         }
         Ok(suggestion(address, self.device_names.iter().flatten().map(String::as_str)))
     }
