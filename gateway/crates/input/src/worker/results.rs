@@ -107,7 +107,7 @@ impl DecodedResults {
         let mut distinct =
             self.objects.iter().filter(|(device, object)| checked.insert((*device, std::mem::discriminant(object))));
         distinct.any(|(device, object)| {
-            // An alarm is urgent whoever reads it.
+            // An alarm is urgent for every reader.
             let threshold = if matches!(object, ParsedObject::Alarm(_)) { Demand::Relaxed } else { Demand::Prompt };
             notifications_of(object).iter().any(|notification| demand(*device, *notification) >= threshold)
         })
