@@ -445,6 +445,7 @@ impl SessionQueue {
         self.last_packet_id % MAX_SESSION_PACKET_ID + 1
     }
 
+    #[inline]
     fn can_send_new(&self, window: SendWindow) -> bool {
         // Ids are assigned in a cycle, so only the oldest one can be in the way.
         let is_id_free = self.in_flight.front().is_none_or(|oldest| oldest.packet_id != self.next_packet_id());
@@ -555,6 +556,9 @@ impl SessionQueue {
             if qos > 0 {
                 queued.uncache();
                 let (message, step) = (may_resend.then_some(queued), HandshakeStep::AwaitPublishAck);
+                if pending_id.is_some() && self.in_flight.len() == self.in_flight.capacity() {
+                    self.grow_in_flight(window);
+                }
                 self.in_flight.push_back(InFlightMessage {
                     packet_id,
                     qos,
@@ -578,6 +582,14 @@ impl SessionQueue {
             self.retained.shrink_to_fit();
         }
         overdue_count
+    }
+
+    /// Makes space for one message and the rest of its burst in one step. Doubling would reach the same capacity.
+    fn grow_in_flight(&mut self, window: SendWindow) {
+        let burst = self.tail.entries().iter().take_while(|entry| entry.pending_id().is_some());
+        let free_slots = window.quota.min(window.max_in_flight - self.in_flight.len());
+        let needed = self.in_flight.len() + 1 + burst.take(free_slots - 1).count();
+        self.in_flight.reserve_exact(needed.next_power_of_two() - self.in_flight.len());
     }
 
     /// Applies a PUBACK, PUBREC or PUBCOMP.

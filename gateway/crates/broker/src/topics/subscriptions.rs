@@ -182,40 +182,24 @@ impl SubscriptionTree {
         for subscriptions in by_session() {
             let session = subscriptions[0].0;
             let Some(state) = availability(session) else { continue };
-            let Some(mut options) = delivery_options(message, subscriptions, session == publisher) else { continue };
-            options.qos = options.qos.max(state.queues_qos_0.into());
-            let is_durable = state.is_persistent && options.qos > 0;
+            let is_own_message = session == publisher;
+            let accepting = subscriptions
+                .iter()
+                .map(|(_, options)| options)
+                .filter(|options| !(options.no_local && is_own_message));
+            let Some(max_qos) = accepting.clone().map(|options| options.qos).max() else { continue };
+            let qos = max_qos.min(message.qos as u8).max(state.queues_qos_0.into());
+            let is_durable = state.is_persistent && qos > 0;
             if is_durable || state.is_connected {
+                let retain = message.retain && accepting.clone().any(|options| options.retain_as_published);
+                let mut identifiers = accepting.filter_map(|options| options.identifier).peekable();
+                // Most subscriptions have no identifier, and collecting nothing is not free.
+                let subscription_ids =
+                    if identifiers.peek().is_some() { identifiers.collect() } else { Box::default() };
+                let options = DeliveryOptions { qos, retain, subscription_ids, ticket: None, needs_receipt: false };
                 receivers.push(Receiver { session, options, is_durable, gap: 0 });
             }
         }
         (receivers, matches.len())
     }
-}
-
-/// Combines the matching subscriptions of one session. Returns `None` if all of them exclude the message.
-fn delivery_options(
-    message: &ApplicationMessage,
-    subscriptions: &[Subscriber],
-    is_own_message: bool,
-) -> Option<DeliveryOptions> {
-    let mut max_qos = None;
-    let mut retain = false;
-    let mut identifiers = Vec::new();
-    for (_, options) in subscriptions {
-        if options.no_local && is_own_message {
-            continue;
-        }
-        max_qos = max_qos.max(Some(options.qos));
-        retain |= message.retain && options.retain_as_published;
-        if let Some(identifier) = options.identifier {
-            identifiers.push(identifier);
-        }
-    }
-    Some(DeliveryOptions {
-        qos: max_qos?.min(message.qos as u8),
-        retain,
-        subscription_ids: identifiers.into(),
-        ..DeliveryOptions::default()
-    })
 }
