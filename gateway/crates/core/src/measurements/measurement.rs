@@ -49,12 +49,9 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
 
 /// The [`NewObject::series_hash`] of a stored body that has series.
 pub fn series_hash(fields: &[u8]) -> u64 {
-    hash_names(StoredReadings::Measurement(fields))
-}
-
-pub(super) fn hash_names(readings: StoredReadings<'_>) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
-    readings.for_each(|reading| (reading.name.fragment, reading.name.series).hash(&mut hasher));
+    StoredReadings::Measurement(fields)
+        .for_each(|reading| (reading.name.fragment, reading.name.series).hash(&mut hasher));
     hasher.finish().max(1)
 }
 

@@ -1,13 +1,12 @@
 //! Applies the API's rules to a typed measurement, and writes its body.
 
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use tidegate_base::json::{InvalidInput, JsonLimits, first_duplicate};
-use tidegate_base::reading::StoredReadings;
 use tidegate_base::time::timestamps::{self, TimeError};
 use tidegate_base::typed_measurement::{TypedMeasurement, TypedReading};
 
-use super::measurement::hash_names;
 use crate::device_data::object::{NewObject, SERVER_FIELDS, check_short_text};
 use crate::fields::check_name;
 
@@ -38,10 +37,19 @@ pub(crate) fn render(
         body: typed.render(Some(&time)).into_boxed_slice().into(),
         time: time.into(),
         time_ms,
-        series_hash: if readings.is_empty() { 0 } else { hash_names(StoredReadings::Typed(typed)) },
+        series_hash: series_hash(&readings),
         typed: Some(typed.clone()),
         ..NewObject::default()
     })
+}
+
+/// See [`NewObject::series_hash`].
+fn series_hash(readings: &[TypedReading<'_>]) -> u64 {
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+    for reading in readings {
+        (reading.fragment, reading.series).hash(&mut hasher);
+    }
+    if readings.is_empty() { 0 } else { hasher.finish().max(1) }
 }
 
 fn check_fragment(readings: &[TypedReading<'_>]) -> Result<(), InvalidInput> {

@@ -81,6 +81,10 @@ impl SourceKey {
     /// The source of a message that matched `filter`.
     #[must_use]
     pub fn source_of(&self, message: &RawMessage, filter: &str) -> SourceId {
+        // The default key is computed twice for every message, and needs no buffer.
+        if matches!(self.parts[..], [KeyPart::Topic]) && message.topic.len() <= MAX_KEY_BYTES {
+            return message.topic.as_str().into();
+        }
         let (mut key, mut values) = (String::new(), Vec::new());
         if self.pointers.len() > 0 {
             self.pointers.find(&message.payload, &mut values);

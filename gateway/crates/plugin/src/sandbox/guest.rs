@@ -339,7 +339,7 @@ pub(crate) fn call_each<'a, M, T>(
     mut call: impl FnMut(&'a M) -> CallResult<T>,
 ) -> Result<Vec<Result<T, PluginFault>>, PluginFault> {
     let started = Instant::now();
-    let mut results = Vec::new();
+    let mut results = Vec::with_capacity(batch.messages().len());
     for message in batch.messages() {
         results.push(call(message)?);
         if started.elapsed() > MAX_START_DELAY {
