@@ -209,13 +209,13 @@ mod tests {
 
     #[tokio::test]
     async fn log_stays_bounded_with_and_without_bulk_commits() {
-        for (rows, wal_mib, max_mib) in [(499, 64, 7), (500, 64, 17), (500, 16, 10)] {
+        for (rows, wal_mib, max_mib) in [(99, 64, 7), (100, 64, 17), (500, 64, 17), (500, 16, 10)] {
             let dir = tempfile::tempdir().unwrap();
             let config = config::StoreConfig { wal_bytes: wal_mib << 20, ..config::StoreConfig::default() };
             let mut store = Store::open(dir.path(), &config).await.unwrap();
             let file = dir.path().join(crate::FILE_NAME);
             let wide_row = |id| ObjectRow { body: vec![b' '; 1200].into(), ..row(id, 1) };
-            for commit in 0..30 {
+            for commit in 0..15_000 / rows {
                 let measurements = (1..=rows).map(|index| wide_row(commit * rows + index)).collect();
                 store.writer.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
             }
