@@ -107,8 +107,9 @@ test("devices and alarms", async (t) => {
       assert.equal((await response).status(), 200, label);
     }
     await page.getByRole("img", { name: "Chart of V1 battery cell a in %" }).waitFor();
-    const days = await page.locator(".chart-x").first().locator("span").allTextContents();
-    assert.match(days.join(), /^(12:00,)?(\d+ [A-Z][a-z]+(,12:00)?,?){3,4}$/);
+    // The chart of an earlier range stays until the new one is drawn.
+    const axis = page.locator(".chart-x").first().filter({ hasText: /^(12:00)?(\d+ [A-Z][a-z]+(12:00)?){3,4}$/ });
+    await axis.waitFor();
   });
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {
