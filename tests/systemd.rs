@@ -81,7 +81,7 @@ async fn systemd_is_notified_of_each_state_and_of_a_slow_start() {
     let manager = FakeServiceManager::listen();
     // The migrations of a new database then take more than two seconds.
     let slow = manager.gateway_setup(Duration::from_secs(60)).env("TIDEGATE_FAULT", "slow-at:migration");
-    let mut gateway = slow.start().await;
+    let mut gateway = slow.without_database().start().await;
     let ready = manager.wait_for("READY=1", 1).await;
     let before = manager.received().into_iter().filter(|(at, _)| *at < ready).map(|(_, line)| line).collect::<Vec<_>>();
     assert!(before.len() >= 2 && before.iter().all(|line| line == "EXTEND_TIMEOUT_USEC=60000000"), "{before:?}");
