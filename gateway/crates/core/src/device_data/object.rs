@@ -46,7 +46,7 @@ pub struct NewObject {
     pub series_hash: u64,
     /// Set for the measurements that commands and rules see.
     pub(crate) arrival: Arrival,
-    /// What the body was written from, if a decoder has passed typed readings.
+    /// The body's typed form, if the decoder has passed one.
     pub(crate) typed: Option<Arc<TypedMeasurement>>,
 }
 

@@ -94,7 +94,7 @@ impl PushConsumer {
         }
     }
 
-    /// Whether a slow response to a batch of this size delays nothing, because the next batch needs time to fill.
+    /// Whether the endpoint may delay its response to a batch of this size. A full batch suggests a backlog.
     #[must_use]
     pub fn can_wait_after(&self, messages: usize) -> bool {
         self.options().is_some_and(|options| options.demand() == Demand::Relaxed && messages < options.max_messages())

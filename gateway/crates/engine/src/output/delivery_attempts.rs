@@ -154,7 +154,7 @@ impl PushSender<'_> {
                     () = sleep_until(batch_deadline.unwrap_or_else(Instant::now)), if batch_deadline.is_some() => Ok(()),
                 }
             } else {
-                // A slow response counts towards the delay of the messages that arrive meanwhile.
+                // Start the next batch's delay now, so that a slow response does not add to it.
                 waiting_since = Some(Instant::now());
                 tokio::select! {
                     biased;

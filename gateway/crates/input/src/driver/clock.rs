@@ -1,20 +1,19 @@
-//! Makes the clocks of all drivers reach their whole seconds together. Drivers that poll on those seconds then share
-//! their wake-ups. Only monotonic time is involved.
+//! Aligns the monotonic clocks of all drivers to a common one-second tick, so that their polls share wake-ups.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A second begins this long before a deferred commit, so that most polls are stored soon after their answer.
+/// The tick comes this long before a deferred commit, so that most readings are stored soon after they arrive.
 const LEAD_TIME: Duration = Duration::from_millis(400);
 
-/// Holds the start of some past second.
+/// Holds the time of a past tick.
 #[derive(Default)]
 pub(crate) struct DriverClock(OnceLock<Instant>);
 
 impl DriverClock {
-    /// The time from which a new instance counts: the start of the current second.
+    /// The time from which a new instance counts: the latest tick.
     pub(crate) fn origin(&self, now: Instant, next_commit: Instant) -> Instant {
         let reference = *self.0.get_or_init(|| {
             let seconds_ahead = (next_commit - now).as_secs() + 1;

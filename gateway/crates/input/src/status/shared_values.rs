@@ -21,7 +21,7 @@ use tidegate_plugin::StatefulOutcome;
 
 /// For each input. A message is inspected whole, and counts as at least one value.
 const VALUES_PER_SECOND: usize = 500;
-/// An input above its share of this rate is not inspected for some seconds.
+/// For all inputs together. An input that exceeds its share is skipped for some seconds.
 const VALUES_PER_SECOND_IN_SUM: usize = 1_000;
 /// Well below [`MIN_SILENCE_BESIDE_OTHER_MS`].
 const MAX_SKIPPED_SECONDS: usize = 10;

@@ -22,7 +22,7 @@ pub(super) fn distance_metres(a: &Geometry<f64>, b: &Geometry<f64>) -> f64 {
     project(a).distance(&project(b))
 }
 
-/// geo compiles its distance for each pair of types, and [`Geometry`] has ten.
+/// Reduces the ten types of [`Geometry`] to three, because `geo` compiles a distance function for each pair.
 enum MultiGeometry {
     Points(MultiPoint<f64>),
     Lines(MultiLineString<f64>),

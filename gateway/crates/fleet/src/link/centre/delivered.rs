@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// A crash makes a site repeat the batches of about one second, and each of them has waited for a flush.
 const MAX_BATCHES: usize = 32;
 const MAX_IDS: usize = 8000;
-/// Small batches share an entry up to this size. Then the rows of many sites fit into one page of a commit.
+/// Small batches are merged up to this many ids, so that the rows of many sites share a database page.
 const MAX_MERGED_IDS: usize = 16;
 
 #[derive(Clone, Copy)]

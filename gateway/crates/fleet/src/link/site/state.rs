@@ -31,7 +31,7 @@ pub(super) struct SiteLink {
     pub(super) client: LinkClient,
     /// The centre's epoch, or `None` while it does not answer.
     pub(super) epoch: watch::Sender<Option<u64>>,
-    /// The highest id among the messages that the centre has confirmed. Each open command has a receiver.
+    /// The highest id among the messages that the centre has confirmed. Each open command subscribes to it.
     pub(super) delivered: watch::Sender<u64>,
     pub(super) poll_error: Mutex<Option<String>>,
     pub(super) device_error: Mutex<Option<String>>,

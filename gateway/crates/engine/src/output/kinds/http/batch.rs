@@ -37,7 +37,7 @@ pub(super) struct BatchFields {
 impl BatchFields {
     pub(super) fn limits(&self, default_delay: Duration) -> BatchLimits {
         let own_delay = self.max_delay_ms.map(Duration::from_millis);
-        // A user who has asked for less delay than a deferred commit adds is in a hurry.
+        // A deferred commit must not take longer than the delay that the user has configured.
         let is_prompt = own_delay.is_some_and(|delay| delay < DEFERRED_INTERVAL) || self.max_messages == Some(1);
         BatchLimits {
             max_messages: self.max_messages.unwrap_or(MAX_BATCH_MESSAGES),
