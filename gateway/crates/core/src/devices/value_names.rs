@@ -28,15 +28,26 @@ pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sql
 
 /// The devices that have stored a number under the name that they are listed with.
 pub(super) async fn having_number(store: impl SqliteExecutor<'_>, values: &[(u64, &str)]) -> sqlx::Result<Vec<u64>> {
-    // With a list of pairs, SQLite would parse a pair again for each series of its device.
-    let mut devices_by_name = BTreeMap::<&str, Vec<u64>>::new();
-    for (device, name) in values {
-        devices_by_name.entry(name).or_default().push(*device);
+    if values.is_empty() {
+        return Ok(Vec::new());
     }
-    let sql = "SELECT DISTINCT source FROM json_each(?) AS wanted CROSS JOIN json_each(wanted.value) AS device
-               CROSS JOIN measurement_series ON source = device.value
-               WHERE iif(fragment = name, name, fragment || '.' || name) = wanted.key";
-    sqlx::query_scalar(sql).bind(serde_json::json!(devices_by_name).to_string()).fetch_all(store).await
+    // Commands wait for this query, so it looks up primary keys instead of reading all series of each device.
+    let mut by_fragment = BTreeMap::<&str, BTreeMap<&str, Vec<u64>>>::new();
+    for (device, name) in values {
+        for (fragment, series) in stored_forms(name) {
+            by_fragment.entry(fragment).or_default().entry(series).or_default().push(*device);
+        }
+    }
+    let sql = "SELECT DISTINCT source FROM json_each(?) AS fragments CROSS JOIN json_each(fragments.value) AS series
+               CROSS JOIN json_each(series.value) AS device CROSS JOIN measurement_series
+               ON source = device.value AND fragment = fragments.key AND name = series.key";
+    sqlx::query_scalar(sql).bind(serde_json::json!(by_fragment).to_string()).fetch_all(store).await
+}
+
+/// Each pair of fragment and series that is displayed as `name`.
+fn stored_forms(name: &str) -> impl Iterator<Item = (&str, &str)> {
+    let splits = name.match_indices('.').map(|(dot, _)| (&name[..dot], &name[dot + 1..]));
+    splits.filter(|(fragment, series)| fragment != series).chain([(name, name)])
 }
 
 /// The on/off values that devices have announced. Their numbers, 1 and 0, are only copies for outputs.
@@ -49,4 +60,26 @@ pub async fn announced_on_off(
                AND EXISTS (SELECT 1 FROM value_description WHERE device = own.source AND name = own.name)";
     let rows: Vec<(u64, String)> = sqlx::query_as(sql).bind(id_list(devices)).fetch_all(store).await?;
     Ok(rows.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use sqlx::{Connection as _, SqliteConnection};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_number_is_found_only_by_its_displayed_name() {
+        let mut store = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+        let sql = "CREATE TABLE measurement_series(source INTEGER, fragment TEXT, name TEXT);
+                   INSERT INTO measurement_series
+                   VALUES (1, 'a', 'a'), (2, 'a', 'b.c'), (3, 'a.b', 'c'), (4, 'a.b.c', 'a.b.c'), (5, 'a', 'a')";
+        sqlx::raw_sql(sql).execute(&mut store).await.unwrap();
+        for (name, expected) in [("a", vec![1]), ("a.b.c", vec![2, 3, 4]), ("a.a", vec![]), ("c", vec![])] {
+            let mut found = having_number(&mut store, &[1, 2, 3, 4].map(|device| (device, name))).await.unwrap();
+            found.sort_unstable();
+            assert_eq!(found, expected, "{name}");
+        }
+    }
 }

@@ -20,27 +20,27 @@ pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<Di
     if devices.is_empty() {
         return Ok(states);
     }
-    let sql = "SELECT source, name, time, json FROM discrete_value WHERE source IN (SELECT value FROM json_each(?))";
-    let mut rows = sqlx::query_as::<_, (i64, String, i64, String)>(sql).bind(id_list(devices)).fetch(&app.store);
-    let mut bytes = 0;
-    while let Some((device, name, time_ms, json)) = rows.try_next().await? {
-        // The next report replaces a damaged row.
-        let Ok(value) = serde_json::from_str(&json) else { continue };
-        let state = ValueState::written(name, value, time_ms);
-        bytes += state.bytes();
-        check_value_bytes(bytes)?;
-        states.entry(device.cast_unsigned()).or_default().values.push(state);
-    }
-    drop(rows);
-    let sql = "SELECT source, name, time, EXISTS (
+    // A row without JSON is an outage.
+    let sql = "SELECT source, name, time, json, 0 FROM discrete_value WHERE source IN (SELECT value FROM json_each(?1))
+               UNION ALL SELECT source, name, time, NULL, EXISTS (
                  SELECT 1 FROM measurement_series
                  WHERE source = outage.source AND iif(fragment = name, name, fragment || '.' || name) = outage.name)
-               FROM unavailable_value AS outage WHERE source IN (SELECT value FROM json_each(?))";
-    let mut rows = sqlx::query_as::<_, (u64, String, i64, bool)>(sql).bind(id_list(devices)).fetch(&app.store);
-    while let Some((device, name, time_ms, has_numbers)) = rows.try_next().await? {
-        bytes += size_of::<String>() + name.len();
+               FROM unavailable_value AS outage WHERE source IN (SELECT value FROM json_each(?1))";
+    let query = sqlx::query_as::<_, (u64, String, i64, Option<String>, bool)>(sql);
+    let mut rows = query.bind(id_list(devices)).fetch(&app.store);
+    let mut bytes = 0;
+    while let Some((device, name, time_ms, json, has_numbers)) = rows.try_next().await? {
+        if let Some(json) = json {
+            // The next report replaces a damaged row.
+            let Ok(value) = serde_json::from_str(&json) else { continue };
+            let state = ValueState::written(name, value, time_ms);
+            bytes += state.bytes();
+            states.entry(device).or_default().values.push(state);
+        } else {
+            bytes += size_of::<String>() + name.len();
+            states.entry(device).or_default().outages.load(name, time_ms, has_numbers);
+        }
         check_value_bytes(bytes)?;
-        states.entry(device).or_default().outages.load(name, time_ms, has_numbers);
     }
     Ok(states)
 }

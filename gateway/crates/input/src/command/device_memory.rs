@@ -33,18 +33,20 @@ impl DeviceMemory {
     }
 
     pub(super) fn history(&self, device: u64, name: &str) -> ValueHistory {
-        if let Some(history) = self.histories.get(&(device, name.to_owned())) {
-            return history.clone();
-        }
+        let known = self.histories.get(&(device, name.to_owned()));
+        known.cloned().unwrap_or_else(|| self.assumed_history())
+    }
+
+    /// The history of a value that has had no command, or was forgotten.
+    fn assumed_history(&self) -> ValueHistory {
         let mut history = ValueHistory::default();
         history.timer_end = self.forgotten_timer_end;
         history
     }
 
     pub(super) fn update_history(&mut self, device: u64, name: &str, change: impl FnOnce(&mut ValueHistory)) {
-        let mut history = self.history(device, name);
-        change(&mut history);
-        self.histories.insert((device, name.to_owned()), history);
+        let assumed = self.assumed_history();
+        change(self.histories.entry((device, name.to_owned())).or_insert(assumed));
         if self.histories.len() > MAX_VALUES {
             for (_, forgotten) in self.histories.drain() {
                 self.forgotten_ms = self.forgotten_ms.max(forgotten.last_sent_ms().unwrap_or(i64::MIN));
