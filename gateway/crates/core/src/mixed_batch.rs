@@ -32,6 +32,16 @@ use super::reported::{ObserverNeed, Reaction, ReportedValues, ValueReport};
 use super::subscriptions::sent_values::FirstReports;
 use super::value_preview::ValuePreview;
 
+/// Where the values of a batch come from.
+pub enum BatchOrigin {
+    /// An input. A number outside its range is left out, and a report that its value is unavailable is added.
+    Decoded,
+    /// Like `Decoded`, for a batch that may have been passed to [`preview_values`].
+    Previewed(ValuePreview),
+    /// A client of an API. Its values are stored as written, so no range applies.
+    Posted,
+}
+
 /// What [`store_objects`] has committed and left out.
 pub struct StoredBatch<'a> {
     /// Without the measurements that have lost all their numbers to ranges.
@@ -45,18 +55,42 @@ pub struct StoredBatch<'a> {
 /// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
 /// reaction of rules. Roles are not checked. A full topic misses the messages.
 ///
-/// A number outside its range is left out, and a report that its value is unavailable is added to `reports`.
-///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
 pub fn store_objects<'a: 'f, 'f>(
     app: &'f Arc<App>,
     caller: &'f Caller,
-    objects: Vec<(u64, ParsedObject)>,
+    mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a mut Vec<(u64, DiscreteReport)>,
-    change: Change,
+    mut change: Change,
+    origin: BatchOrigin,
     now_ms: i64,
 ) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
-    store_previewed(app, caller, objects, reports, change, ValuePreview::default(), now_ms)
+    Box::pin(async move {
+        let tenant = &caller.principal.tenant;
+        let checked = match origin {
+            BatchOrigin::Decoded | BatchOrigin::Previewed(_) => ranges::enforce(app, tenant, &mut objects, reports),
+            BatchOrigin::Posted => Vec::new(),
+        };
+        // It lives until the commit ends, because it keeps the uncommitted values for the rules.
+        let mut preview = if let BatchOrigin::Previewed(preview) = origin { preview } else { ValuePreview::default() };
+        let object_count = objects.len();
+        if object_count > 0 {
+            change.effect = WriteEffect::Grows;
+        }
+        // Inputs start before rules, which must not miss the messages that were stored raw.
+        let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
+        let mut observed = observer.observe(tenant, &mut reported(&objects, reports));
+        observed.retain(|report| !preview.has_seen(report.arrival.sequence));
+        stage_retained(&mut objects, reports, &mut change);
+        record_activity(app, &objects, reports);
+        let (mut request, decided) = preview.take_request(change);
+        let reaction = match decided {
+            Some(reaction) => reaction,
+            None => react(app, tenant, observed, &mut request).await?,
+        };
+        let unwritten = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
+        Ok(StoredBatch { object_count, checked, unwritten })
+    })
 }
 
 /// Shows the next values of a deferred batch to the rules, up to the message `last_sequence`.
@@ -79,71 +113,10 @@ pub fn preview_values<'a>(
         preview.next_sequence = last_sequence + 1;
         preview.uncommitted.extend(reaction.uncommitted.take());
         if request.change.link.is_some() || request.change.defer_until.is_none() {
-            preview.step = Some((request, reaction));
+            preview.step = Some(Box::new((request, reaction)));
         }
         Ok(())
     })
-}
-
-/// Like [`store_objects`], for a batch that may have been passed to [`preview_values`].
-pub fn store_previewed<'a: 'f, 'f>(
-    app: &'f Arc<App>,
-    caller: &'f Caller,
-    mut objects: Vec<(u64, ParsedObject)>,
-    reports: &'a mut Vec<(u64, DiscreteReport)>,
-    change: Change,
-    preview: ValuePreview,
-    now_ms: i64,
-) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
-    Box::pin(async move {
-        let tenant = &caller.principal.tenant;
-        let checked = ranges::enforce(app, tenant, &mut objects, reports);
-        let object_count = objects.len();
-        let unwritten = observe_and_commit(app, caller, objects, reports, change, preview, now_ms).await?;
-        Ok(StoredBatch { object_count, checked, unwritten })
-    })
-}
-
-/// Like [`store_objects`], for what a client has posted to an API. That is stored as written, so no range applies.
-pub fn store_posted<'a>(
-    app: &'a Arc<App>,
-    caller: &'a Caller,
-    objects: Vec<(u64, ParsedObject)>,
-    reports: &'a [(u64, DiscreteReport)],
-    change: Change,
-) -> BoxFuture<'a, Result<(), ApiError>> {
-    Box::pin(async move {
-        observe_and_commit(app, caller, objects, reports, change, ValuePreview::default(), app.clock.now_ms())
-            .await
-            .map(drop)
-    })
-}
-
-async fn observe_and_commit<'a>(
-    app: &Arc<App>,
-    caller: &Caller,
-    mut objects: Vec<(u64, ParsedObject)>,
-    reports: &'a [(u64, DiscreteReport)],
-    mut change: Change,
-    mut preview: ValuePreview,
-    now_ms: i64,
-) -> Result<UnwrittenValues<'a>, ApiError> {
-    let tenant = &caller.principal.tenant;
-    if !objects.is_empty() {
-        change.effect = WriteEffect::Grows;
-    }
-    // Inputs start before rules, which must not miss the messages that were stored raw.
-    let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
-    let mut observed = observer.observe(tenant, &mut reported(&objects, reports));
-    observed.retain(|report| !preview.has_seen(report.arrival.sequence));
-    stage_retained(&mut objects, reports, &mut change);
-    record_activity(app, &objects, reports);
-    let (mut request, decided) = preview.take_request(change);
-    let reaction = match decided {
-        Some(reaction) => reaction,
-        None => react(app, tenant, observed, &mut request).await?,
-    };
-    commit(app, caller, request, objects, reports, reaction, now_ms).await
 }
 
 /// Lets commands and rules act on values that the store cannot take.

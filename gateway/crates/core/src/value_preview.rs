@@ -1,4 +1,4 @@
-//! What rules have made of readings whose commit is deferred.
+//! The results of running rules on readings whose commit is deferred.
 //!
 //! A rule must see a reading at once, but usually has nothing to store. So an input shows readings to the rules while
 //! it still collects them. The first step that does store something ends the wait, and is committed with the readings.
@@ -11,7 +11,7 @@ use tidegate_engine::writer::Change;
 use crate::processing_mode::ProcessingOptions;
 use crate::reported::{Reaction, ValueReport};
 
-/// The early steps for one batch, whose messages have ascending sequence numbers.
+/// The rule steps that ran before the commit of one batch, whose messages have ascending sequence numbers.
 #[derive(Default)]
 pub struct ValuePreview {
     /// The rules have seen the messages below this sequence number.
@@ -19,7 +19,7 @@ pub struct ValuePreview {
     /// See [`Reaction::uncommitted`].
     pub(crate) uncommitted: Vec<Arc<Vec<ValueReport>>>,
     /// The step that has something to store.
-    pub(crate) step: Option<(PipelineRequest, Reaction)>,
+    pub(crate) step: Option<Box<(PipelineRequest, Reaction)>>,
 }
 
 impl ValuePreview {
@@ -37,13 +37,41 @@ impl ValuePreview {
 
     /// Returns the request for the batch's `change`, and the reaction if that is decided already.
     pub(crate) fn take_request(&mut self, mut change: Change) -> (PipelineRequest, Option<Reaction>) {
-        let Some((request, reaction)) = self.step.take() else {
+        let Some(step) = self.step.take() else {
             return (PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() }, None);
         };
-        change.statements.extend(request.change.statements);
-        change.effect = change.effect.max(request.change.effect);
-        change.is_urgent |= request.change.is_urgent;
-        change.link = request.change.link;
+        let (request, reaction) = *step;
+        add_step(&mut change, request.change);
         (PipelineRequest { change, ..request }, Some(reaction))
     }
+}
+
+/// Adds the change of a step to that of its batch. The pattern names every field, so that a new one cannot be missed.
+fn add_step(batch: &mut Change, step: Change) {
+    let Change {
+        effect,
+        invalidates_series,
+        statements,
+        is_urgent,
+        defer_until,
+        measurements,
+        events,
+        messages,
+        link,
+        // These describe the producer of the batch, so a step does not set them.
+        only_appends: _,
+        awaited_messages: _,
+        skip_full: _,
+        late_rows: _,
+    } = step;
+    batch.effect = batch.effect.max(effect);
+    batch.invalidates_series |= invalidates_series;
+    batch.statements.extend(statements);
+    batch.is_urgent |= is_urgent;
+    // `None` means at once, and sorts before any time.
+    batch.defer_until = batch.defer_until.min(defer_until);
+    batch.measurements.extend(measurements);
+    batch.events.extend(events);
+    batch.messages.extend(messages);
+    batch.link = link;
 }

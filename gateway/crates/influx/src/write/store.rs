@@ -15,7 +15,7 @@ use tidegate_core::App;
 use tidegate_core::device_data::object::Arrival;
 use tidegate_core::error::ApiError;
 use tidegate_core::history::exact_times;
-use tidegate_core::mixed_batch::store_posted;
+use tidegate_core::mixed_batch::{BatchOrigin, store_objects};
 use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::chunk::{MAX_ROW_BYTES, Position};
@@ -165,7 +165,8 @@ impl PointStore {
             objects.push((device, object));
             reports.extend(report.map(|report| (device, report)));
         }
-        store_posted(&self.app, caller, objects, &reports, change).await
+        let now_ms = self.app.clock.now_ms();
+        store_objects(&self.app, caller, objects, &mut reports, change, BatchOrigin::Posted, now_ms).await.map(drop)
     }
 }
 

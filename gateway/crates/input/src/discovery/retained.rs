@@ -14,7 +14,7 @@ use tidegate_broker::{OWN_CLIENT_ID, RetainedSummary};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ParsedObject, store_objects};
+use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::plugin_state::{StateChanges, StateTable};
 use tidegate_engine::stateful_calls::call_stateful;
@@ -206,7 +206,9 @@ pub(super) async fn store_values(
     }
     states.add_uncommitted(changes);
     if !objects.is_empty() || !reports.is_empty() {
-        store_objects(app, &input.caller, objects, &mut reports, Change::default(), app.clock.now_ms()).await?;
+        let now_ms = app.clock.now_ms();
+        store_objects(app, &input.caller, objects, &mut reports, Change::default(), BatchOrigin::Decoded, now_ms)
+            .await?;
     }
     Ok(())
 }

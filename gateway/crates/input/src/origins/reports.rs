@@ -8,7 +8,7 @@ use tidegate_core::devices::status::current_values;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{show_unstored, store_objects};
+use tidegate_core::mixed_batch::{BatchOrigin, show_unstored, store_objects};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
@@ -26,7 +26,8 @@ pub(super) async fn store(context: &InputContext, devices: &[LostValues]) -> Res
     }
     reports.retain(|(_, report)| !report.values.is_empty());
     let caller = Caller::internal(tenant, &context.base_url);
-    let stored = store_objects(app, &caller, Vec::new(), &mut reports, Change::default(), app.clock.now_ms());
+    let now_ms = app.clock.now_ms();
+    let stored = store_objects(app, &caller, Vec::new(), &mut reports, Change::default(), BatchOrigin::Decoded, now_ms);
     let stored = stored.await.map(drop);
     if stored.is_err() {
         show_unstored(app, tenant, Vec::new(), reports).await;

@@ -54,7 +54,7 @@ impl ValueObserver for Rules {
         if !is_used {
             return ObserverNeed::Nothing;
         }
-        // An edited rule starts from the stored values. In a failing store, inputs show values in another way.
+        // An edited rule starts from the stored values. While the store fails, inputs use `react_unstored`.
         let is_edited = self.of_tenant(tenant).is_some_and(|rules| rules.published.read().edited.is_some());
         if is_edited || self.context.app.writer.is_rejecting() { ObserverNeed::Commit } else { ObserverNeed::Preview }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_core::reported::{Arrival, OwnedReading, ValueReport};
 
-/// At this limit all are forgotten, which only costs commits.
+/// At this limit the table is cleared, which only costs commits.
 const MAX_CONTROLLED_DEVICES: usize = 4_096;
 
 /// By device, the last deferred readings of the values that rules set. A command counts as confirmed if the store shows
@@ -35,7 +35,7 @@ impl ControlledValues {
 }
 
 /// After a failed step, rules are loaded from the store and from these, because a sensor may never repeat a reading.
-/// Oldest first. The senders own the reports, and drop them when their commit ends.
+/// Oldest first. The callers own the reports, and drop them when their commit ends.
 #[derive(Default)]
 pub(super) struct UncommittedReports(Vec<Weak<Vec<ValueReport>>>);
 
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reports_that_a_sender_still_holds_are_kept() {
+    fn only_reports_that_a_caller_still_holds_are_kept() {
         let reports = |device| Arc::new(vec![ValueReport::new(device, 0, Vec::new())]);
         let mut uncommitted = UncommittedReports::default();
         let held = reports(7);

@@ -12,7 +12,7 @@ use tidegate_core::api::Api;
 use tidegate_core::device_data::object::raw_field;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject, store_posted};
+use tidegate_core::mixed_batch::{BatchOrigin, ObjectLimits, ParsedObject, store_objects};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::writer::{Change, DEFERRED_INTERVAL};
 use tidegate_store::{Statement, Value};
@@ -146,7 +146,10 @@ impl Centre {
             if can_wait && items.iter().all(|item| item.api == Api::Measurements.as_str()) {
                 change.defer_until = Some(app.writer.deferred_commit_at().min(Instant::now() + DEFERRED_INTERVAL));
             }
-            store_posted(app, &self.sites.caller, batch.objects, &batch.reports, change).await?;
+            let caller = &self.sites.caller;
+            let stored_ms = app.clock.now_ms();
+            store_objects(app, caller, batch.objects, &mut batch.reports, change, BatchOrigin::Posted, stored_ms)
+                .await?;
         }
         *cached = Some(delivered);
         Ok(())

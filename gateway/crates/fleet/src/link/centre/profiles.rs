@@ -11,7 +11,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ParsedObject, store_posted};
+use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_engine::writer::Change;
 use tidegate_input::command::link::{SiteDevice, SiteDirectory, SiteSettable};
 use tidegate_server::http::json_response::to_json;
@@ -106,7 +106,10 @@ impl Centre {
             statements.extend(profile_statements(device, profile, patch));
         }
         if !statements.is_empty() {
-            store_posted(&self.sites.app, &self.sites.caller, updates, &[], Change::writing_rows(statements)).await?;
+            let (app, caller) = (&self.sites.app, &self.sites.caller);
+            let change = Change::writing_rows(statements);
+            let now_ms = app.clock.now_ms();
+            store_objects(app, caller, updates, &mut Vec::new(), change, BatchOrigin::Posted, now_ms).await?;
         }
         Ok(refusals)
     }

@@ -14,7 +14,7 @@ use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::devices::managed_object::{self, NewManagedObject};
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ParsedObject, store_posted};
+use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_engine::writer::Change;
 use tidegate_server::http::request::json_limits;
@@ -158,7 +158,8 @@ impl Sites {
         let patch = json!({"owner": &*self.caller.principal.user}).to_string();
         let updates = devices.iter().map(|device| (*device, ParsedObject::Update(patch.clone()))).collect();
         let change = Change::writing_rows(devices.iter().map(|device| assign_statement(site, *device)).collect());
-        store_posted(&self.app, &self.caller, updates, &[], change).await?;
+        let now_ms = self.app.clock.now_ms();
+        store_objects(&self.app, &self.caller, updates, &mut Vec::new(), change, BatchOrigin::Posted, now_ms).await?;
         for device in devices {
             self.index_device(site, device);
         }

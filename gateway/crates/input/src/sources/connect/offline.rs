@@ -9,7 +9,7 @@ use tidegate_broker::DurableSubscriber as _;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::store_objects;
+use tidegate_core::mixed_batch::{BatchOrigin, store_objects};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -40,7 +40,8 @@ pub(super) async fn mark_devices_offline(context: &InputContext, queue: &InputQu
     let caller = Caller::internal(&queue.tenant, &context.base_url);
     // The commit must run to completion.
     let commit = tokio::spawn(async move {
-        store_objects(&app, &caller, Vec::new(), &mut reports, Change::default(), now_ms).await.map(drop)
+        let change = Change::default();
+        store_objects(&app, &caller, Vec::new(), &mut reports, change, BatchOrigin::Decoded, now_ms).await.map(drop)
     });
     commit.await.map_err(|_| WriteError::Stopping)?
 }
