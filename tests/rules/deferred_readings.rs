@@ -1,8 +1,10 @@
-//! Rules see a QoS 0 reading at once, but it is committed at once only if somebody is in a hurry.
+//! Rules see a QoS 0 reading at once, but it is committed at once only if a receiver needs it promptly.
 
+use super::failures::large_reading;
 use super::*;
-use crate::harness::{MockEndpoint, USER};
-use crate::inputs::{input, measurements_of, upload_script, wait_for_measurements};
+use crate::crash::switches::FaultSwitches;
+use crate::harness::{MockEndpoint, USER, measurement_subscription};
+use crate::inputs::{input, measurements_of, register_device, upload_script, wait_for_measurements};
 use crate::live_stream::LiveStream;
 use crate::small_machines::{commit_count, expect_no_wait};
 
@@ -15,7 +17,10 @@ struct Site {
 impl Site {
     /// Has a fan that is off, a room with one reading, and a rule that switches the fan on above 30 degrees.
     async fn start() -> Self {
-        let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await;
+        Self::set_up(Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await).await
+    }
+
+    async fn set_up(gateway: Gateway) -> Self {
         create_plug_input(&gateway).await;
         let mut devices = connect_devices(&gateway).await;
         publish(&mut devices, "up/room", r#"{"t":0}"#).await;
@@ -104,6 +109,31 @@ async fn a_new_rule_knows_a_deferred_reading_and_sees_each_one_once() {
     wait_for_measurements(&site.gateway, "room", 4).await;
     site.report("room", json!({"t": 9})).await;
     expect_message(&mut site.devices, "down/echo", "9").await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn rules_that_are_loaded_again_keep_a_deferred_reading() {
+    let switches = FaultSwitches::new();
+    let mut site = Site::set_up(switches.gateway().config("[limits]\nframe_bytes = 65536").start().await).await;
+    let pipe = register_device(&site.gateway, "pipe", "pipe").await;
+    site.gateway.subscribe(&measurement_subscription("readings", &pipe)).await;
+    let _consumer = site.gateway.consumer("readings", "reader").await;
+    let echo = json!([{"publish": "down/echo", "payload": "{room} {pipe}"}]);
+    let rule = json!({"values": {"room": "room/t", "pipe": "pipe/t"}, "on": "pipe", "then": echo});
+    put_rule(&site.gateway, "echo", &rule).await.expect(201);
+
+    switches.hold("input-decoded");
+    site.report_temperature(7).await;
+    // This step fails, so the next one loads the rules from the store, where the room still has 0 degrees.
+    assert_eq!(site.gateway.post_measurement(&large_reading(&pipe, 1)).await.status, 413);
+    post_number(&site.gateway, &pipe, "t", 2, Timestamp::now()).await.expect(201);
+    expect_message(&mut site.devices, "down/echo", "7 2").await;
+
+    switches.release("input-decoded");
+    wait_for_measurements(&site.gateway, "room", 2).await;
+    post_number(&site.gateway, &pipe, "t", 3, Timestamp::now()).await.expect(201);
+    expect_message(&mut site.devices, "down/echo", "7 3").await;
 }
 
 #[tokio::test]

@@ -218,7 +218,7 @@ async fn decisions_share_commits_and_only_states_outlast_a_failed_one() {
     assert_eq!(counts, [1; SENSORS], "{alarms}");
 }
 
-fn large_reading(device: &str, t: u64) -> Value {
+pub(super) fn large_reading(device: &str, t: u64) -> Value {
     let time = Timestamp::now().to_string();
     let note = "x".repeat(100_000);
     json!({"source": {"id": device}, "type": "test", "time": time, "t": {"t": {"value": t}}, "note": note})
