@@ -6,6 +6,7 @@ use super::durability::COUNTER;
 use super::*;
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{publication, tenant_subscription};
+use crate::rules::put_rule;
 
 /// While this point is held, even a slow machine misses no deadline.
 const FALLBACK: &str = "input-fallback";
@@ -54,6 +55,41 @@ impl Site {
         self.send_until_decoded(1, first).await;
         self.faults.reached("before-commit").await;
         self.send_until_decoded(1, second).await;
+    }
+
+    /// Stores the value 1, which causes a command. Then stops the writer at `after-commit`, and takes the command's
+    /// result and a reading through the pipeline.
+    async fn queue_behind_command_result(&mut self, payload: &str) {
+        let action = json!({"publish": "down", "payload": "{r}"});
+        let rule = json!({"values": {"r": "a/c8y_Reading.R"}, "on": "r", "then": [action]});
+        put_rule(&self.gateway, "follow", &rule).await.expect(201);
+        let mut device = connect(&self.gateway, "device").await;
+        device.subscribe("down", 1).await;
+        self.faults.hold("command-finished");
+        publish(&mut self.client, "in/a", "1").await;
+        device.receive().await;
+        self.faults.reached("command-finished").await;
+
+        // Like a checkpoint, the broker's commit occupies the writer but not the pipeline.
+        self.faults.hold("after-commit");
+        let mut retained = publication("other", 1, "x");
+        retained.retain = true;
+        device.start_publishing(retained).await;
+        self.faults.reached("after-commit").await;
+
+        self.release_into_pipeline("command-finished").await;
+        self.faults.hold(DECODED);
+        self.send_until_decoded(1, payload).await;
+        self.faults.reached(DECODED).await;
+        self.release_into_pipeline(DECODED).await;
+    }
+
+    /// Releases a request that is held at `point`, and waits until it has passed the filters.
+    async fn release_into_pipeline(&self, point: &str) {
+        self.faults.hold("judged");
+        self.faults.release(point);
+        self.faults.reached("judged").await;
+        self.faults.release("judged");
     }
 
     async fn crash(&mut self) {
@@ -194,6 +230,31 @@ async fn a_failed_commit_also_discards_what_was_decoded_after_it() {
     site.faults.allow_commits();
     publish(&mut connect(&site.gateway, "sensor").await, "in/a", "1").await;
     site.assert_stored(1).await;
+}
+
+#[tokio::test]
+async fn a_reading_does_not_wait_for_the_commit_of_a_command_result() {
+    let mut site = Site::start().await;
+    site.queue_behind_command_result("2").await;
+    site.faults.release("after-commit");
+    assert!(matches!(site.client.next().await, Some(MqttPacket::PubAck5(ack)) if ack.reason_code == 0));
+    site.crash().await;
+    site.assert_stored(2).await;
+}
+
+#[tokio::test]
+async fn a_reading_that_fails_with_a_command_result_is_not_overtaken() {
+    let mut site = Site::start().await;
+    site.queue_behind_command_result("8").await;
+    site.send_until_decoded(1, "9").await;
+    site.faults.fail_commits();
+    site.faults.release("after-commit");
+    site.faults.release(FALLBACK);
+    assert!(matches!(site.client.next().await, Some(MqttPacket::Disconnect5(_))));
+    wait_for_status(&site.gateway, "in", &json!({"waitingMessages": 0, "received": 2})).await;
+    site.faults.allow_commits();
+    publish(&mut connect(&site.gateway, "sensor").await, "in/a", "2").await;
+    site.assert_stored(2).await;
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
+use tidegate_store::WriteEffect;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -25,6 +26,9 @@ const EARLY_BATCH_REQUESTS: usize = 32;
 /// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
 /// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, or one that fills
 /// a batch, they are processed during that commit.
+///
+/// Deferred bookkeeping, such as the results of commands, neither waits for a commit nor makes the next batch wait.
+/// A writer that returns from a checkpoint would otherwise find only the bookkeeping, and spend a flush on it.
 pub(super) async fn run_tenant_queue(
     state: Arc<PipelineState>,
     tenant: Tenant,
@@ -74,7 +78,7 @@ async fn collect_and_process_batch(
 ) {
     fault_points::point("admitted");
     let is_full = first.message_count().max(first.request.change.measurements.len()) >= MAX_BATCH_MESSAGES;
-    let should_grow = !is_full && requests.len() < EARLY_BATCH_REQUESTS;
+    let should_grow = !is_full && !first.is_deferred_bookkeeping() && requests.len() < EARLY_BATCH_REQUESTS;
     let permit = if should_grow { permits.clone().acquire_owned().await.ok() } else { None };
     let mut messages = first.message_count();
     let mut bytes = first.bytes();
@@ -143,6 +147,11 @@ async fn add_late_rows(changes: Vec<(Change, CommitReply)>) -> Vec<(Change, Comm
 }
 
 impl QueuedRequest {
+    fn is_deferred_bookkeeping(&self) -> bool {
+        let change = &self.request.change;
+        change.defer_until.is_some() && change.effect == WriteEffect::Bookkeeping
+    }
+
     fn message_count(&self) -> usize {
         self.request.messages.len() + self.request.notifications.len()
     }
