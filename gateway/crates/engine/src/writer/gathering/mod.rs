@@ -12,6 +12,9 @@
 //! has acknowledged, or until they arrive too slowly to be worth the wait. The commit then waits only for those that
 //! are still being decoded or filtered. Altogether it waits no longer than a flush takes.
 //!
+//! Preparing one half of the window during the flush of the other would cost a second flush per window. That pays only
+//! if decoding and rules take longer than a flush, because the writer's own work cannot overlap with its flushes.
+//!
 //! Only *awaited* messages count: those whose sender waits for their commit. A producer reports each one when it
 //! arrives, and again in [`super::Change::awaited_messages`]. The counts affect only the timing. A message that fails
 //! on the way can delay one commit, and is then forgotten.
@@ -35,6 +38,9 @@ const MAX_FLUSH_TIME: Duration = Duration::from_millis(100);
 const IN_FLIGHT: RangeInclusive<usize> = 8..=1024;
 /// A round closes after this part of the flush time without an arrival.
 const MAX_GAP_DIVISOR: u32 = 4;
+/// The same for the first arrival, if no message waits meanwhile. It takes longer, because the acknowledgements compete
+/// for the CPUs with the deliveries and commands of a whole window.
+const MAX_IDLE_GAP_DIVISOR: u32 = 2;
 /// After this many rounds in a row that have missed their messages, only every [`PROBE_INTERVAL`]th commit gathers.
 /// The senders are then far away, or do not depend on acknowledgements.
 const MAX_MISSES: u32 = 4;
@@ -152,7 +158,8 @@ impl Gathering {
             return;
         }
         if state.misses < MAX_MISSES || state.misses.is_multiple_of(PROBE_INTERVAL) {
-            let open_until = now + flush_time / MAX_GAP_DIVISOR;
+            let gap_divisor = if waiting == 0 { MAX_IDLE_GAP_DIVISOR } else { MAX_GAP_DIVISOR };
+            let open_until = now + flush_time / gap_divisor;
             state.round = Some(Round { started: now, flush_time, acknowledged, waiting, gathered: 0, open_until });
         }
         state.misses = state.misses.wrapping_add(1);

@@ -16,6 +16,8 @@ const WARM_UP_FLUSHES: u32 = 10;
 struct SimulatedInput {
     /// If set, each acknowledgement releases a message after this time.
     round_trip: Option<u32>,
+    /// How long each message of a commit delays all its acknowledgements.
+    follow_up_time: u32,
     /// From the submission of a batch until it reaches the writer.
     pipeline_time: u32,
     upcoming: VecDeque<u32>,
@@ -59,8 +61,9 @@ impl SimulatedInput {
     }
 
     fn acknowledge(&mut self, tick: u32, measures_from: u32) {
+        let replied = tick + self.follow_up_time * self.submitted.len() as u32;
         for arrival in self.submitted.drain(..) {
-            self.upcoming.extend(self.round_trip.map(|round_trip| tick + round_trip));
+            self.upcoming.extend(self.round_trip.map(|round_trip| replied + round_trip));
             if arrival >= measures_from {
                 self.latencies.push(tick - arrival);
             }
@@ -112,6 +115,28 @@ fn full_window_waits_for_one_flush_instead_of_two() {
     ] {
         let [without, with] = [false, true].map(|gathers| simulate(&inputs, 30, gathers)[0]);
         assert!(without > 1.8 && with < limit, "{case}: {without} without gathering, {with} with it");
+    }
+}
+
+#[test]
+fn window_stays_whole_if_its_commands_delay_the_acknowledgements() {
+    let input = SimulatedInput { follow_up_time: 2, ..SimulatedInput::with_window(256, 1, 1) };
+    let flushes = simulate(&[input], 30, true)[0];
+    assert!(flushes < 1.2, "{flushes}");
+}
+
+#[test]
+fn lone_message_after_a_burst_waits_for_a_quarter_of_a_flush_at_most() {
+    let start = Instant::now();
+    let at = |ms| start + Duration::from_millis(ms);
+    for arrival_ms in 0..50 {
+        let gathering = Gathering::default();
+        for _ in 0..2 {
+            gathering.end_commit(256, Duration::from_millis(40), start);
+        }
+        gathering.record_arrivals(1, at(arrival_ms));
+        assert_eq!(gathering.producer_waits_until(false, at(arrival_ms + 10)), None, "at {arrival_ms}");
+        assert_eq!(gathering.writer_waits_until(1, at(arrival_ms + 10)), None, "at {arrival_ms}");
     }
 }
 
