@@ -125,7 +125,7 @@ impl InputQueue {
     /// Until when the decoded messages should wait, because more are about to join their commit.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         self.inspect(|state| {
-            // Without a sender that waits, the results are wanted by a consumer or a rule, and nothing follows them.
+            // No sender awaits this commit, so its end releases no further messages.
             if state.handovers.urgency() == Urgency::Deferred {
                 return None;
             }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ParsedObject, preview_values, reported, store_previewed};
+use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, preview_values, reported, store_objects};
 use tidegate_core::reported::ReportedValues;
 use tidegate_engine::writer::{Change, LateRows, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -46,7 +46,7 @@ pub(crate) struct BatchCommitter {
 }
 
 impl BatchCommitter {
-    /// Shows the rules the values that they have not seen yet. They get copies, because ranges change them.
+    /// Shows the rules the values that they have not seen yet. They get copies, because range checks modify them.
     pub(crate) async fn preview(&self, results: &mut DecodedResults) -> Result<(), ApiError> {
         let mut objects = Vec::new();
         let mut reports = Vec::new();
@@ -107,7 +107,8 @@ impl BatchCommitter {
                 app.pipeline.expedite(&queue.tenant).await;
             }
         };
-        let mut storing = pin!(store_previewed(app, &self.caller, objects, &mut reports, change, preview, now_ms));
+        let origin = BatchOrigin::Previewed(preview);
+        let mut storing = pin!(store_objects(app, &self.caller, objects, &mut reports, change, origin, now_ms));
         let stored = tokio::select! {
             stored = &mut storing => stored,
             () = sealing => storing.await,

@@ -11,7 +11,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{ObjectLimits, show_unstored, store_objects};
+use tidegate_core::mixed_batch::{BatchOrigin, ObjectLimits, show_unstored, store_objects};
 use tidegate_engine::stateful_calls::call_and_parse;
 use tidegate_engine::writer::Change;
 use tidegate_plugin::{ReportedValues, StatefulInput, StatefulOutcome};
@@ -67,7 +67,7 @@ pub(super) async fn report_outage(
         return Ok(());
     }
     if !reports.is_empty() {
-        store_objects(app, caller, Vec::new(), &mut reports, Change::default(), now_ms).await?;
+        store_objects(app, caller, Vec::new(), &mut reports, Change::default(), BatchOrigin::Decoded, now_ms).await?;
     }
     queue.failed_polls.mark_reported();
     Ok(())

@@ -80,13 +80,13 @@ impl DecodedResults {
 
     /// What rules, commands, consumers and outputs need of the results now. Filters are not run.
     pub(crate) fn need(&self, app: &App, tenant: &Tenant) -> ObserverNeed {
-        if self.has_waiting_reader(app, tenant) {
+        if self.has_prompt_reader(app, tenant) {
             return ObserverNeed::Commit;
         }
         observer_need(app, tenant, &self.objects, &self.reports)
     }
 
-    fn has_waiting_reader(&self, app: &App, tenant: &Tenant) -> bool {
+    fn has_prompt_reader(&self, app: &App, tenant: &Tenant) -> bool {
         let demand = |device: u64, (api, action): (Api, Action)| {
             app.pipeline.demand_for(&Message {
                 tenant: tenant.clone(),

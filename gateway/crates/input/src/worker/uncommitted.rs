@@ -210,8 +210,8 @@ impl UncommittedBatches {
     fn end_needless_delay(&self) {
         let Some(committing) = &self.committing else { return };
         let own = self.committer.queue.inspect(|state| state.handovers.urgency_of(committing.first_seq));
-        let of_rules = if self.needs_preview() { Urgency::Awaited } else { Urgency::Deferred };
-        if own.max(self.urgency()).max(of_rules) > committing.urgency {
+        let preview_urgency = if self.needs_preview() { Urgency::Awaited } else { Urgency::Deferred };
+        if own.max(self.urgency()).max(preview_urgency) > committing.urgency {
             committing.delay.cancel();
         }
     }
