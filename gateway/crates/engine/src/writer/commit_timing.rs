@@ -59,8 +59,8 @@ impl BatchTiming {
         Self { max_delay, deadline: None, gathering_limit: None, awaited_messages: 0, changes: 0, bytes: 0 }
     }
 
-    /// Adds a change that arrived at `now`. `has_live_reader` takes locks, so it is only called if its result matters.
-    pub(super) fn add(&mut self, change: &Change, now: Instant, has_live_reader: impl FnOnce() -> bool) {
+    /// Adds a change that arrived at `now`. `has_prompt_reader` takes locks, so it is called only when needed.
+    pub(super) fn add(&mut self, change: &Change, now: Instant, has_prompt_reader: impl FnOnce() -> bool) {
         self.changes += 1;
         self.bytes += change.bytes();
         self.awaited_messages += change.awaited_messages;
@@ -69,7 +69,7 @@ impl BatchTiming {
         }
         let awaited_deadline = if change.is_urgent || change.updates_in_place() { now } else { now + self.max_delay };
         let deadline = match change.defer_until {
-            Some(until) if has_live_reader() => until.min(awaited_deadline),
+            Some(until) if has_prompt_reader() => until.min(awaited_deadline),
             Some(until) => until,
             None => awaited_deadline,
         };

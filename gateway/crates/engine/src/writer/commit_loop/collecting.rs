@@ -105,7 +105,7 @@ impl CommitLoop {
     async fn add_changes(&mut self, batch: &mut OpenBatch, changes: Vec<(Change, CommitReply)>) {
         let now = Instant::now();
         for (change, _) in &changes {
-            batch.timing.add(change, now, || self.has_live_reader(change));
+            batch.timing.add(change, now, || self.has_prompt_reader(change));
         }
         if (batch.items.is_empty() || batch.has_waited) && self.delayed_acks.must_precede(batch.timing.bytes()) {
             self.commit_delayed_acks().await;
@@ -115,7 +115,7 @@ impl CommitLoop {
     }
 
     /// Whether a consumer or an output passes on a message of the change as soon as it is committed.
-    fn has_live_reader(&self, change: &Change) -> bool {
+    fn has_prompt_reader(&self, change: &Change) -> bool {
         let topics = self.ledger.topics();
         change.messages.iter().any(|message| topics.demand(&message.topic) == Demand::Prompt)
     }
