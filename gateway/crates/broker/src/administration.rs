@@ -332,7 +332,8 @@ impl Broker {
                 statistics.sessions += usize::from(session.is_persistent());
                 statistics.subscriptions += session.subscriptions.len();
                 statistics.queued_messages += session.queue.waiting_count();
-                statistics.queued_bytes += session.queue.waiting_bytes();
+                // The queues are on disk, so their sum can exceed a 32-bit `usize`.
+                statistics.queued_bytes = statistics.queued_bytes.saturating_add(session.queue.waiting_bytes());
             }
         }
         all.sort_by(|left, right| left.tenant.cmp(&right.tenant));

@@ -157,8 +157,8 @@ impl Commit {
         self.defer_until.is_some()
     }
 
-    /// See [`tidegate_engine::writer::Change::awaited_messages`]. An input counts the messages that it commits, and a
-    /// commit that is full has nothing to gather.
+    /// See [`tidegate_engine::writer::Change::awaited_messages`]. Returns 0 if an input counts these messages, or if
+    /// more writes are queued.
     fn awaited_messages(&self) -> usize {
         if self.is_offered || !self.has_emptied_queue {
             return 0;

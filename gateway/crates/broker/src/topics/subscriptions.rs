@@ -193,7 +193,7 @@ impl SubscriptionTree {
             if is_durable || state.is_connected {
                 let retain = message.retain && accepting.clone().any(|options| options.retain_as_published);
                 let mut identifiers = accepting.filter_map(|options| options.identifier).peekable();
-                // Most subscriptions have no identifier, and collecting nothing is not free.
+                // Most subscriptions have no identifier, and even an empty `collect` takes time.
                 let subscription_ids =
                     if identifiers.peek().is_some() { identifiers.collect() } else { Box::default() };
                 let options = DeliveryOptions { qos, retain, subscription_ids, ticket: None, needs_receipt: false };
