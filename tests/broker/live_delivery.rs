@@ -7,7 +7,7 @@ use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::json;
 
-use super::{HOUR, NOTHING, TestBroker, UNMATCHED, line};
+use super::{HOUR, NOTHING, TestBroker, UNMATCHED, line, raw_packet};
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{Mqtt5Client, Mqtt5Login, eventually, publication};
 
@@ -117,6 +117,29 @@ async fn the_last_puback_releases_the_publisher_during_the_flush_of_another_clie
     expect_ack(&mut broker.publisher, retained).await;
     broker.retain("state", "off").await;
     assert_eq!(broker.gateway.metric(STORED).await, 0.0);
+}
+
+#[tokio::test]
+async fn a_puback_releases_the_publisher_even_if_a_protocol_error_follows_it() {
+    const PUBACK: u8 = 0x40;
+    const PUBCOMP: u8 = 0x70;
+    const PROTOCOL_ERROR: u8 = 0x82;
+    let (mut broker, faults) = start("").await;
+    let mut panel = broker.new_session("panel", "jobs", 1).await;
+    faults.hold(DISK);
+    let first = send(&mut broker.publisher, "jobs", 1, "sweep").await;
+    let second = send(&mut broker.publisher, "jobs", 1, "mop").await;
+    let mut acks = Vec::new();
+    for kind in [PUBACK, PUBCOMP] {
+        let packet_id = panel.message().await.packet_id.unwrap();
+        acks.extend(raw_packet(kind, &packet_id.to_be_bytes()));
+    }
+    panel.send_bytes(&acks).await;
+    assert_eq!(panel.disconnected().await.reason_code, PROTOCOL_ERROR);
+    expect_ack(&mut broker.publisher, first).await;
+    expect_no_ack(&mut broker.publisher).await;
+    faults.release(DISK);
+    expect_ack(&mut broker.publisher, second).await;
 }
 
 #[tokio::test]

@@ -366,7 +366,7 @@ async fn compile_ahead(plugins: Plugins, has_rules: bool, stopping: Cancellation
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "could not precompile the built-in plugins");
         }
-        memory::release_while_idle();
+        memory::release_freed();
     };
     stopping.run_until_cancelled(work).await;
 }

@@ -27,6 +27,7 @@ use tidegate_server::mqtt::session::{
 };
 use tokio::time::Instant;
 
+use super::commit::pending_writes::Confirmations;
 use super::commit::receipt::Receipt;
 use super::limits::drops::DropReason;
 use super::permissions::reserved_topics::{BRIDGE_STATE_PREFIX, is_reserved, is_reserved_for_reading};
@@ -310,8 +311,12 @@ impl Session for BrokerSession {
     }
 
     fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
-        let unknown;
-        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks, Instant::now())?;
+        let now = Instant::now();
+        let mut confirmations = Confirmations::default();
+        let applied = self.broker.state.lock().acknowledge(self.id, acks, now, &mut confirmations);
+        confirmations.complete();
+        let (unknown, in_flight) = applied?;
+        self.in_flight = in_flight;
         Ok(unknown)
     }
 

@@ -106,6 +106,20 @@ pub(crate) struct Publication {
     pub(crate) routed: RoutedMessage,
 }
 
+/// Publications that all their receivers have acknowledged, each with its message unless a commit has taken that.
+#[derive(Default)]
+pub(crate) struct Confirmations(Vec<(Option<Box<Publication>>, Arc<Receipt>)>);
+
+impl Confirmations {
+    /// Lets the publishers send their PUBACKs. Call it without the broker's lock, which they need as soon as they wake.
+    pub(crate) fn complete(self) {
+        // The messages are freed only afterwards, so that a publisher finds all its receipts complete and writes once.
+        for (_, receipt) in &self.0 {
+            receipt.complete_part(Ok(()));
+        }
+    }
+}
+
 /// A write that someone waits for. Writes complete in the order of the queue.
 pub(crate) enum QueuedWrite {
     Publication(Publication),
@@ -258,16 +272,22 @@ impl PendingWrites {
     }
 
     /// Counts a receiver's PUBACK for a message without a row. Returns whether it was in time.
-    pub(crate) fn acknowledge_pending(&mut self, id: i64, needs_commit: bool, now: Instant) -> bool {
+    pub(crate) fn acknowledge_pending(
+        &mut self,
+        id: i64,
+        needs_commit: bool,
+        now: Instant,
+        confirmations: &mut Confirmations,
+    ) -> bool {
         let (outcome, is_in_time) = self.ack_waits.acknowledge(id, needs_commit, now);
         match outcome {
             AckOutcome::Waiting => {}
             AckOutcome::NeedsCommit(publication) => self.push(QueuedWrite::Publication(*publication)),
             AckOutcome::Confirmed(unstored, receipt) => {
-                if let Some(publication) = unstored {
+                if let Some(publication) = &unstored {
                     self.discharge(Some(&publication.client), &publication.routed);
                 }
-                receipt.complete_part(Ok(()));
+                confirmations.0.push((unstored, receipt));
             }
         }
         is_in_time

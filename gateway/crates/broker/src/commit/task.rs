@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
-use tidegate_base::process::memory;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::writer::Writer;
 use tidegate_store::DatabaseSize;
@@ -120,10 +119,9 @@ impl CommitTask {
 
     fn release_heap_when_due(&self) {
         let now_ms = self.clock.now_ms();
-        let due_ms = self.state.lock().heap.release_at_ms.take_if(|due_ms| *due_ms <= now_ms);
-        if due_ms.is_some() {
-            memory::release_while_idle();
-        }
+        let retention = self.state.lock().traffic.take_expired_retention(now_ms);
+        // Releasing the memory is slow, so the state must be unlocked by now.
+        drop(retention);
     }
 
     /// When sessions or messages expire next, PUBACKs may be overdue, or statistics, dirty state or the heap are due.
@@ -131,7 +129,7 @@ impl CommitTask {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
         let timer_ms =
-            state.next_expiry_ms.min(state.next_statistics_ms).min(state.heap.release_at_ms.unwrap_or(i64::MAX));
+            state.next_expiry_ms.min(state.next_statistics_ms).min(state.traffic.release_at_ms.unwrap_or(i64::MAX));
         let until_timer_ms = timer_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
         let timer = Instant::now() + Duration::from_millis(until_timer_ms.unsigned_abs());
         [state.writes.due_at, state.writes.ack_waits.next_check_at()].into_iter().flatten().fold(timer, Instant::min)

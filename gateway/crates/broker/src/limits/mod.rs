@@ -2,7 +2,7 @@
 
 pub(crate) mod budgets;
 pub(crate) mod drops;
-pub(crate) mod heap_retention;
 pub(crate) mod ranking;
 pub(crate) mod reserved_space;
 pub(crate) mod statistics;
+pub(crate) mod traffic_meter;

@@ -11,7 +11,7 @@ use tidegate_server::mqtt::topics::check_name;
 use tokio::time::Instant;
 
 use super::{BrokerState, session_removed};
-use crate::commit::pending_writes::RoutedMessage;
+use crate::commit::pending_writes::{Confirmations, RoutedMessage};
 use crate::commit::released_rows::StoredMessage;
 use crate::durable_subscribers::{Publisher, Reception};
 use crate::limits::drops::DropReason;
@@ -74,7 +74,7 @@ impl BrokerState {
         tenant.counters.received.record(&message.topic, &message.payload);
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         (routed.receivers, routed.match_count) = tenant.subscriptions.receivers_of(message, id, availability);
-        if self.heap.record(routed.receivers.len(), message.time_ms) {
+        if self.traffic.record(routed.receivers.len(), message.time_ms) {
             self.writes.wakeup.notify_one();
         }
         if let Some(limits) = recent_limits {
@@ -342,12 +342,13 @@ impl BrokerState {
     }
 
     /// Applies a client's acknowledgements. Returns the packet ids of the PUBRECs that matched no message, and how many
-    /// messages now count towards the client's receive maximum.
+    /// messages now count towards the client's receive maximum. Complete `confirmations` even after an error.
     pub(crate) fn acknowledge(
         &mut self,
         id: SessionId,
         acks: &[PacketAck],
         now: Instant,
+        confirmations: &mut Confirmations,
     ) -> Result<(Vec<u16>, usize), Reason> {
         let Some(session) = self.sessions.get_mut(&id) else { return Ok((Vec::new(), 0)) };
         let mut unknown = Vec::new();
@@ -358,7 +359,7 @@ impl BrokerState {
                 AckEffect::Applied => session.ack_pace.record_ack(false),
                 AckEffect::ConfirmedPending(message_id, message) => {
                     let needs_commit = session.resendable_rows.may_precede(message_id, &message.topic);
-                    let is_in_time = self.writes.acknowledge_pending(message_id, needs_commit, now);
+                    let is_in_time = self.writes.acknowledge_pending(message_id, needs_commit, now, confirmations);
                     session.ack_pace.record_ack(is_in_time);
                 }
             }

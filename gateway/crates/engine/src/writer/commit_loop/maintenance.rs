@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidegate_base::process::{fault_points, memory};
+use tidegate_base::process::fault_points;
+use tidegate_base::process::memory::{self, HeapRetention};
 use tidegate_store::{Statement, StoreError, Transaction, WriteEffect};
 use tokio::time::{Instant, timeout_at};
 
@@ -47,7 +48,8 @@ pub(in crate::writer) struct MaintenanceState {
     next_indexing_at: Instant,
     /// Earliest check whether a store that rejects writes has recovered.
     next_probe_at: Instant,
-    /// When to return memory to the OS, unless there is a write before then.
+    heap_retention: Option<HeapRetention>,
+    /// When to drop `heap_retention`, unless there is a write before then.
     release_memory_at: Option<Instant>,
 }
 
@@ -61,6 +63,7 @@ impl MaintenanceState {
             next_run_at: now,
             next_indexing_at: now,
             next_probe_at: now,
+            heap_retention: Some(HeapRetention::acquire()),
             release_memory_at: Some(now + MEMORY_RELEASE_DELAY),
         }
     }
@@ -72,7 +75,7 @@ impl MaintenanceState {
     pub(super) fn record_commit(&mut self) {
         self.vacuumed = false;
         self.release_memory_at = Some(Instant::now() + MEMORY_RELEASE_DELAY);
-        memory::retain_freed();
+        self.heap_retention.get_or_insert_with(HeapRetention::acquire);
     }
 }
 
@@ -154,7 +157,7 @@ impl CommitLoop {
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
             } else if memory_release.is_some_and(|due| due <= now) {
                 self.maintenance.release_memory_at = None;
-                memory::release_while_idle();
+                self.maintenance.heap_retention = None;
             } else if maintenance.is_some_and(|due| due <= now) {
                 self.run_idle_maintenance().await;
             }

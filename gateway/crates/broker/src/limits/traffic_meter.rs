@@ -3,21 +3,22 @@
 //! An idle gateway returns each freed page to the system at once, until the writer's next commit. Live messages need no
 //! commit, so every burst would have to fault its buffers in again.
 
-use tidegate_base::process::memory;
+use tidegate_base::process::memory::HeapRetention;
 
 /// The broker is busy if it handles this many publications and deliveries within [`PERIOD_MS`].
 const BUSY_PACKETS: usize = 1_024;
 const PERIOD_MS: i64 = 1_000;
 
 #[derive(Default)]
-pub(crate) struct HeapRetention {
+pub(crate) struct TrafficMeter {
     packets: usize,
     counting_since_ms: i64,
-    /// When the commit task must call [`memory::release_while_idle`].
+    retention: Option<HeapRetention>,
+    /// When the commit task must call [`TrafficMeter::take_expired_retention`].
     pub(crate) release_at_ms: Option<i64>,
 }
 
-impl HeapRetention {
+impl TrafficMeter {
     /// Counts a publication. Returns whether the broker has just become busy.
     pub(crate) fn record(&mut self, receivers: usize, now_ms: i64) -> bool {
         self.packets += 1 + receivers;
@@ -30,9 +31,13 @@ impl HeapRetention {
         if !is_busy {
             return false;
         }
-        // This is repeated, because the writer undoes it when it becomes idle.
-        memory::retain_freed();
+        self.retention.get_or_insert_with(HeapRetention::acquire);
         self.release_at_ms.replace(now_ms + 2 * PERIOD_MS).is_none()
+    }
+
+    pub(crate) fn take_expired_retention(&mut self, now_ms: i64) -> Option<HeapRetention> {
+        self.release_at_ms.take_if(|due_ms| *due_ms <= now_ms)?;
+        self.retention.take()
     }
 }
 
@@ -42,11 +47,13 @@ mod tests {
 
     #[test]
     fn only_heavy_traffic_keeps_memory_and_postpones_its_release() {
-        let mut retention = HeapRetention::default();
-        assert!(!(0..10_000).any(|number| retention.record(1, 10 * number)));
-        assert_eq!(retention.release_at_ms, None);
-        let starts = (100_000..110_000).filter(|now_ms| retention.record(3, *now_ms)).count();
+        let mut meter = TrafficMeter::default();
+        assert!(!(0..10_000).any(|number| meter.record(1, 10 * number)));
+        assert_eq!(meter.release_at_ms, None);
+        let starts = (100_000..110_000).filter(|now_ms| meter.record(3, *now_ms)).count();
         assert_eq!(starts, 1);
-        assert!(matches!(retention.release_at_ms, Some(111_000..=112_000)));
+        assert!(meter.take_expired_retention(110_999).is_none());
+        assert!(meter.take_expired_retention(112_000).is_some());
+        assert_eq!(meter.release_at_ms, None);
     }
 }
