@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, MockEndpoint, MockReply, PASSWORD, alarm, eventually};
 use crate::inputs::{connect, create_input, json_input, publish, register_device};
-use crate::rules::StoppedClock;
+use crate::rules::{StoppedClock, put_rule, wait_for_json};
 
 const SETTINGS: &str = "/tidegate/v1/site/settings";
 const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1";
@@ -61,15 +61,8 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     // The status shows the value, but still succeeds.
     let line = "1 value without a current reading: temperature of Freezer is unavailable";
     eventually("the notice", async || run(&gateway, &["status"]).contains(line).then_some(())).await;
-    assert_eq!(run(&gateway, &["problem-alarms"]), "off\n");
-    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
-    let messages = ["ACTIVE: Freezer: No value for temperature", "ACTIVE: cellar: No recent reading of Humidity"];
-    expect_messages(&mut clock, &mut phone, &messages).await;
 
-    clock.advance(3_600_000);
-    expect_messages(&mut clock, &mut phone, &["ACTIVE: door: No recent reading of open"]).await;
-
-    let mut client = connect(&gateway, "hub").await;
+    // The lamps fail before the checks begin, because a check between two of them would split their message.
     for lamp in 0..10 {
         publish(&mut client, &format!("sensors/lamp{lamp}"), r#"{"power":1,"online":false}"#).await;
     }
@@ -77,7 +70,18 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     let shows_last_lamp = || gateway.run(&["device", "show", "lamp9"], "").1.contains("power");
     eventually("the last lamp", async || shows_last_lamp().then_some(())).await;
     let lamps = "Tidegate: 10 devices offline: lamp0, lamp1, lamp2 and 7 more";
-    expect_messages(&mut clock, &mut phone, &[&format!("ACTIVE: {lamps}")]).await;
+
+    assert_eq!(run(&gateway, &["problem-alarms"]), "off\n");
+    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
+    let messages = [
+        "ACTIVE: Freezer: No value for temperature",
+        &format!("ACTIVE: {lamps}"),
+        "ACTIVE: cellar: No recent reading of Humidity",
+    ];
+    expect_messages(&mut clock, &mut phone, &messages).await;
+
+    clock.advance(3_600_000);
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: door: No recent reading of open"]).await;
 
     // A restart repeats nothing, and its alarms still clear.
     gateway.restart().await;
@@ -129,4 +133,31 @@ async fn failing_output_is_reported_to_its_own_tenant_without_details() {
     let all = gateway.get("/alarm/alarms").await.expect(200).json();
     let statuses: Vec<_> = all["alarms"].as_array().unwrap().iter().map(|alarm| &alarm["status"]).collect();
     assert_eq!(statuses, ["ACTIVE"], "{all}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn rule_whose_command_fails_sends_one_alert() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    let mut alerts = output("phone", &phone);
+    alerts["push"]["body"] = "{type}".into();
+    gateway.post("/tidegate/v1/consumers", &alerts).await.expect(201);
+    let commands = json!({"power": {"topic": "down/{device}", "on": "ON", "off": "OFF"}});
+    let decoder = json!({"plugin": "json", "settings": {"device": "{1}", "commands": commands}});
+    create_input(&gateway, "plugs", &json!({"topic": "up/+", "decoder": decoder})).await;
+    let mut heater = connect(&gateway, "heater").await;
+    publish(&mut heater, "up/heater", r#"{"power":true,"t":20}"#).await;
+    wait_for_json(&gateway, "/tidegate/v1/devices/heater", "/settable/power", &json!({})).await;
+    let off = json!([{"set": "heater/power", "to": false, "timeout": "1s"}]);
+    let event = json!([{"event": "hot"}]);
+    for (name, when, then) in [("limit", "t > 30", off), ("typo", "t > 30 && t.no.such", event)] {
+        put_rule(&gateway, name, &json!({"values": {"t": "heater/t"}, "when": when, "then": then})).await.expect(201);
+    }
+    publish(&mut heater, "up/heater", r#"{"t":40}"#).await;
+    expect_messages(&mut clock, &mut phone, &["rule-command:limit"]).await;
+
+    // Alarms are raised in alphabetical order, so a second one for `limit` would come first.
+    gateway.put(SETTINGS, &json!({"problemAlarms": true})).await.expect(200);
+    expect_messages(&mut clock, &mut phone, &["tidegate_Problem_rule typo"]).await;
 }

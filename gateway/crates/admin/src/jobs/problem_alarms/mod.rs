@@ -5,8 +5,9 @@
 //! observation ─▶ debounce ─▶ planner ─▶ storage
 //! ```
 //!
-//! A check only reads, so nothing is written while the problems stay the same. Full topics and devices that miss their
-//! required interval have alarms that do not depend on the setting, and get no second one.
+//! A check only reads, so nothing is written while the problems stay the same. Full topics, rules that cannot set a
+//! value, and devices that miss their required interval have alarms that do not depend on the setting, and get no
+//! second one.
 
 mod debounce;
 mod observation;

@@ -111,6 +111,14 @@ fn hub_outage_is_one_message_and_does_not_hide_the_freezer() {
 }
 
 #[test]
+fn outage_that_spans_a_check_is_completed_by_the_next_one() {
+    let mut site = new_site();
+    let changes = site.play(MINUTE, |time| if time == 0 { offline(0..4) } else { offline(0..10) });
+    let first = AlarmChange::PutSummary { added: offline(0..4), earlier: 0 };
+    assert_eq!(changes, [first, AlarmChange::PutSummary { added: offline(4..10), earlier: 4 }]);
+}
+
+#[test]
 fn slow_outage_is_rate_limited_and_leaves_nothing_unreported() {
     let mut site = new_site();
     let changes = site.play(HOUR, |time| offline(0..time.unsigned_abs() / 30));
