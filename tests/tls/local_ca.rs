@@ -36,6 +36,7 @@ async fn ca_is_fetched_by_its_fingerprint_and_only_from_its_owner() {
     let gateway = Gateway::with_config(CONFIG).await;
     let fingerprint = save_ca(&gateway);
     assert!(gateway.stdout().contains(&fingerprint), "{}", gateway.stdout());
+    assert!(gateway.stdout().contains(&https_url(&gateway)), "{}", gateway.stdout());
     let pem = fs::read_to_string(gateway.path("ca.pem")).unwrap();
     assert_eq!(gateway.get("/ca.pem").anonymous().await.expect(200).text(), pem);
     let fetch = async |url: &str, fingerprint: &str| {

@@ -95,6 +95,10 @@ impl Listeners {
     /// The lines of the banner that say where clients connect.
     pub(super) fn banner_lines(&self, config: &config::Config) -> Vec<String> {
         let mut lines = vec![self.mqtt_banner_line(config.mqtt.addr)];
+        // Without plain HTTP, the banner's first line has this URL.
+        if let (Some(_), Some(https)) = (&self.http, &self.https) {
+            lines.push(format!("HTTPS clients connect to https://{}", to_connectable_addr(https.addr)));
+        }
         if config.console.enabled {
             lines.push(format!("The console is at {}/console/", self.url(config.http.public_url.as_deref())));
         }
