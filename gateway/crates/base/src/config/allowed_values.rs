@@ -57,6 +57,8 @@ pub(super) enum ConfigSource {
 const KIB: u64 = 1_024;
 const MIB: u64 = 1_024 * KIB;
 const GIB: u64 = 1_024 * MIB;
+/// Budgets are counted in a `usize`, which must also hold the message that exceeds one.
+const MAX_BUDGET_BYTES: u64 = if cfg!(target_pointer_width = "64") { 16 * GIB } else { 4_000 * MIB };
 const YEAR_SECONDS: u64 = 365 * 86_400;
 
 /// All keys. The upper bound of a byte range is the point where the value stops limiting anything on a gateway with a
@@ -79,11 +81,11 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("mqtt.client_tenant", ValueRule::Tenant),
     ("mqtt.anonymous_user", ValueRule::User),
     ("mqtt.payload_bytes", ValueRule::Number(KIB..=16 * MIB)),
-    ("mqtt.memory_bytes", ValueRule::Number(MIB..=16 * GIB)),
-    ("mqtt.retained_bytes", ValueRule::Number(KIB..=16 * GIB)),
+    ("mqtt.memory_bytes", ValueRule::Number(MIB..=MAX_BUDGET_BYTES)),
+    ("mqtt.retained_bytes", ValueRule::Number(KIB..=MAX_BUDGET_BYTES)),
     ("mqtt.sessions_per_tenant", ValueRule::Number(1..=1_000_000)),
     ("mqtt.subscriptions_per_client", ValueRule::Number(1..=50_000)),
-    ("mqtt.queue_bytes", ValueRule::Number(KIB..=16 * GIB)),
+    ("mqtt.queue_bytes", ValueRule::Number(KIB..=MAX_BUDGET_BYTES)),
     ("mqtt.queue_seconds", ValueRule::Number(1..=YEAR_SECONDS)),
     ("mqtt.session_seconds", ValueRule::Number(1..=10 * YEAR_SECONDS)),
     ("mqtt.in_flight", ValueRule::Number(1..=1_024)),
@@ -176,7 +178,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("dsh.mqtts_port", ValueRule::Number(0..=65_535)),
     ("dsh.stalled_seconds", ValueRule::Number(1..=3_600)),
     ("dsh.record_bytes", ValueRule::Number(1_024..=16 * MIB)),
-    ("dsh.latest_bytes", ValueRule::Number(1_024..=16 * GIB)),
+    ("dsh.latest_bytes", ValueRule::Number(1_024..=MAX_BUDGET_BYTES)),
     ("kafka.bootstrap_servers", ValueRule::Brokers),
     ("kafka.tls", ValueRule::Flag),
     ("kafka.ca", ValueRule::Path),
@@ -187,7 +189,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("kafka.password", ValueRule::Secret),
     ("kafka.properties_file", ValueRule::Path),
     ("kafka.acknowledge", ValueRule::Choice(&["disk", "cluster"])),
-    ("kafka.spool_bytes", ValueRule::Number(64 * KIB..=16 * GIB)),
+    ("kafka.spool_bytes", ValueRule::Number(64 * KIB..=MAX_BUDGET_BYTES)),
     ("kafka.timeout_seconds", ValueRule::Number(1..=600)),
     ("kafka.discovery_seconds", ValueRule::Number(1..=3_600)),
     ("kafka.replication_factor", ValueRule::Number(0..=32_767)),

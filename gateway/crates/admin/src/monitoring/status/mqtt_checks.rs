@@ -28,7 +28,7 @@ pub(super) fn check_broker(
     viewer: &Principal,
     now: Instant,
 ) -> (String, StatusProblems) {
-    let sum = |count: fn(&TenantStatistics) -> usize| tenants.iter().map(count).sum::<usize>();
+    let sum = |count: fn(&TenantStatistics) -> usize| tenants.iter().map(count).fold(0, usize::saturating_add);
     let mut summary = format!(
         "{}, {}, {} ({}), {} ({})",
         pluralize(sum(|tenant| tenant.clients), "client"),
