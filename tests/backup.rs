@@ -153,7 +153,8 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ,ROLE_INVENTORY_ADMIN").await;
     gateway.call("POST", BACKUP).user("edge/reader", PASSWORD).await.expect_error(403, "Access is denied.");
     let (succeeded, stderr) = backup_as(&gateway, "edge/reader", &file).await;
-    assert!(!succeeded && stderr.contains("403 Forbidden: Access is denied."), "{stderr}");
+    assert!(!succeeded && stderr.starts_with("tidegate: Access is denied."), "{stderr}");
+    assert!(stderr.ends_with(&format!("(POST {BACKUP}: 403 Forbidden)\n")), "{stderr}");
     let (succeeded, stderr) = backup_as(&gateway, USER, &gateway.path("nowhere/backup.db")).await;
     assert!(!succeeded && stderr.contains("nowhere/backup.db: No such file"), "{stderr}");
 
@@ -170,7 +171,8 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
 
     gateway.call("POST", BACKUP).await.expect_error(507, " bytes of free space next to the database, ");
     let (succeeded, stderr) = backup_as(&gateway, USER, &file).await;
-    assert!(!succeeded && stderr.contains("507 Insufficient Storage: a backup needs 10995"), "{stderr}");
+    assert!(!succeeded && stderr.contains("a backup needs 10995"), "{stderr}");
+    assert!(stderr.contains("507 Insufficient Storage"), "{stderr}");
     let leftovers =
         fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let leftovers: Vec<_> = leftovers.filter(|name| name.starts_with(".tmp") || name == "backup.db").collect();

@@ -184,7 +184,8 @@ async fn explain_command_prints_each_step() {
     let (succeeded, _, error) = gateway.run(&["explain", "--topic", "Sub2"], "{}");
     assert!(!succeeded && error.contains("no subscription could forward the message"), "{error}");
     let (succeeded, _, error) = gateway.run(&["explain", id], "{\"body\":5}");
-    assert!(!succeeded && error.contains("422 Unprocessable Entity: body: must be a JSON object"), "{error}");
+    assert!(!succeeded && error.starts_with("tidegate: body: must be a JSON object"), "{error}");
+    assert!(error.ends_with(": 422 Unprocessable Entity)\n"), "{error}");
     let saved =
         json!({"measurements": [measurement(&device, "t", 21), measurement(&device, "u", 21)], "statistics": {}});
     let (succeeded, out, _) = gateway.run(&["explain", id], &format!("{saved:#}"));

@@ -630,7 +630,7 @@ async fn plugins_are_managed_from_the_cli() {
     // The gateway responds before it stops reading, often while the client is still writing.
     for _ in 0..5 {
         let (succeeded, _, error) = run("upload large.wasm").await;
-        assert!(!succeeded && error.ends_with("at most 3000000 bytes (plugins.max_bytes).\n"), "{error}");
+        assert!(!succeeded && error.contains("at most 3000000 bytes (plugins.max_bytes). ("), "{error}");
     }
     assert!(run("delete hot-pumps --version 1").await.0);
     let (succeeded, _, error) = run("show hot-pumps").await;

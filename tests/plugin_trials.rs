@@ -118,7 +118,7 @@ async fn gateway_plugins_are_tried_from_the_cli() {
         (&["threshold", "--subscription", "99"], "", "Finding subscription"),
         (&["none"], "{}\n", "there is no file 'none', and no plugin of that name could be found on the gateway: "),
         (&["none", "--world", "filter"], "", "There is no plugin 'none'."),
-        (&["broken", "--version", "9"], "{}\n", "tidegate: POST "),
+        (&["broken", "--version", "9"], "{}\n", " (POST "),
         (&["threshold"], "{}\n5\n", "line 2: must be a JSON object"),
     ] {
         let (succeeded, out, error) = run(arguments, input);

@@ -246,12 +246,12 @@ async fn context_command_adds_lists_shows_and_removes() {
     assert_eq!(rows, [[ROOMS, "Cached", "stored", "1"], [LISTED_CORE, "Cached", "built-in", "-"]]);
     assert_eq!(serde_json::from_str::<Value>(&run(&["list", "--json"], "")).unwrap()[0]["URL"], ROOMS);
 
-    for (arguments, input, cause) in [
-        (&["context", "add", "missing.jsonld", ROOMS][..], "", "cannot read missing.jsonld"),
-        (&["context", "add", "-", ROOMS], "{}", "400 Bad Request: @context: is missing"),
-        (&["context", "show", "urn:rooms:2"], "", "404 Not Found: there is no context"),
+    for (arguments, input, cause, detail) in [
+        (&["context", "add", "missing.jsonld", ROOMS][..], "", "cannot read missing.jsonld", "No such file"),
+        (&["context", "add", "-", ROOMS], "{}", "@context: is missing", "400 Bad Request"),
+        (&["context", "show", "urn:rooms:2"], "", "there is no context", "404 Not Found"),
     ] {
         let (succeeded, _, errors) = gateway.run(arguments, input);
-        assert!(!succeeded && errors.contains(cause), "{errors}");
+        assert!(!succeeded && errors.contains(cause) && errors.contains(detail), "{errors}");
     }
 }

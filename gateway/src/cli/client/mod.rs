@@ -79,7 +79,7 @@ pub(crate) enum Error {
     #[error("the gateway cannot be trusted: {0}")]
     Untrusted(String),
     /// The gateway responded with an error status.
-    #[error("{request}: {status}: {message}")]
+    #[error("{message} ({request}: {status})")]
     Refused {
         /// Method and path of the request.
         request: String,
@@ -92,7 +92,7 @@ pub(crate) enum Error {
     #[error("the gateway cannot be reached: {0}")]
     Unreachable(String),
     /// The response body is too large, incomplete or not JSON.
-    #[error("{request}: cannot read the response: {reason}")]
+    #[error("cannot read the response: {reason} ({request})")]
     InvalidResponse {
         /// Method and path of the request.
         request: String,
