@@ -1,13 +1,15 @@
 //! Keeps one destination up to date: with an output's devices, or with nothing once that output is gone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_base::message::Tenant;
 use tidegate_client::failure::{PushFailure, PushFailureKind};
 use tidegate_client::mqtt::Reconnection;
 use tidegate_engine::output::PushConsumer;
 use tidegate_engine::output::kinds::home_assistant::{HomeAssistantConfig, PendingWithdrawal};
-use tokio::time::{Instant, sleep};
+use tidegate_engine::writer::DEFERRED_INTERVAL;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::HomeAssistantContext;
 use crate::inbox::{Inbox, Issuer};
@@ -16,6 +18,9 @@ use crate::link::Link;
 use crate::record::{Destination, Record};
 use crate::snapshot::{Snapshot, SnapshotReader};
 use crate::topics::Topics;
+
+/// The time allowed for a deferred commit, which is several flushes of an SD card.
+const COMMIT_DURATION: Duration = Duration::from_millis(100);
 
 pub(crate) struct Announcer<'a> {
     pub(crate) context: &'a HomeAssistantContext,
@@ -91,9 +96,10 @@ impl Announcer<'_> {
             link.serve_during(self.record.save(app, destination)).await?;
             link.publish(&changes).await?;
             self.report(snapshot.problem.as_deref());
-            let interval = snapshot.interval();
+            let due = Instant::now() + snapshot.interval();
             drop((snapshot, changes));
-            link.serve_during(sleep(interval)).await?;
+            let next_read = align_with_commits(due, |time| app.writer.deferred_commit_after(time));
+            link.serve_during(sleep_until(next_read)).await?;
         }
     }
 
@@ -107,5 +113,31 @@ impl Announcer<'_> {
             Some(reason) => status.record_failure(reason, self.context.app.clock.now_ms()),
             None => status.clear(),
         };
+    }
+}
+
+/// Brings a snapshot forward to just after a deferred commit. Otherwise a QoS 0 reading could wait a second for its
+/// commit, and another for the snapshot.
+fn align_with_commits(due: Instant, commit_after: impl Fn(Instant) -> Instant) -> Instant {
+    let commit = commit_after(due - DEFERRED_INTERVAL - COMMIT_DURATION);
+    // With a long `store.max_commit_delay_ms`, there may be no commit in that interval.
+    due.min(commit + COMMIT_DURATION)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_follows_a_deferred_commit_and_is_never_postponed() {
+        let origin = Instant::now();
+        let at = |ms| origin + Duration::from_millis(ms);
+        for (commit_seconds, due_ms, expected_ms) in
+            [(1, 2100, 2100), (1, 2900, 2100), (1, 3050, 2100), (5, 2900, 2900)]
+        {
+            let commit_after =
+                |time: Instant| at(((time - origin).as_secs() + 1).next_multiple_of(commit_seconds) * 1000);
+            assert_eq!(align_with_commits(at(due_ms), commit_after), at(expected_ms), "{due_ms}");
+        }
     }
 }
