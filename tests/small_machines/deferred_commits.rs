@@ -10,7 +10,8 @@ use serde_json::json;
 use super::{commit_count, expect_no_wait, stored_count};
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{
-    Gateway, Mqtt5Login, MqttClient, PASSWORD, USER, eventually, measurement, measurement_subscription, publication,
+    Gateway, MockEndpoint, Mqtt5Login, MqttClient, PASSWORD, USER, eventually, measurement, measurement_subscription,
+    publication,
 };
 
 const ROW: &str = "211,21";
@@ -122,6 +123,24 @@ async fn more_batches_than_a_device_may_defer_are_stored_in_order() {
     for number in 0..300 {
         assert_eq!(consumer.receive().await.json()["f"]["s"]["value"], number);
     }
+}
+
+#[tokio::test]
+async fn wait_for_the_commit_counts_towards_the_batch_delay() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await;
+    let (mut device, _) = connect_device(&gateway).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let output = json!({"uri": endpoint.url("/write?db=home"), "format": "influx"});
+    gateway.put("/tidegate/v1/site", &json!({"outputs": {"out": output}})).await.expect(200);
+    eventually("a delivery in less than the batch delay", async || {
+        // A delivery follows a commit, so the next commit is then half a second away.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let started = Instant::now();
+        device.publish("s/us", 0, ROW).await;
+        endpoint.next().await;
+        (started.elapsed() < Duration::from_secs(1)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -62,6 +62,7 @@ impl ConsumerConnection {
             ConnectedGroup {
                 group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
                 demand: Demand::Prompt,
+                deferred_since: None,
                 pending_gaps: gaps.newest_first().collect(),
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
@@ -104,6 +105,13 @@ impl ConsumerConnection {
         if let Some((connected, ..)) = self.connected_state(&mut self.topic.log().consumers) {
             connected.demand = demand;
         }
+    }
+
+    /// If deferred messages were committed since the last call, returns when they may have begun to wait.
+    pub(crate) fn take_deferred_since(&self) -> Option<Instant> {
+        let mut log = self.topic.log();
+        let (connected, ..) = self.connected_state(&mut log.consumers)?;
+        connected.deferred_since.take()
     }
 
     /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result

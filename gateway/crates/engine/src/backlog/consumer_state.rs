@@ -17,9 +17,9 @@ pub enum Demand {
     /// Nobody is connected.
     #[default]
     Absent,
-    /// They collect messages anyway, or show them to a person. So a reading can wait for the next deferred commit.
+    /// All readers are batching outputs or live views, so a reading can wait for the next deferred commit.
     Relaxed,
-    /// One of them passes each message on as it arrives.
+    /// At least one reader passes each message on as it arrives.
     Prompt,
 }
 
@@ -30,6 +30,8 @@ pub(super) struct ConsumerState {
     /// Row id, or 0 on a non-persistent topic.
     pub(super) id: i64,
     pub(super) cursor: Cursor,
+    /// The backlog time from which the next acknowledgement writes the cursor's row, even if that is redundant.
+    pub(super) cursor_row_due_ms: i64,
     pub(super) gaps: Gaps,
     /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
     pub(super) done_bytes: u64,
@@ -57,6 +59,8 @@ pub(super) struct DeliveryStats {
 pub(super) struct ConnectedGroup {
     pub(super) group: ConsumerGroup,
     pub(super) demand: Demand,
+    /// See [`super::ConsumerConnection::take_deferred_since`].
+    pub(super) deferred_since: Option<Instant>,
     pub(super) unsubscribed: CancellationToken,
     /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) group_changed: watch::Sender<()>,
@@ -112,7 +116,7 @@ impl ConsumerState {
             returned: BTreeSet::new(),
         };
         let gaps = Gaps::default();
-        Self { id, cursor, gaps, done_bytes, parked: false, stats, connected: None }
+        Self { id, cursor, cursor_row_due_ms: i64::MIN, gaps, done_bytes, parked: false, stats, connected: None }
     }
 
     /// Whether message `id` is in this consumer's backlog.

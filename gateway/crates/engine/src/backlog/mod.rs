@@ -21,7 +21,8 @@
 //! - `msg(id, topic, ts, slot, body, held)`: `ts` is backlog time in ms, `slot` the hash of the source, and `body` the
 //!   description line, action line, blank line and JSON. `held` is NULL, or [`HeldMetadata`] as JSON.
 //! - `cursor(consumer, hi, holes, settled, parked)`: every id below `hi` is acknowledged, except those in the JSON
-//!   array `holes`. `settled` is the time of the last acknowledgement.
+//!   array `holes`. `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
+//!   ten seconds, but only behind messages that are deleted.
 //! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
 //! - `topic_setting` and `tenant_setting`: overrides of the configuration, where NULL inherits.
 //! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.

@@ -2,6 +2,7 @@
 //! resulting rows.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use tidegate_base::fast_hash::FastHashMap;
@@ -19,6 +20,9 @@ use super::topic_registry::TopicRegistry;
 use super::{TopicMessage, gap_messages};
 use crate::backlog::topic_log::ParkMode;
 use crate::consumer::{Cursor, Slot};
+
+/// How long a redundant cursor row may be left out. The row also has the time of the last acknowledgement.
+const CURSOR_ROW_INTERVAL_MS: i64 = 10_000;
 
 /// A batch of changes to commit in one transaction.
 #[derive(Default)]
@@ -54,6 +58,8 @@ pub(super) struct AppendedMessage {
     pub(super) body: Bytes,
     /// For a held message, the subscription that has to evaluate it.
     pub(super) held: Option<u64>,
+    /// When the message may have begun to wait for a deferred commit.
+    pub(super) deferred_since: Option<Instant>,
 }
 
 /// A batch's changes to one consumer.
@@ -66,6 +72,7 @@ pub(super) struct ConsumerUpdate {
     pub(super) missed: Vec<MissedMessages>,
     pub(super) parked: Option<ParkMode>,
     has_acks: bool,
+    cursor_row_due_ms: i64,
     /// The consumer's gaps after the commit.
     gaps: Gaps,
     /// A gap that is withheld from the connections until the commit ends.
@@ -77,6 +84,18 @@ impl StagedBatch {
     pub(crate) fn reserve(&mut self, messages: usize) {
         self.appended.reserve(messages);
         self.transaction.messages.reserve(messages);
+    }
+
+    /// Records since when the messages from index `first` on may have waited for this commit.
+    pub(crate) fn mark_deferred(&mut self, first: usize, since: Instant) {
+        for message in &mut self.appended[first..] {
+            message.deferred_since = Some(since);
+        }
+    }
+
+    /// Whether the batch changes a cursor or a gap.
+    pub(crate) fn updates_consumers(&self) -> bool {
+        !self.consumer_updates.is_empty()
     }
 
     pub(super) fn topic_update(&mut self, topic: &Arc<Topic>) -> &mut TopicUpdate {
@@ -93,6 +112,7 @@ impl StagedBatch {
             missed: Vec::new(),
             parked: None,
             has_acks: false,
+            cursor_row_due_ms: consumer.cursor_row_due_ms,
             gaps: consumer.gaps.clone(),
             withdrawn: None,
         })
@@ -157,23 +177,37 @@ impl StagedBatch {
         topic_updates.values().for_each(|topic_update| self.stage_gaps(topic_update, topics, next_id));
         let mut gap_rows = gap_messages::GapRows::default();
         let mut ack_counts: FastHashMap<u64, u16> = FastHashMap::default();
-        for (consumer, consumer_update) in &self.consumer_updates {
-            let Cursor { hi, holes } = consumer_update.cursor.clone();
-            let acknowledged_ms = consumer_update.has_acks.then(|| topics.wall_ms());
-            self.transaction.cursors.push(CursorRow { consumer: *consumer, hi, holes, acknowledged_ms });
+        for (consumer, consumer_update) in &mut self.consumer_updates {
             if consumer_update.parked == Some(ParkMode::UntilReconnect) {
                 self.transaction.statements.push(park_statement(*consumer, true));
             }
-            let deleted_below = topic_updates.get(&consumer_update.topic.id).map_or(0, TopicUpdate::deleted_below);
+            let topic_update = topic_updates.get(&consumer_update.topic.id);
+            let deleted_below = topic_update.map_or(0, TopicUpdate::deleted_below);
             let log = consumer_update.topic.log();
-            if let Some(state) = log.consumers.get(&consumer_update.consumer) {
+            let state = log.consumers.get(&consumer_update.consumer);
+            if let Some(state) = state {
                 gap_rows.add(*consumer, &state.gaps, &consumer_update.gaps);
             }
+            let freed_before = self.transaction.freed.len();
             for id in consumer_update.acknowledged.iter().filter(|id| **id >= deleted_below) {
                 let Some(refs) = log.position(*id).map(|index| log.entries[index].refs) else { continue };
                 if refs == 1 || refs == *ack_counts.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
                     self.transaction.freed.push(*id);
                 }
+            }
+            let freed_count = self.transaction.freed.len() - freed_before;
+            let is_redundant = state.is_some_and(|state| consumer_update.is_implied_by_deletions(state, freed_count));
+            drop(log);
+            // Without a newer message, only the cursor shows after a restart which ids are used.
+            let has_newer_message = topic_update.is_some_and(|update| update.bytes > 0);
+            if is_redundant && has_newer_message && self.transaction.now_ms < consumer_update.cursor_row_due_ms {
+                continue;
+            }
+            let Cursor { hi, holes } = consumer_update.cursor.clone();
+            let acknowledged_ms = consumer_update.has_acks.then(|| topics.wall_ms());
+            self.transaction.cursors.push(CursorRow { consumer: *consumer, hi, holes, acknowledged_ms });
+            if consumer_update.has_acks {
+                consumer_update.cursor_row_due_ms = self.transaction.now_ms + CURSOR_ROW_INTERVAL_MS;
             }
         }
         self.transaction.statements.extend(gap_rows.into_statements());
@@ -254,10 +288,18 @@ impl StagedBatch {
 }
 
 impl ConsumerUpdate {
+    /// Whether the cursor only moves past messages that the same commit deletes. The stored cursor then selects the
+    /// same messages as the new one, and leaving it unchanged saves a page.
+    fn is_implied_by_deletions(&self, before: &ConsumerState, freed_count: usize) -> bool {
+        let only_acknowledges = self.missed.is_empty() && self.parked.is_none();
+        let is_in_order = before.cursor.holes.is_empty() && self.cursor.holes.is_empty();
+        only_acknowledges && is_in_order && freed_count == self.acknowledged.len()
+    }
+
     /// Applies the update after the commit, which deleted all messages below `below`. Returns the messages that became
     /// unreferenced but still have rows.
     pub(super) fn apply(self, log: &mut TopicLog, below: u64) -> Vec<u64> {
-        let Self { consumer, cursor, acknowledged, missed, parked, gaps, withdrawn, .. } = self;
+        let Self { consumer, cursor, acknowledged, missed, parked, cursor_row_due_ms, gaps, withdrawn, .. } = self;
         let garbage = match parked {
             None => {
                 log.acknowledge(&consumer, cursor, &acknowledged, missed.iter().map(|missed| missed.bytes).sum());
@@ -266,6 +308,7 @@ impl ConsumerUpdate {
             Some(mode) => log.park(&consumer, cursor, mode),
         };
         if let Some(consumer) = log.consumers.get_mut(&consumer) {
+            consumer.cursor_row_due_ms = cursor_row_due_ms;
             // A gap has the id of a message that may be in flight, so drop that message first.
             consumer.skip_below(below);
             consumer.set_gaps(gaps, withdrawn);

@@ -187,6 +187,9 @@ impl PushSender<'_> {
         if count == 0 {
             return (Vec::new(), None);
         }
+        // The wait for a deferred commit counts towards the delay. A second wait would keep the messages in the store
+        // during the next commit, which would then write more pages.
+        let since = self.connection.take_deferred_since().map_or(since, |deferred| since.min(deferred.into()));
         // Waiting for a fuller batch must not let the topic fill up or its messages expire.
         let topic = self.connection.topic();
         let max_delay = max_delay.min(topic.time_to_live() / 4);

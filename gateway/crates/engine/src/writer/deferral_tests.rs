@@ -69,6 +69,57 @@ async fn message_is_deferred_unless_a_consumer_needs_it_promptly() {
 }
 
 #[tokio::test]
+async fn only_readers_of_deferred_messages_learn_of_their_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = TestWriter::open(dir.path()).await;
+    let reader = fixture.attach(&key("a"), "c").await.unwrap();
+    let other_reader = fixture.attach(&key("b"), "c").await.unwrap();
+    reader.set_demand(Demand::Relaxed);
+    let outcome = defer(&fixture, change_with(vec![message(&key("a"), 10)])).await;
+    fixture.writer.commit(change_with(vec![message(&key("b"), 10)])).await.unwrap();
+    expect_committed(outcome).await;
+    assert!(reader.take_deferred_since().is_some());
+    assert_eq!(reader.take_deferred_since(), None);
+    assert_eq!(other_reader.take_deferred_since(), None);
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn cursor_is_not_written_if_deletions_imply_it() {
+    for (case, has_other_consumer, new_messages, is_written) in
+        [("steady flow", false, 1, false), ("last message", false, 0, true), ("still needed", true, 1, true)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = TestWriter::open(dir.path()).await;
+        let topic = key("a");
+        let connection = fixture.attach(&topic, "c").await.unwrap();
+        connection.set_demand(Demand::Relaxed);
+        if has_other_consumer {
+            fixture.attach(&topic, "other").await.unwrap();
+        }
+        fixture.writer.commit(change_with(vec![message(&topic, 10); 2])).await.unwrap();
+        let ids = connection.claim(10, usize::MAX);
+        let mut stored_cursors = Vec::new();
+        for (id, count) in [(ids[0], 0), (ids[1], new_messages)] {
+            let outcome = defer(&fixture, change_with(vec![message(&topic, 10); count])).await;
+            fixture.writer.acknowledge(connection.topic().clone(), "c".into(), vec![id]).await;
+            fixture.writer.commit(Change::default()).await.unwrap();
+            expect_committed(outcome).await;
+            stored_cursors.push(fixture.count("SELECT max(hi) FROM cursor").await);
+        }
+        assert_eq!(stored_cursors[1] > stored_cursors[0], is_written, "{case}");
+        fixture.close().await;
+
+        let fixture = TestWriter::open(dir.path()).await;
+        fixture.writer.commit(change_with(vec![message(&topic, 10)])).await.unwrap();
+        let redelivered = fixture.attach(&topic, "c").await.unwrap().claim(10, usize::MAX);
+        assert_eq!(redelivered.len(), new_messages + 1, "{case}");
+        assert!(redelivered[0] > ids[1], "{case}");
+        fixture.close().await;
+    }
+}
+
+#[tokio::test]
 async fn deletion_covers_deferred_measurements() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open(dir.path()).await;

@@ -18,7 +18,7 @@ use super::quota_enforcement::{ReclaimError, StageError};
 use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
 use super::topic::Topic;
-use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, body_len};
+use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, TopicLog, body_len};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::{SettingsScope, TopicSettings};
 use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
@@ -205,7 +205,7 @@ impl Ledger {
                 held: held_json,
             });
             let held = held.map(|held| held.subscription);
-            staged.appended.push(AppendedMessage { topic, id, slot, body, held });
+            staged.appended.push(AppendedMessage { topic, id, slot, body, held, deferred_since: None });
         } else if held.is_none() && self.topics.watchers().is_watched(topic.key()) {
             staged.unconsumed.push((topic.key().clone(), body));
         }
@@ -294,27 +294,7 @@ impl Ledger {
         if let Some((topic, released)) = staged.released {
             topic.log().remove_held(released);
         }
-        let now = Instant::now();
-        let mut to_notify: Vec<(Arc<Topic>, u64)> = Vec::new();
-        for AppendedMessage { topic, id, slot, body, held } in staged.appended {
-            let mut log = topic.log();
-            let len = body_len(&body);
-            if let Some(subscription) = held {
-                log.push_held(HeldEntry { id, subscription, len, slot });
-                continue;
-            }
-            let refs = u16::try_from(log.consumers.len() - log.parked_count).unwrap_or(u16::MAX);
-            log.push(TopicEntry { id, len, refs, slot });
-            log.appended.add(1, now);
-            drop(log);
-            match to_notify.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &topic)) {
-                Some((_, newest)) => *newest = id,
-                None => to_notify.push((topic, id)),
-            }
-        }
-        for (topic, newest) in to_notify {
-            topic.notify_consumers(newest);
-        }
+        append_to_topics(&staged.appended);
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
             topic.push_non_persistent(self.next_non_persistent_id, slot, body);
             self.next_non_persistent_id += 1;
@@ -351,6 +331,44 @@ impl Ledger {
         self.topics.apply_settings(scope, settings);
         Ok(())
     }
+}
+
+/// Adds committed messages to their topics, and then wakes the consumers.
+fn append_to_topics(appended: &[AppendedMessage]) {
+    let now = Instant::now();
+    let mut to_notify: Vec<(&Arc<Topic>, u64)> = Vec::new();
+    for run in appended.chunk_by(|message, next| Arc::ptr_eq(&message.topic, &next.topic)) {
+        let topic = &run[0].topic;
+        let Some(id) = append_to_log(&mut topic.log(), run, now) else { continue };
+        match to_notify.iter_mut().find(|(other, _)| Arc::ptr_eq(other, topic)) {
+            Some((_, newest)) => *newest = id,
+            None => to_notify.push((topic, id)),
+        }
+    }
+    for (topic, newest) in to_notify {
+        topic.notify_consumers(newest);
+    }
+}
+
+/// Returns the id of the newest message that is not held.
+fn append_to_log(log: &mut TopicLog, messages: &[AppendedMessage], now: Instant) -> Option<u64> {
+    let refs = u16::try_from(log.consumers.len() - log.parked_count).unwrap_or(u16::MAX);
+    for message in messages {
+        let AppendedMessage { id, slot, held, .. } = *message;
+        let len = body_len(&message.body);
+        match held {
+            Some(subscription) => log.push_held(HeldEntry { id, subscription, len, slot }),
+            None => log.push(TopicEntry { id, len, refs, slot }),
+        }
+    }
+    let deliverable = || messages.iter().filter(|message| message.held.is_none());
+    log.appended.add(deliverable().count() as u64, now);
+    if let Some(since) = deliverable().find_map(|message| message.deferred_since) {
+        for connected in log.consumers.values_mut().filter_map(|consumer| consumer.connected.as_mut()) {
+            connected.deferred_since.get_or_insert(since);
+        }
+    }
+    deliverable().next_back().map(|message| message.id)
 }
 
 /// Records that all ids below `next_id` are used, because the rows that had those ids may all be deleted.

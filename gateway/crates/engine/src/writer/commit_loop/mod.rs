@@ -18,6 +18,7 @@ use tokio::time::Instant;
 pub(super) use self::maintenance::MaintenanceState;
 use super::chain::ChainLink;
 use super::change::{AttachError, Change, WriteError};
+use super::commit_timing::DEFERRED_INTERVAL;
 use super::delayed_acks::DelayedAcks;
 use super::gathering::Gathering;
 use super::health::WriterHealth;
@@ -269,7 +270,7 @@ impl CommitLoop {
                     self.record_success(staged.transaction.proves_free_space());
                     count_commit(&staged.transaction, commands, started.elapsed());
                 }
-                if !staged.transaction.cursors.is_empty() {
+                if staged.updates_consumers() {
                     fault_points::point("ack-committed");
                 }
                 self.ledger.apply(staged);
@@ -312,6 +313,9 @@ impl CommitLoop {
                     Err(StageError::NeedsNewBatch) => return appended,
                     Err(StageError::Rejected(rejection)) => self.full_topics.record(rejection),
                     Ok(()) => {}
+                }
+                if let Some(since) = change.defer_until.and_then(|until| until.checked_sub(DEFERRED_INTERVAL)) {
+                    staged.mark_deferred(messages_before, since.into_std());
                 }
                 let transaction = &mut staged.transaction;
                 // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
