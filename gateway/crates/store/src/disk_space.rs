@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use nix::errno::Errno;
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
@@ -46,7 +47,8 @@ impl DatabaseSize {
         let bytes = |pages: i64| (pages * page_size).unsigned_abs();
         let file = readers.connect_options().get_filename().to_owned();
         let wal = file_len(&wal_path(&file));
-        let available = file.parent().and_then(|directory| available_bytes(directory).ok());
+        let stats = file.parent().and_then(|directory| statvfs(directory).ok());
+        let available = stats.as_ref().map(available_from_stats);
         Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
     }
 
@@ -157,7 +159,11 @@ pub(super) fn is_exhausted(directory: &Path) -> bool {
 
 /// Free bytes on the file system that contains `directory`.
 pub(super) fn available_bytes(directory: &Path) -> io::Result<u64> {
-    Ok(available_from_stats(&statvfs(directory)?))
+    match statvfs(directory) {
+        // The file system is too large for the counters of a 32-bit system. A write still fails if it is full.
+        Err(Errno::EOVERFLOW) => Ok(u64::MAX),
+        stats => Ok(available_from_stats(&stats?)),
+    }
 }
 
 /// Free bytes on the file system of an open file. Avoids a path lookup.
