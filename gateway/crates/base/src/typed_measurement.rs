@@ -1,7 +1,7 @@
 //! A measurement that a decoder has passed as names and numbers, and not as JSON.
 //!
-//! It accompanies its body up to the commit, so that nothing on the way parses that body. The body has the bytes that
-//! validating the decoder's JSON would give, because history compresses by the shape of bodies.
+//! The gateway renders the JSON body once, and keeps the typed form until the commit, so that no step has to parse it.
+//! The body must match that of a JSON decoder byte for byte, because sealing compresses bodies by their shape.
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use crate::time::timestamps;
 /// Where the parts of a reading are in the text of its measurement.
 #[derive(Clone, Debug)]
 pub struct ReadingSpans {
-    /// The field of the measurement.
+    /// The fragment's name.
     pub fragment: Range<u32>,
-    /// The field of the fragment.
+    /// The name of the series within the fragment.
     pub series: Range<u32>,
     /// A JSON number.
     pub number: Range<u32>,
@@ -24,9 +24,9 @@ pub struct ReadingSpans {
 /// One number of a [`TypedMeasurement`].
 #[derive(Clone, Copy, Debug)]
 pub struct TypedReading<'a> {
-    /// The field of the measurement.
+    /// The fragment's name.
     pub fragment: &'a str,
-    /// The field of the fragment.
+    /// The name of the series within the fragment.
     pub series: &'a str,
     /// Always finite.
     pub number: f64,
@@ -143,7 +143,7 @@ impl TypedMeasurement {
     }
 }
 
-/// Validation keeps a decoder's escapes, and JSON libraries write `\b` and `\f` where the gateway would not.
+/// Escapes a string as a decoder's JSON library would. Unlike [`json::write_string`], those write `\b` and `\f`.
 fn write_literal(text: &str, out: &mut Vec<u8>) {
     if text.bytes().any(|byte| byte < b' ') {
         json::write_one_line(&serde_json::Value::from(text).to_string(), out);

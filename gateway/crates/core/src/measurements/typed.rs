@@ -10,7 +10,7 @@ use tidegate_base::typed_measurement::{TypedMeasurement, TypedReading};
 use crate::device_data::object::{NewObject, SERVER_FIELDS, check_short_text};
 use crate::fields::check_name;
 
-/// Returns what parsing the measurement's JSON would. `arrival_ms` is the default time.
+/// Returns the same object as parsing the measurement's JSON. `arrival_ms` is the default time.
 pub(crate) fn render(
     typed: &Arc<TypedMeasurement>,
     arrival_ms: i64,

@@ -15,7 +15,7 @@ use super::driver;
 use super::driver::{DriverEvent, DriverStep, WaitingCommand};
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::LiveInstance;
-use crate::workers::thread::{Trip, Worker};
+use crate::workers::thread::{JobKind, Worker};
 use crate::{DriverHost, LogLine, PluginFault, PluginInstance, Plugins};
 
 /// A driver may use one part in this many of a shared worker's time.
@@ -86,7 +86,7 @@ impl LiveDriver {
             self.is_serial = baud.is_some();
         }
         // Neither a command nor the timing of a serial line should wait for the polls of other drivers.
-        let trip = if self.is_serial || !commands.is_empty() { Trip::Own } else { Trip::Shared };
+        let kind = if self.is_serial || !commands.is_empty() { JobKind::Ordinary } else { JobKind::Poll };
         let call = move |Worker { caller, .. }: &mut Worker, instance: &PluginInstance| {
             let stopwatch = CpuStopwatch::start_cached();
             live.begin_call(stopwatch, caller.limits.call_timeout());
@@ -96,7 +96,7 @@ impl LiveDriver {
         };
         let is_isolated = self.cpu_share.is_exceeded(Instant::now());
         let (mut live, step, cpu_time) =
-            self.plugins.0.pool.run_on_worker(&self.instance, is_isolated, trip, call).await?;
+            self.plugins.0.pool.run_on_worker(&self.instance, is_isolated, kind, call).await?;
         self.record_usage(cpu_time, live.memory_bytes());
         self.log = live.take_log();
         self.live = step.is_ok().then_some(live);

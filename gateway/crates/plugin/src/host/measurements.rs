@@ -36,7 +36,7 @@ impl AddedMeasurements {
         self.fault = None;
     }
 
-    /// Gives the bodies to the measurements that have none.
+    /// Fills the empty bodies of the returned measurements, in order.
     pub(crate) fn move_into(&mut self, objects: &mut [DecodedObject]) -> Result<(), PluginFault> {
         if let Some(fault) = self.fault.take() {
             return Err(fault);

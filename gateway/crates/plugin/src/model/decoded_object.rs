@@ -28,7 +28,7 @@ pub enum DecodedBody {
     Typed {
         /// The type, the time and the readings.
         measurement: Arc<TypedMeasurement>,
-        /// What it counts towards `plugins.output_bytes`.
+        /// The size that counts towards `plugins.output_bytes`.
         bytes: usize,
     },
 }
@@ -78,7 +78,7 @@ impl DecodedBody {
     }
 }
 
-/// A canary that only changes the form has the same results.
+/// Compares the JSON, so that a canary that only switches to typed readings shows no difference.
 impl PartialEq for DecodedBody {
     fn eq(&self, other: &Self) -> bool {
         self.to_json() == other.to_json()

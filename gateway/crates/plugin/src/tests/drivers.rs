@@ -11,7 +11,7 @@ use tidegate_base::raw_message::RawMessage;
 use tokio::time::timeout;
 
 use super::*;
-use crate::workers::thread::Trip;
+use crate::workers::thread::JobKind;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -113,24 +113,24 @@ fn queue<F: Future>(call: F) -> Pin<Box<F>> {
 }
 
 /// Queues a job that blocks the instance's worker until the sender is dropped.
-fn block_worker(plugins: &Plugins, instance: &PluginInstance, trip: Trip) -> (mpsc::Sender<()>, impl Future) {
+fn block_worker(plugins: &Plugins, instance: &PluginInstance, kind: JobKind) -> (mpsc::Sender<()>, impl Future) {
     let (release, released) = mpsc::channel();
-    (release, queue(plugins.0.pool.run_on_worker(instance, false, trip, move |_, _| released.recv())))
+    (release, queue(plugins.0.pool.run_on_worker(instance, false, kind, move |_, _| released.recv())))
 }
 
 #[tokio::test]
-async fn a_fault_in_a_shared_trip_fails_no_other_call() {
+async fn a_fault_in_a_poll_batch_fails_no_other_call() {
     let (plugins, instance) = hostile_driver(&PluginLimits { queue_length: 1, ..quick_limits() }).await;
     let texts = ["", "loop", "", "trap", "", "memory", ""];
     let mut drivers = start_drivers(&plugins, &instance, texts.len()).await;
-    let (release, _blocker) = block_worker(&plugins, &instance, Trip::Own);
+    let (release, _blocker) = block_worker(&plugins, &instance, JobKind::Ordinary);
     let mut calls = Vec::new();
     for (driver, text) in drivers.iter_mut().zip(texts) {
         calls.push(queue(driver.handle(DriverEvent::Received(text.into()), 0, Vec::new())));
     }
-    let _endless_call = block_worker(&plugins, &instance, Trip::Shared);
+    let _endless_call = block_worker(&plugins, &instance, JobKind::Poll);
     drop(release);
-    // The replies do not wait for the end of the trip.
+    // The replies do not wait for the end of the batch.
     for (call, text) in calls.into_iter().zip(texts) {
         assert_eq!(timeout(REPLY_TIMEOUT, call).await.unwrap().is_ok(), text.is_empty(), "{text}");
     }
@@ -144,10 +144,10 @@ async fn commands_and_serial_lines_overtake_waiting_polls() {
     let running = Arc::new(Barrier::new(2));
     let barrier = running.clone();
     let wait_twice = move |_: &mut _, _: &_| [barrier.wait(), barrier.wait()];
-    let _first = queue(plugins.0.pool.run_on_worker(&instance, false, Trip::Shared, wait_twice));
+    let _first = queue(plugins.0.pool.run_on_worker(&instance, false, JobKind::Poll, wait_twice));
     running.wait();
 
-    let (release, _blocker) = block_worker(&plugins, &instance, Trip::Shared);
+    let (release, _blocker) = block_worker(&plugins, &instance, JobKind::Poll);
     let mut poll = queue(polled.handle(DriverEvent::Timer, 0, Vec::new()));
     let command = queue(receive(commanded, ""));
     let frame_gap = queue(serial.handle(DriverEvent::Timer, 0, Vec::new()));

@@ -2,6 +2,6 @@
 
 pub(crate) mod batch_split;
 pub(crate) mod fair_lock;
+mod poll_batch;
 pub(crate) mod pool;
-mod shared_trip;
 pub(crate) mod thread;

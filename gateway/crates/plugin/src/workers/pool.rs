@@ -22,7 +22,7 @@ use wasmtime::Engine;
 
 use super::batch_split::BatchSplit;
 use super::fair_lock::TenantFairLock;
-use super::thread::{MAX_BUFFERED_BYTES, PendingBatch, Trip, Worker, WorkerCommand, WorkerQueue};
+use super::thread::{JobKind, MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue};
 use crate::calls::caller::{Messages, PluginCaller, TrialCall};
 use crate::faults::admission::{Admission, admit};
 use crate::faults::quarantine::Quarantine;
@@ -139,7 +139,7 @@ impl WorkerPool {
     ) -> Result<T, PluginFault> {
         let guard = self.trial_lock.acquire(Some(instance.tenant())).await?;
         let instance = instance.clone();
-        let reply = self.trial_queue.submit(Trip::Own, move |worker| {
+        let reply = self.trial_queue.submit(JobKind::Ordinary, move |worker| {
             let _guard = guard;
             work(worker, &instance)
         });
@@ -152,7 +152,7 @@ impl WorkerPool {
         instance: &PluginInstance,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
-        self.run_on_worker(instance, false, Trip::Own, work).await
+        self.run_on_worker(instance, false, JobKind::Ordinary, work).await
     }
 
     /// Runs `work` on the isolation worker if `is_isolated` is set, and otherwise on the worker of the instance.
@@ -160,12 +160,12 @@ impl WorkerPool {
         &self,
         instance: &PluginInstance,
         is_isolated: bool,
-        trip: Trip,
+        kind: JobKind,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
         let queue = &self.queues[self.worker_index(instance, is_isolated.then(|| self.isolation_worker()))];
         let instance = instance.clone();
-        let reply = queue.submit(trip, move |worker| work(worker, &instance));
+        let reply = queue.submit(kind, move |worker| work(worker, &instance));
         reply.await?.await.map_err(|_| PluginFault::Stopped)
     }
 
@@ -254,9 +254,13 @@ impl WorkerPool {
             let mut replies = Vec::with_capacity(self.queues.len());
             for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
                 if let Some(first) = assigned.first() {
-                    // The answers of polls arrive together, too.
-                    let trip = if first.instance.plugin().world() == World::Driver { Trip::Shared } else { Trip::Own };
-                    replies.push(queue.submit(trip, move |worker| worker.run_batches(assigned, finish)).await);
+                    // The responses to polls also arrive together, so decoding them joins the poll batch.
+                    let kind = if first.instance.plugin().world() == World::Driver {
+                        JobKind::Poll
+                    } else {
+                        JobKind::Ordinary
+                    };
+                    replies.push(queue.submit(kind, move |worker| worker.run_batches(assigned, finish)).await);
                 }
             }
             pending = Vec::new();

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use tokio::sync::{Semaphore, oneshot};
 
-use super::shared_trip::SharedTrip;
+use super::poll_batch::PollBatch;
 use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
 use crate::host::functions::CallBatch;
 use crate::loading::compiler::lower_priority;
@@ -39,17 +39,18 @@ type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 pub(crate) enum WorkerCommand {
     Run(Job),
-    RunSharedTrip,
+    RunPollBatch,
     /// Wakes the thread so that it sees that the pool is stopped.
     Stop,
 }
 
-/// How a job gets to its worker.
+/// Decides how a job is queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Trip {
-    Own,
-    /// See [`SharedTrip`].
-    Shared,
+pub(crate) enum JobKind {
+    /// Takes a slot in the queue.
+    Ordinary,
+    /// Joins the [`PollBatch`], which other jobs can overtake.
+    Poll,
 }
 
 /// The queue of one worker.
@@ -57,32 +58,34 @@ pub(crate) struct WorkerQueue {
     capacity: usize,
     permits: Arc<Semaphore>,
     commands: SyncSender<WorkerCommand>,
-    shared_trip: SharedTrip<Job>,
+    poll_batch: PollBatch<Job>,
 }
 
 impl WorkerQueue {
     pub(crate) fn new(capacity: usize) -> (Arc<Self>, Receiver<WorkerCommand>) {
-        // The shared trip and the stop command need no permit. So sending never blocks.
+        // The poll batch and the stop command need no permit. So sending never blocks.
         let (commands, inbox) = sync_channel(capacity + 2);
         let permits = Arc::new(Semaphore::new(capacity));
-        (Arc::new(Self { capacity, permits, commands, shared_trip: SharedTrip::new() }), inbox)
+        (Arc::new(Self { capacity, permits, commands, poll_batch: PollBatch::new() }), inbox)
     }
 
     /// Whether no job is queued or running.
     pub(crate) fn is_idle(&self) -> bool {
-        self.permits.available_permits() == self.capacity && self.shared_trip.is_idle()
+        self.permits.available_permits() == self.capacity && self.poll_batch.is_idle()
     }
 
     /// Submits a job, after waiting for a slot in the queue if it needs one. If the job is dropped, the reply channel
     /// closes.
     pub(crate) async fn submit<T: Send + 'static>(
         &self,
-        trip: Trip,
+        kind: JobKind,
         work: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> Result<oneshot::Receiver<T>, PluginFault> {
-        let permit = match trip {
-            Trip::Own => Some(Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?),
-            Trip::Shared => None,
+        let permit = match kind {
+            JobKind::Ordinary => {
+                Some(Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?)
+            }
+            JobKind::Poll => None,
         };
         let (reply, receiver) = oneshot::channel();
         let job = Box::new(move |worker: &mut Worker| {
@@ -93,17 +96,17 @@ impl WorkerQueue {
                 let _ = reply.send(result);
             }
         });
-        if trip == Trip::Own {
+        if kind == JobKind::Ordinary {
             self.commands.try_send(WorkerCommand::Run(job)).map_err(|_| PluginFault::Stopped)?;
-        } else if self.shared_trip.join(job, Instant::now()) {
-            self.queue_shared_trip();
+        } else if self.poll_batch.join(job, Instant::now()) {
+            self.queue_poll_batch();
         }
         Ok(receiver)
     }
 
-    fn queue_shared_trip(&self) {
-        if self.commands.try_send(WorkerCommand::RunSharedTrip).is_err() {
-            self.shared_trip.cancel();
+    fn queue_poll_batch(&self) {
+        if self.commands.try_send(WorkerCommand::RunPollBatch).is_err() {
+            self.poll_batch.cancel();
         }
     }
 
@@ -136,21 +139,21 @@ impl Worker {
             match command {
                 _ if self.caller.stopped.load(Relaxed) => break,
                 Ok(WorkerCommand::Run(job)) => self.run_job(job),
-                Ok(WorkerCommand::RunSharedTrip) => self.run_shared_trip(queue),
+                Ok(WorkerCommand::RunPollBatch) => self.run_poll_batch(queue),
                 Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {}
             }
             self.cache.drop_idle();
         }
-        // In this order, so that a job that joins later fails to queue the trip.
+        // In this order, so that a job that joins later fails to queue the batch.
         drop(inbox);
-        queue.shared_trip.cancel();
+        queue.poll_batch.cancel();
     }
 
-    fn run_shared_trip(&mut self, queue: &WorkerQueue) {
-        let has_more = queue.shared_trip.run(Instant::now, |job| self.run_job(job));
+    fn run_poll_batch(&mut self, queue: &WorkerQueue) {
+        let has_more = queue.poll_batch.run(Instant::now, |job| self.run_job(job));
         if has_more {
-            queue.queue_shared_trip();
+            queue.queue_poll_batch();
         }
     }
 

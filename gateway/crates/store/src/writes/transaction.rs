@@ -84,7 +84,7 @@ pub struct ObjectRow {
     pub body: Bytes,
     /// A hash of a measurement's series names, or 0 if there are none.
     pub series: u64,
-    /// What the body was written from, for the live feed.
+    /// The body's typed form, which saves the live feed from parsing it.
     pub typed: Option<Arc<TypedMeasurement>>,
 }
 
