@@ -100,7 +100,6 @@ fn run_command() -> Result<()> {
         _ => {
             let parts = parts::select(&names)?;
             let earlier = executables::earlier_gateway()?;
-            ensure!(!(writes_page && earlier.is_some()), "unset BENCH_EARLIER for --write: the page shows only peers");
             parts::prepare(&parts, writes_page)?;
             let run = BenchmarkRun::prepare(executables::build_gateway()?, earlier, is_quick)?;
             parts::measure(&run, &parts, writes_page)

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::table::{TableRow, format_table};
+use crate::table::{TARGET_COLUMN, TableRow, format_table};
+use crate::testbed::BenchmarkRun;
 
 const PATH: &str = "docs/benchmarks.md";
 const END_MARKER: &str = "<!-- end -->\n";
@@ -15,17 +16,21 @@ pub(crate) fn check_section(name: &str) -> Result<()> {
     find_section(&read()?, name).map(drop)
 }
 
-/// To keep the page short, writes no targets, and only the rows whose first cell is already in the section.
-pub(crate) fn write_section(name: &str, mut rows: Vec<TableRow>, description: &str) -> Result<()> {
+/// The page compares only with peers, so this leaves out the targets and the earlier binary. To keep the page short, it
+/// writes only the rows whose first cell is already in the section.
+pub(crate) fn write_section(name: &str, mut rows: Vec<TableRow>, run: &BenchmarkRun) -> Result<()> {
     let mut page = read()?;
     let section = find_section(&page, name)?;
     let old_text = &page[section.clone()];
     rows.retain(|row| old_text.contains(&format!("\n| {} |", row.first_cell())));
     ensure!(!rows.is_empty(), "the section {name:?} in {PATH} has none of the measured rows");
     for row in &mut rows {
-        row.remove_targets();
+        row.remove_column(TARGET_COLUMN);
+        if let Some(earlier) = &run.earlier {
+            row.remove_column(&earlier.name);
+        }
     }
-    page.replace_range(section, &format!("{}\n{description}", format_table(&rows)));
+    page.replace_range(section, &format!("{}\n{}", format_table(&rows), run.description));
     write(&page)
 }
 

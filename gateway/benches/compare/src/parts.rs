@@ -92,7 +92,7 @@ pub(crate) fn measure(run: &BenchmarkRun, parts: &[&Part], writes_page: bool) ->
             Ok(rows) => {
                 print_section(run, part.name, &rows)?;
                 if writes_page {
-                    page::write_section(part.name, rows, &run.description)?;
+                    page::write_section(part.name, rows, run)?;
                 }
             }
             Err(error) => {

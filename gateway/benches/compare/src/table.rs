@@ -3,7 +3,7 @@
 use crate::report::{Target, format_ratios};
 use crate::stats::median;
 
-const TARGET_COLUMN: &str = "target";
+pub(crate) const TARGET_COLUMN: &str = "target";
 
 /// The cells of a row, each with the heading of its column.
 #[derive(Default)]
@@ -25,8 +25,8 @@ impl TableRow {
         self.add(TARGET_COLUMN, target.to_string());
     }
 
-    pub(crate) fn remove_targets(&mut self) {
-        self.0.retain(|(column, _)| column != TARGET_COLUMN);
+    pub(crate) fn remove_column(&mut self, column: &str) {
+        self.0.retain(|(heading, _)| heading != column);
     }
 
     pub(crate) fn first_cell(&self) -> String {

@@ -10,6 +10,7 @@ use crate::peer::{MOSQUITTO, RUMQTTD};
 use crate::report::Target;
 use crate::rounds::{Comparison, Rounds, SystemResult, results_row};
 use crate::slow_disk::Disk;
+use crate::stats::median;
 use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
@@ -66,11 +67,11 @@ pub(crate) fn measure_offline(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
             let results = comparison.measure(disk, rounds)?;
             results.iter().try_for_each(SystemResult::ensure_flushed)?;
             let mut row = results_row(&load, disk, &results, SystemResult::describe_rate);
-            if let [current, earlier] = &results[..] {
-                let ratio = row.add_ratios(current.ratios(earlier, |round| round.rate));
-                if disk == Disk::Fast {
-                    row.add_target(Target::at_least(ratio, 1.0));
-                }
+            if let [current, earlier] = &results[..]
+                && disk == Disk::Fast
+            {
+                let ratio = median(current.ratios(earlier, |round| round.rate));
+                row.add_target(Target::at_least(ratio, 1.0));
             }
             rows.push(row);
         }
