@@ -101,6 +101,10 @@ impl CommitLoop {
             if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
                 // Commit acknowledgements before any maintenance, which could otherwise expire an acknowledged message.
                 let until = self.write_connection.flush_due().map_or(deadline, |due| due.min(deadline));
+                // With a steady flow, some are always waiting, and would postpone the warm-up indefinitely.
+                let idle_at = now + MAINTENANCE_IDLE_TIME;
+                let warms_up = !self.maintenance.wal_warmed_up && idle_at < until;
+                let until = if warms_up { idle_at } else { until };
                 if now < until
                     && let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await
                 {
@@ -116,6 +120,9 @@ impl CommitLoop {
                 }
                 self.commit_delayed_acks().await;
                 self.run_busy_maintenance().await;
+                if warms_up && self.write_connection.disk_failure().is_none() {
+                    self.run_idle_maintenance().await;
+                }
                 continue;
             }
             let maintenance = (!self.maintenance.wal_warmed_up || !self.maintenance.vacuumed)
