@@ -3,6 +3,7 @@
 mod administration;
 mod bad_days;
 mod deferred_readings;
+mod deleted_readings;
 mod failing_store;
 mod failures;
 mod firing_times;

@@ -10,6 +10,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use super::evaluator::Evaluated;
 use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, RuleIndex};
+use super::input::DeletedReadings;
 use super::instance::Instance;
 use super::reconciler::{Intervention, Reconciler};
 use super::state::InstanceState;
@@ -170,6 +171,26 @@ impl RuleEngine {
             }
         }
         std::mem::take(&mut self.environment.outcome.firings)
+    }
+
+    /// The next inputs should be the value's remaining reading, as a stored report.
+    pub(crate) fn forget_readings(&mut self, deleted: &DeletedReadings<'_>, now_ms: i64) {
+        self.advance_time(now_ms);
+        let mut affected = Vec::new();
+        for running in self.rules.values_mut() {
+            running.common_values.forget_readings(&running.rule, "", deleted);
+            let sources = &running.rule.sources;
+            let reads_value =
+                |key: &InstanceKey| sources.iter().any(|source| deleted.are_of(&source.address, &key.instance));
+            affected.extend(running.keys(None).into_iter().filter(reads_value));
+        }
+        for key in affected {
+            self.step(&key, &[], |step| {
+                step.instance.values.forget_readings(step.rule, &key.instance, deleted);
+                // `onUnknown` has to look at the values again.
+                step.instance.last_step_ms = None;
+            });
+        }
     }
 
     pub(crate) fn set_calendar(&mut self, calendar: Calendar, now_ms: i64) {

@@ -223,3 +223,20 @@ impl Report {
         if address.is_wildcard() { &*self.device == instance } else { self.is_from(&address.device) }
     }
 }
+
+/// Readings of one value that a user has deleted.
+pub(crate) struct DeletedReadings<'a> {
+    /// All addresses of the device.
+    pub(crate) addresses: Vec<Name>,
+    pub(crate) value: &'a str,
+    /// No later reading was deleted.
+    pub(crate) until_ms: i64,
+}
+
+impl DeletedReadings<'_> {
+    /// Whether they belong to the value at `address`, in which `*` stands for `instance`.
+    pub(super) fn are_of(&self, address: &ValueRef, instance: &str) -> bool {
+        let device = if address.is_wildcard() { instance } else { &address.device };
+        &*address.value == self.value && self.addresses.iter().any(|own| &**own == device)
+    }
+}

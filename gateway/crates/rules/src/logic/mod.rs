@@ -43,11 +43,11 @@ pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
 pub(crate) use self::index::InstanceKey;
 pub(crate) use self::input::{
-    CommandFailure, CommandResult, Event, FinishedCommand, Freshness, MAX_CURRENT_DELAY_MS, Report, TargetTraits,
-    TimedEvent,
+    CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness, MAX_CURRENT_DELAY_MS, Report,
+    TargetTraits, TimedEvent,
 };
-pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::Doubt;
+pub use self::reconciler::{DesiredStatus, FAILED_SET};
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tidegate_plugin::DeviceValue;
 
-use super::input::{Freshness, Report};
+use super::input::{DeletedReadings, Freshness, Report};
 use super::totals::{DailyTotal, TotalReading};
 use crate::calendar::Calendar;
 use crate::spec::{Derivation, OnUnavailable, Rule, ValueSource};
@@ -206,6 +206,20 @@ impl LatestValues {
         for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
             if &*source.address.device == device {
                 *slot = Slot::default();
+            }
+        }
+    }
+
+    /// Drops the readings that may have been deleted. Daily totals have counted theirs already, and keep them.
+    pub(super) fn forget_readings(&mut self, rule: &Rule, instance: &str, deleted: &DeletedReadings<'_>) {
+        for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
+            let is_total = matches!(source.derivation, Derivation::DailyIncrease | Derivation::DailyIntegral);
+            if is_total || !deleted.are_of(&source.address, instance) {
+                continue;
+            }
+            slot.rate_points.retain(|(time_ms, _)| *time_ms > deleted.until_ms);
+            if slot.time_ms <= deleted.until_ms {
+                *slot = Slot { unavailable_ms: slot.unavailable_ms, ..Slot::default() };
             }
         }
     }

@@ -33,6 +33,13 @@ pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) ->
     Ok(reports)
 }
 
+/// Like [`load`], for one value of one device.
+pub(super) async fn load_one(app: &App, device: u64, name: &str) -> Result<Vec<ValueReport>, ApiError> {
+    let found = status::current_values(app, &[device]).await?;
+    let values = found.iter().flat_map(|found| &found.values).filter(|value| value.name().is_displayed_as(name));
+    Ok(values.filter_map(|value| to_report(device, value, &app.clock)).collect())
+}
+
 fn to_report(device: u64, current: &CurrentValue, clock: &Clock) -> Option<ValueReport> {
     let name = Arc::<str>::from(current.name().displayed());
     // A reading that was dated by a clock that was ahead may be of any age.

@@ -26,7 +26,8 @@ use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
 use super::{current_values, firing_times, names};
 use crate::logic::{
-    Cause, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent,
+    Cause, DeletedReadings, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine,
+    SandboxEvaluator, TimedEvent,
 };
 use crate::spec::{Name, Rule};
 
@@ -168,6 +169,21 @@ impl LiveRules {
         let watched = WatchedValues::new(rules.iter().copied());
         let mut stored = current_values::load(app, &self.tenant, &watched).await?;
         outage.update_stored(&mut stored);
+        self.add_stored(stored).await
+    }
+
+    /// Replaces a reading that may have been deleted by the one that the store now has.
+    pub(super) async fn reload_value(&mut self, device: u64, value: &str, until_ms: i64) -> Result<(), ApiError> {
+        let app = &self.context.app;
+        let addresses = self.devices.all_addresses(app, &self.tenant, device).await?.cloned().collect();
+        let stored = current_values::load_one(app, device, value).await?;
+        let now_ms = self.sync_clock();
+        self.engine.forget_readings(&DeletedReadings { addresses, value, until_ms }, now_ms);
+        self.add_stored(stored).await
+    }
+
+    async fn add_stored(&mut self, stored: Vec<ValueReport>) -> Result<(), ApiError> {
+        let app = &self.context.app;
         for report in stored {
             let report = self.devices.address_report(app, &self.tenant, report, Freshness::Stored).await?;
             self.events.push(Event::Report(report));

@@ -47,4 +47,4 @@ pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::manual_run::RuleRun;
 pub use self::registry::Rules;
 pub use self::status::RuleStatus;
-pub use crate::logic::{DesiredStatus, InstanceStatus, RuleSummary, TimerStatus};
+pub use crate::logic::{DesiredStatus, FAILED_SET, InstanceStatus, RuleSummary, TimerStatus};

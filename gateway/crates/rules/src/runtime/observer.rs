@@ -16,6 +16,18 @@ use super::watched::{DeviceWatch, WatchedValues};
 use crate::logic::{Event, MAX_CURRENT_DELAY_MS, alarm_owner};
 
 impl Rules {
+    /// Keeps rules from acting on deleted readings of a value, the newest of which has the time `until_ms`.
+    pub async fn forget_readings(
+        &self,
+        tenant: &Tenant,
+        device: u64,
+        name: &str,
+        until_ms: i64,
+    ) -> Result<(), ApiError> {
+        let Some(rules) = self.of_tenant(tenant) else { return Ok(()) };
+        rules.reload_value(device, name, until_ms).await
+    }
+
     fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
         Some(self.of_tenant(tenant)?.published.read().watched.clone())
     }

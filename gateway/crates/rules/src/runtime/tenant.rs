@@ -311,6 +311,15 @@ impl TenantRules {
         has_changed
     }
 
+    /// See [`LiveRules::reload_value`]. The next step completes it.
+    pub(super) async fn reload_value(&self, device: u64, value: &str, until_ms: i64) -> Result<(), ApiError> {
+        let mut steps = self.steps.lock().await;
+        // Rules that are not in memory load all values anyway.
+        let Some(live) = &mut steps.live else { return Ok(()) };
+        self.wakeup.notify_one();
+        live.reload_value(device, value, until_ms).await
+    }
+
     /// Runs timers and notifications until the gateway stops or the tenant is removed.
     pub(super) async fn run(self: Arc<Self>) {
         while !self.stop.is_cancelled() {

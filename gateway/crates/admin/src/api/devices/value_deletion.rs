@@ -203,12 +203,17 @@ async fn start(app: Arc<AdminState>, caller: &Caller, deletion: ValueDeletion) -
     let (sender, tally) = watch::channel(DeletionTally::default());
     // A task of its own, because a step must not be cancelled between its commit and the update of the caches.
     let task = tokio::spawn(AuditScope::inherit(async move {
-        let result = deletion.run(&app, &sender).await;
+        // Removing a value also removes its retained reading, which the tally does not count.
+        let removed_ms = matches!(deletion.scope, DeletionScope::Value { .. }).then(|| app.clock.now_ms());
+        let mut result = deletion.run(&app, &sender).await;
         drop(permit);
         if !deletion.is_preview {
-            let DeletionTally { readings, changes, .. } = *sender.borrow();
+            let DeletionTally { readings, changes, last_ms, .. } = *sender.borrow();
             let StoredName { device, name, .. } = &deletion.value;
             tracing::info!(user, device, value = name, readings, changes, "deleted history of a value");
+            if let Some(until_ms) = last_ms.max(removed_ms) {
+                result = result.and(app.rules.forget_readings(&deletion.tenant, *device, name, until_ms).await);
+            }
         }
         result
     }));

@@ -16,6 +16,7 @@ use tidegate_core::devices::status::{current_values, offline_ids};
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_rules::runtime::FAILED_SET;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
@@ -114,7 +115,7 @@ async fn rules_with_command_alarms(app: &AdminState, tenant: &Tenant) -> sqlx::R
     }
     for (_, name, reason) in app.rules.problems(Some(tenant)).await {
         // Any other problem of the rule still needs an alarm.
-        if names.contains(name.as_str()) && reason.contains("could not set ") {
+        if names.contains(name.as_str()) && reason.contains(FAILED_SET) {
             rules.insert(part(&format!("rule {name}")));
         }
     }

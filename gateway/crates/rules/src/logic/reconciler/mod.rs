@@ -23,7 +23,7 @@ pub(crate) use self::desired_value::Doubt;
 use self::desired_value::Phase;
 pub(super) use self::desired_value::{DesiredValue, Lifetime};
 pub(super) use self::released_format::ReleasedCommand;
-pub use self::status::DesiredStatus;
+pub use self::status::{DesiredStatus, FAILED_SET};
 use self::table::DesiredTable;
 use self::timers::Repetition;
 use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};

@@ -9,6 +9,9 @@ use crate::logic::firing::Target;
 use crate::logic::index::InstanceKey;
 use crate::spec::Name;
 
+/// How a rule's problem begins if a command does not reach its device. That problem raises an alarm of its own.
+pub const FAILED_SET: &str = "could not set";
+
 /// A value that a rule wants a device to have.
 #[derive(Debug)]
 pub struct DesiredStatus {
@@ -58,7 +61,7 @@ impl Reconciler {
         let remark =
             if desired.lifetime == Lifetime::Orphan { ", its last safe command; the gateway keeps trying" } else { "" };
         Some(match target {
-            Target::Value(value) => format!("could not set {value}{remark}"),
+            Target::Value(value) => format!("{FAILED_SET} {value}{remark}"),
             Target::Topic(topic) => format!("could not publish on {topic}{remark}; no subscriber has received it"),
         })
     }

@@ -1,0 +1,35 @@
+//! A rule does not act on a reading that a user has deleted.
+
+use super::*;
+use crate::inputs::register_device;
+
+#[tokio::test]
+async fn rules_return_to_the_newest_remaining_reading() {
+    let gateway = Gateway::start().await;
+    let mut devices = connect_devices(&gateway).await;
+    let room = register_device(&gateway, "room", "room").await;
+    let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);
+    let delete = async |rest| gateway.delete(&format!("/tidegate/v1/devices/room/values/t{rest}")).await.expect(200);
+
+    for device in ["room", "*"] {
+        let values = json!({"t": format!("{device}/t"), "u": format!("{device}/u")});
+        let rule = json!({"values": values, "on": "u", "when": "t > 0", "then": [{"publish": "down/echo", "payload": "{t} {u}"}]});
+        put_rule(&gateway, "echo", &rule).await.expect(201);
+        report("t", 20).await;
+        report("t", 999).await;
+        delete("/readings?above=100&dryRun=true").await;
+        report("u", 1).await;
+        expect_message(&mut devices, "down/echo", "999 1").await;
+
+        delete("/readings?above=100").await;
+        report("u", 2).await;
+        expect_message(&mut devices, "down/echo", "20 2").await;
+
+        delete("").await;
+        report("u", 3).await;
+        report("t", 21).await;
+        report("u", 4).await;
+        expect_message(&mut devices, "down/echo", "21 4").await;
+        gateway.delete("/tidegate/v1/rules/echo").await.expect(204);
+    }
+}
