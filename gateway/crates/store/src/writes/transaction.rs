@@ -17,6 +17,8 @@ use crate::measurements::{index, series};
 const INDEX_OVERHEAD_BYTES: u64 = 256 << 10;
 /// The same allowance for a transaction that moves rows between tables.
 const MOVE_OVERHEAD_BYTES: u64 = 8 << 20;
+/// Roughly how many typical measurements fill a page.
+const MEASUREMENTS_PER_PAGE: usize = 16;
 
 static INSERT_MEASUREMENTS: BulkInsert<6> =
     BulkInsert::new("measurement", ["id", "tenant", "source", "type", "time", "body"]);
@@ -162,8 +164,13 @@ impl Transaction {
     }
 
     /// Whether the transaction changes only messages and cursors.
-    pub(crate) fn is_backlog_only(&self) -> bool {
+    fn is_backlog_only(&self) -> bool {
         self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty()
+    }
+
+    /// Whether it changes only messages, cursors and the last pages of the measurements.
+    pub(crate) fn rewrites_same_pages(&self) -> bool {
+        self.statements.is_empty() && self.events.is_empty() && self.measurements.len() <= MEASUREMENTS_PER_PAGE
     }
 
     /// Whether a successful commit shows that a full store has space again, because it either freed or needed some.

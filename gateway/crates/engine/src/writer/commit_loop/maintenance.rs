@@ -237,7 +237,8 @@ impl CommitLoop {
             self.maintenance.wal_warmed_up = true;
             let warmed = self.write_connection.warm_up().await;
             memory::trim();
-            return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
+            self.warn_on_error(warmed, "cannot warm up the write-ahead log");
+            return self.checkpoint();
         }
         let mut has_vacuumed = false;
         for _ in 0..MAX_IDLE_VACUUM_STEPS {
@@ -259,6 +260,13 @@ impl CommitLoop {
         }
         if has_vacuumed {
             fault_points::point("vacuum-checkpoint");
+        }
+        self.checkpoint();
+    }
+
+    fn checkpoint(&mut self) {
+        if self.write_connection.disk_failure().is_some() {
+            return;
         }
         let checkpointed =
             self.write_connection.checkpoint().map(|is_complete| self.maintenance.needs_checkpoint = !is_complete);

@@ -16,7 +16,7 @@ use tidegate_base::process::fault_points;
 use tokio::time::Instant;
 
 use self::wal_maintenance::{
-    BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_BACKLOG, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
+    BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_REWRITTEN, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
 };
 use super::audit_rows;
 use crate::disk_space::{
@@ -208,8 +208,8 @@ impl WriteConnection {
         if let Some(periodic_flush) = &mut self.periodic_flush {
             periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
         }
-        let checkpoint_threshold = if transaction.is_backlog_only() {
-            BACKGROUND_CHECKPOINT_PAGES_BACKLOG
+        let checkpoint_threshold = if transaction.rewrites_same_pages() {
+            BACKGROUND_CHECKPOINT_PAGES_REWRITTEN
         } else {
             BACKGROUND_CHECKPOINT_PAGES
         };

@@ -11,9 +11,8 @@ use crate::{BUSY_TIMEOUT, PAGE_BYTES, StoreError, is_in_use};
 
 /// A background checkpoint starts when this many WAL pages have not been checkpointed.
 pub(super) const BACKGROUND_CHECKPOINT_PAGES: u64 = 500;
-/// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
-/// little to copy.
-pub(super) const BACKGROUND_CHECKPOINT_PAGES_BACKLOG: u64 = 1100;
+/// The threshold after a commit that mostly rewrites the same few pages, so that a checkpoint has little to copy.
+pub(super) const BACKGROUND_CHECKPOINT_PAGES_REWRITTEN: u64 = 1100;
 /// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
 /// the WAL.
 pub(super) const WAL_RESTART_PAGES: u64 = 1500;
