@@ -17,8 +17,8 @@ use crate::measurements::{index, series};
 const INDEX_OVERHEAD_BYTES: u64 = 256 << 10;
 /// The same allowance for a transaction that moves rows between tables.
 const MOVE_OVERHEAD_BYTES: u64 = 8 << 20;
-/// Roughly how many typical measurements fill a page.
-const MEASUREMENTS_PER_PAGE: usize = 16;
+/// Measurements of this total size add about one page to their table.
+const SMALL_APPEND_BYTES: usize = 4 << 10;
 
 static INSERT_MEASUREMENTS: BulkInsert<6> =
     BulkInsert::new("measurement", ["id", "tenant", "source", "type", "time", "body"]);
@@ -170,7 +170,8 @@ impl Transaction {
 
     /// Whether it changes only messages, cursors and the last pages of the measurements.
     pub(crate) fn rewrites_same_pages(&self) -> bool {
-        self.statements.is_empty() && self.events.is_empty() && self.measurements.len() <= MEASUREMENTS_PER_PAGE
+        let appended_bytes: usize = self.measurements.iter().map(|row| row.body.len()).sum();
+        self.statements.is_empty() && self.events.is_empty() && appended_bytes <= SMALL_APPEND_BYTES
     }
 
     /// Whether a successful commit shows that a full store has space again, because it either freed or needed some.
