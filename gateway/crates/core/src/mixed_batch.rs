@@ -71,7 +71,7 @@ pub fn store_objects<'a: 'f, 'f>(
             BatchOrigin::Decoded | BatchOrigin::Previewed(_) => ranges::enforce(app, tenant, &mut objects, reports),
             BatchOrigin::Posted => Vec::new(),
         };
-        // It lives until the commit ends, because it keeps the uncommitted values for the rules.
+        // The preview lives until the commit ends, because it keeps the uncommitted values for the rules.
         let mut preview = if let BatchOrigin::Previewed(preview) = origin { preview } else { ValuePreview::default() };
         let object_count = objects.len();
         if object_count > 0 {

@@ -129,7 +129,7 @@ impl CommitTask {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
         let timer_ms =
-            state.next_expiry_ms.min(state.next_statistics_ms).min(state.traffic.release_at_ms.unwrap_or(i64::MAX));
+            state.next_expiry_ms.min(state.next_statistics_ms).min(state.traffic.release_at_ms().unwrap_or(i64::MAX));
         let until_timer_ms = timer_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
         let timer = Instant::now() + Duration::from_millis(until_timer_ms.unsigned_abs());
         [state.writes.due_at, state.writes.ack_waits.next_check_at()].into_iter().flatten().fold(timer, Instant::min)

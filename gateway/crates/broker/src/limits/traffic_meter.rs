@@ -13,9 +13,8 @@ const PERIOD_MS: i64 = 1_000;
 pub(crate) struct TrafficMeter {
     packets: usize,
     counting_since_ms: i64,
-    retention: Option<HeapRetention>,
-    /// When the commit task must call [`TrafficMeter::take_expired_retention`].
-    pub(crate) release_at_ms: Option<i64>,
+    /// The retention and when to drop it.
+    retention: Option<(HeapRetention, i64)>,
 }
 
 impl TrafficMeter {
@@ -31,13 +30,18 @@ impl TrafficMeter {
         if !is_busy {
             return false;
         }
-        self.retention.get_or_insert_with(HeapRetention::acquire);
-        self.release_at_ms.replace(now_ms + 2 * PERIOD_MS).is_none()
+        let previous = self.retention.replace((HeapRetention::acquire(), now_ms + 2 * PERIOD_MS));
+        previous.is_none()
+    }
+
+    /// When the commit task must call [`TrafficMeter::take_expired_retention`].
+    pub(crate) fn release_at_ms(&self) -> Option<i64> {
+        self.retention.as_ref().map(|(_, due_ms)| *due_ms)
     }
 
     pub(crate) fn take_expired_retention(&mut self, now_ms: i64) -> Option<HeapRetention> {
-        self.release_at_ms.take_if(|due_ms| *due_ms <= now_ms)?;
-        self.retention.take()
+        let (retention, _) = self.retention.take_if(|(_, due_ms)| *due_ms <= now_ms)?;
+        Some(retention)
     }
 }
 
@@ -49,11 +53,11 @@ mod tests {
     fn only_heavy_traffic_keeps_memory_and_postpones_its_release() {
         let mut meter = TrafficMeter::default();
         assert!(!(0..10_000).any(|number| meter.record(1, 10 * number)));
-        assert_eq!(meter.release_at_ms, None);
+        assert_eq!(meter.release_at_ms(), None);
         let starts = (100_000..110_000).filter(|now_ms| meter.record(3, *now_ms)).count();
         assert_eq!(starts, 1);
         assert!(meter.take_expired_retention(110_999).is_none());
         assert!(meter.take_expired_retention(112_000).is_some());
-        assert_eq!(meter.release_at_ms, None);
+        assert_eq!(meter.release_at_ms(), None);
     }
 }

@@ -48,9 +48,8 @@ pub(in crate::writer) struct MaintenanceState {
     next_indexing_at: Instant,
     /// Earliest check whether a store that rejects writes has recovered.
     next_probe_at: Instant,
-    heap_retention: Option<HeapRetention>,
-    /// When to drop `heap_retention`, unless there is a write before then.
-    release_memory_at: Option<Instant>,
+    /// The retention and when to drop it, unless there is a write before then.
+    heap_retention: Option<(HeapRetention, Instant)>,
 }
 
 impl MaintenanceState {
@@ -63,8 +62,7 @@ impl MaintenanceState {
             next_run_at: now,
             next_indexing_at: now,
             next_probe_at: now,
-            heap_retention: Some(HeapRetention::acquire()),
-            release_memory_at: Some(now + MEMORY_RELEASE_DELAY),
+            heap_retention: Some((HeapRetention::acquire(), now + MEMORY_RELEASE_DELAY)),
         }
     }
 
@@ -74,8 +72,8 @@ impl MaintenanceState {
 
     pub(super) fn record_commit(&mut self) {
         self.vacuumed = false;
-        self.release_memory_at = Some(Instant::now() + MEMORY_RELEASE_DELAY);
-        self.heap_retention.get_or_insert_with(HeapRetention::acquire);
+        let retention = self.heap_retention.take().map_or_else(HeapRetention::acquire, |(retention, _)| retention);
+        self.heap_retention = Some((retention, Instant::now() + MEMORY_RELEASE_DELAY));
     }
 }
 
@@ -101,7 +99,7 @@ impl CommitLoop {
             if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
                 // Commit acknowledgements before any maintenance, which could otherwise expire an acknowledged message.
                 let until = self.write_connection.flush_due().map_or(deadline, |due| due.min(deadline));
-                // With a steady flow, some are always waiting, and would postpone the warm-up indefinitely.
+                // With a steady flow, acknowledgements are always waiting, and would postpone the warm-up for ever.
                 let idle_at = now + MAINTENANCE_IDLE_TIME;
                 let warms_up = !self.maintenance.wal_warmed_up && idle_at < until;
                 let until = if warms_up { idle_at } else { until };
@@ -133,7 +131,7 @@ impl CommitLoop {
                 .map(|until_cleanup| self.maintenance.next_run_at.max(now + until_cleanup.max(CLEANUP_IDLE_TIME)));
             let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
             let probe = self.needs_probe().then_some(self.maintenance.next_probe_at);
-            let memory_release = self.maintenance.release_memory_at;
+            let memory_release = self.maintenance.heap_retention.as_ref().map(|(_, release_at)| *release_at);
             let checkpoint = self.write_connection.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
             let deadlines = [
                 maintenance,
@@ -163,7 +161,6 @@ impl CommitLoop {
                 let deleted = self.try_commit(&[]).await;
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
             } else if memory_release.is_some_and(|due| due <= now) {
-                self.maintenance.release_memory_at = None;
                 self.maintenance.heap_retention = None;
             } else if maintenance.is_some_and(|due| due <= now) {
                 self.run_idle_maintenance().await;
