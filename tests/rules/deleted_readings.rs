@@ -33,3 +33,30 @@ async fn rules_return_to_the_newest_remaining_reading() {
         gateway.delete("/tidegate/v1/rules/echo").await.expect(204);
     }
 }
+
+#[tokio::test]
+async fn rules_forget_measurements_that_are_deleted_through_the_cumulocity_api() {
+    let gateway = Gateway::start().await;
+    let mut devices = connect_devices(&gateway).await;
+    let room = register_device(&gateway, "room", "room").await;
+    let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);
+    let delete = async |rest: &str| gateway.delete(&format!("/measurement/measurements{rest}")).await.expect(204);
+    let values = json!({"t": "room/t", "u": "room/u"});
+    let rule =
+        json!({"values": values, "on": "u", "when": "t > 0", "then": [{"publish": "down/echo", "payload": "{t} {u}"}]});
+    put_rule(&gateway, "echo", &rule).await.expect(201);
+
+    report("t", 20).await;
+    let spike = report("t", 999).await.json();
+    delete(&format!("/{}", spike["id"].as_str().unwrap())).await;
+    report("u", 1).await;
+    expect_message(&mut devices, "down/echo", "20 1").await;
+
+    for filter in [format!("?source={room}"), "?dateFrom=2020-01-01T00:00:00Z".to_owned()] {
+        delete(&filter).await;
+        report("u", 2).await;
+        report("t", 21).await;
+        report("u", 3).await;
+        expect_message(&mut devices, "down/echo", "21 3").await;
+    }
+}

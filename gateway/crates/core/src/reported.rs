@@ -191,6 +191,15 @@ pub trait ValueObserver: Send + Sync {
     /// shown again, here or to [`ValueObserver::react`].
     fn react_unstored<'a>(&'a self, tenant: &'a Tenant, reports: Vec<ValueReport>) -> BoxFuture<'a, ()>;
 
+    /// Runs a deletion of measurements of `source`, or of any device, and forgets the current values that it deletes.
+    /// The caller must hold no object lock.
+    fn observe_deletion<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        source: Option<u64>,
+        deletion: BoxFuture<'a, Result<(), ApiError>>,
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
+
     /// Called after a client has acknowledged or cleared an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
 

@@ -5,7 +5,7 @@
 
 use rusqlite::OptionalExtension as _;
 use tidegate_base::message::Tenant;
-use tidegate_engine::writer::Change;
+use tidegate_engine::writer::{Change, WriteError};
 use tidegate_store::chunk::Chunk;
 use tidegate_store::{Snapshot, StoreError};
 
@@ -28,29 +28,11 @@ const MAX_EXAMINED_PER_STEP: usize = 256;
 
 impl DeletableObject for Measurement {
     async fn delete_one(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u64) -> Result<(), ApiError> {
-        let _object_lock = app.object_locks.lock(id).await;
         let found = storage::find(app, tenant.as_str(), id).await?;
-        let (source, row) = found.ok_or_else(|| Self::KIND.not_found(Some(id)))?;
-        let mut request = deletion_request(Self::KIND, tenant, &mode, (id, source, Some(&row.kind)));
-        let position = row.position;
-        let find_chunk = move |snapshot: &Snapshot| lookup::chunk_at(snapshot, source, position);
-        let shared_lock;
-        let lock;
-        if mode.stores() {
-            // The shared lock lets concurrent deletions of rows go into one commit.
-            shared_lock = app.history.lock_shared().await;
-            if app.long_reads.read_step(find_chunk).await?.is_some() {
-                drop(shared_lock);
-                lock = app.history.lock_for_request().await;
-                // The chunk may have been rewritten between the two locks.
-                if let Some(chunk) = app.long_reads.read_step(find_chunk).await? {
-                    let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
-                    request.change.statements.extend(removed.statements);
-                }
-            }
-        }
-        app.pipeline.submit(tenant, request).await?;
-        Ok(())
+        let (source, _) = found.ok_or_else(|| Self::KIND.not_found(Some(id)))?;
+        let observer = app.observer().ok_or(WriteError::Stopping)?;
+        let deletion = delete_by_id(app, tenant, mode, id);
+        observer.observe_deletion(tenant, Some(source), Box::pin(deletion)).await
     }
 
     async fn delete_matching(
@@ -64,10 +46,41 @@ impl DeletableObject for Measurement {
             return Ok(());
         }
         let selection = Selection { newest_first: false, ..Selection::from_filter(tenant.as_str(), &filter) };
-        // Measurements only move from rows to chunks, so this order misses none that are sealed in the meantime.
-        delete_rows(app, selection.clone(), before_id).await?;
-        delete_sealed(app, selection, before_id).await
+        let observer = app.observer().ok_or(WriteError::Stopping)?;
+        let deletion = async move {
+            // Measurements only move from rows to chunks, so this order misses none that are sealed in the meantime.
+            delete_rows(app, selection.clone(), before_id).await?;
+            delete_sealed(app, selection, before_id).await
+        };
+        observer.observe_deletion(tenant, filter.source, Box::pin(deletion)).await
     }
+}
+
+async fn delete_by_id(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u64) -> Result<(), ApiError> {
+    let _object_lock = app.object_locks.lock(id).await;
+    // Another request may have deleted the measurement before the lock.
+    let found = storage::find(app, tenant.as_str(), id).await?;
+    let (source, row) = found.ok_or_else(|| Measurement::KIND.not_found(Some(id)))?;
+    let mut request = deletion_request(Measurement::KIND, tenant, &mode, (id, source, Some(&row.kind)));
+    let position = row.position;
+    let find_chunk = move |snapshot: &Snapshot| lookup::chunk_at(snapshot, source, position);
+    let shared_lock;
+    let lock;
+    if mode.stores() {
+        // The shared lock lets concurrent deletions of rows go into one commit.
+        shared_lock = app.history.lock_shared().await;
+        if app.long_reads.read_step(find_chunk).await?.is_some() {
+            drop(shared_lock);
+            lock = app.history.lock_for_request().await;
+            // The chunk may have been rewritten between the two locks.
+            if let Some(chunk) = app.long_reads.read_step(find_chunk).await? {
+                let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
+                request.change.statements.extend(removed.statements);
+            }
+        }
+    }
+    app.pipeline.submit(tenant, request).await?;
+    Ok(())
 }
 
 async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Result<(), ApiError> {

@@ -46,8 +46,8 @@ pub(crate) use self::input::{
     CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness, MAX_CURRENT_DELAY_MS, Report,
     TargetTraits, TimedEvent,
 };
-pub(crate) use self::reconciler::Doubt;
-pub use self::reconciler::{DesiredStatus, FAILED_SET};
+pub use self::reconciler::DesiredStatus;
+pub(crate) use self::reconciler::{Doubt, FAILED_SET};
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

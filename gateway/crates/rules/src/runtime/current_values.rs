@@ -20,8 +20,18 @@ const DEVICES_PER_READ: usize = 32;
 
 /// Returns a report for each watched value, oldest first. One that lies deep in its device's history may be missing.
 pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
+    let devices = watched_devices(app, tenant, watched).await?;
+    load_devices(app, &devices, watched).await
+}
+
+/// Like [`load`], for these devices.
+pub(super) async fn load_devices(
+    app: &App,
+    devices: &[u64],
+    watched: &WatchedValues,
+) -> Result<Vec<ValueReport>, ApiError> {
     let mut reports = Vec::new();
-    for devices in watched_devices(app, tenant, watched).await?.chunks(DEVICES_PER_READ) {
+    for devices in devices.chunks(DEVICES_PER_READ) {
         let found = status::current_values(app, devices).await?;
         for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(found) {
             let watch = watched.of_device(&app.inventory, device);
@@ -52,7 +62,7 @@ fn to_report(device: u64, current: &CurrentValue, clock: &Clock) -> Option<Value
     Some(ValueReport { readings, ..ValueReport::new(device, time_ms, Vec::new()) })
 }
 
-async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {
+pub(super) async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {
     let mut devices: BTreeSet<u64> = watched.by_id.keys().copied().collect();
     let mut connection = app.long_reads.begin_step().await?;
     if !watched.by_external_id.is_empty() {

@@ -24,6 +24,7 @@
 mod actions;
 mod context;
 mod current_values;
+mod deletions;
 mod devices;
 mod edits;
 mod firing_times;
@@ -47,4 +48,4 @@ pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::manual_run::RuleRun;
 pub use self::registry::Rules;
 pub use self::status::RuleStatus;
-pub use crate::logic::{DesiredStatus, FAILED_SET, InstanceStatus, RuleSummary, TimerStatus};
+pub use crate::logic::{DesiredStatus, InstanceStatus, RuleSummary, TimerStatus};

@@ -16,19 +16,7 @@ use super::watched::{DeviceWatch, WatchedValues};
 use crate::logic::{Event, MAX_CURRENT_DELAY_MS, alarm_owner};
 
 impl Rules {
-    /// Keeps rules from acting on deleted readings of a value, the newest of which has the time `until_ms`.
-    pub async fn forget_readings(
-        &self,
-        tenant: &Tenant,
-        device: u64,
-        name: &str,
-        until_ms: i64,
-    ) -> Result<(), ApiError> {
-        let Some(rules) = self.of_tenant(tenant) else { return Ok(()) };
-        rules.reload_value(device, name, until_ms).await
-    }
-
-    fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
+    pub(super) fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
         Some(self.of_tenant(tenant)?.published.read().watched.clone())
     }
 
@@ -124,6 +112,15 @@ impl ValueObserver for Rules {
             }
         };
         reacting.boxed()
+    }
+
+    fn observe_deletion<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        source: Option<u64>,
+        deletion: BoxFuture<'a, Result<(), ApiError>>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        self.forget_deleted_measurements(tenant, source, deletion).boxed()
     }
 
     fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue) {

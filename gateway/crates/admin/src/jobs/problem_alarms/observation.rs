@@ -16,7 +16,6 @@ use tidegate_core::devices::status::{current_values, offline_ids};
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
-use tidegate_rules::runtime::FAILED_SET;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
@@ -54,7 +53,8 @@ pub(super) async fn observe(
     let check = tokio::task::spawn_blocking(move || observe_status(&state, &own_tenant, shared, &full_topics));
     let mut observation = check.await.map_err(|_| Problem::internal("failed to collect the status"))?;
     // Ending an alarm that came first would be a false all-clear.
-    let rules = rules_with_command_alarms(app, tenant).await?;
+    let names = app.rules.with_command_alarms(tenant).await?;
+    let rules: BTreeSet<_> = names.iter().map(|name| part(&format!("rule {name}"))).collect();
     observation.problems.retain(|problem| !rules.contains(&problem.subject) || open.reports(problem));
     observation.problems.extend(device_problems(app, tenant).await?);
     observation.problems.extend(still_stale(app, tenant, open).await?);
@@ -101,25 +101,6 @@ fn observe_status(
         }
     }
     Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
-}
-
-/// The rules whose problem is a failed command that has raised the alarm `rule-command:RULE[:INSTANCE]`.
-async fn rules_with_command_alarms(app: &AdminState, tenant: &Tenant) -> sqlx::Result<BTreeSet<Subject>> {
-    let sql = "SELECT type FROM alarm INDEXED BY alarm_open_type
-        WHERE status <> 'CLEARED' AND type GLOB 'rule-command:*' AND tenant = ?";
-    let alarm_types: Vec<String> = sqlx::query_scalar(sql).bind(tenant.as_str()).fetch_all(&app.store).await?;
-    let names: HashSet<_> = alarm_types.iter().filter_map(|kind| kind.split(':').nth(1)).collect();
-    let mut rules = BTreeSet::new();
-    if names.is_empty() {
-        return Ok(rules);
-    }
-    for (_, name, reason) in app.rules.problems(Some(tenant)).await {
-        // Any other problem of the rule still needs an alarm.
-        if names.contains(name.as_str()) && reason.contains(FAILED_SET) {
-            rules.insert(part(&format!("rule {name}")));
-        }
-    }
-    Ok(rules)
 }
 
 fn blocked_outputs(

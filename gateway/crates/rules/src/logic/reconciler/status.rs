@@ -10,7 +10,7 @@ use crate::logic::index::InstanceKey;
 use crate::spec::Name;
 
 /// How a rule's problem begins if a command does not reach its device. That problem raises an alarm of its own.
-pub const FAILED_SET: &str = "could not set";
+pub(crate) const FAILED_SET: &str = "could not set";
 
 /// A value that a rule wants a device to have.
 #[derive(Debug)]
