@@ -17,6 +17,7 @@ impl Config {
     pub fn changed_settings(&self) -> BTreeMap<String, String> {
         let mut defaults = Self::for_profile(self.limits.profile);
         defaults.limits.profile = Self::default().limits.profile;
+        defaults.adapt_to_engine(self.plugins.engine);
         let defaults = defaults.values();
         let changed = self.values().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
         changed.map(|(key, value)| (key, without_login(value).to_string())).collect_map()

@@ -100,6 +100,7 @@ impl Config {
         }
         let explicit = builder.build().map_err(merge_error)?;
         let mut defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
+        defaults.adapt_to_engine(explicit.get("plugins.engine").unwrap_or_default());
         let is_lan = explicit.get_bool("network.lan").unwrap_or_default();
         if explicit.get_bool("network.tls").unwrap_or_default() {
             defaults.enable_tls(is_lan);
@@ -379,6 +380,17 @@ mod tests {
         assert_eq!(config.http.public_url.as_deref(), Some("https://gateway.example"));
         assert_eq!(config.log.format, LogFormat::Json);
         assert_eq!(config.plugins.builtin_dir.as_deref(), Some(Path::new("42")));
+    }
+
+    #[test]
+    fn interpreter_has_longer_default_time_limits() {
+        let limits = |config: &Config| (config.plugins.call_ms, config.plugins.configure_ms);
+        let interpreter = ("TIDEGATE_PLUGINS__ENGINE", "pulley");
+        let config = from_env(&[interpreter]).unwrap();
+        assert_eq!(limits(&config), (1_000, 20_000));
+        assert_eq!(config.changed_settings().into_keys().collect::<Vec<_>>(), ["plugins.engine"]);
+        let explicit = from_both("[plugins]\ncall_ms = 50", &[interpreter]).unwrap();
+        assert_eq!(limits(&explicit), (50, 20_000));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::defaults::{KIB, MIB};
-use super::{Config, ListenAddr};
+use super::{Config, ListenAddr, PluginEngine};
 
 /// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,17 @@ impl Config {
         match profile {
             Profile::Standard => Self::default(),
             Profile::Small => Self::small(),
+        }
+    }
+
+    /// Applies the defaults of `plugins.engine`. With the time limits of machine code, a small box that interprets
+    /// plugins could not even check a rule's expressions.
+    pub(super) fn adapt_to_engine(&mut self, engine: PluginEngine) {
+        const INTERPRETER_SLOWDOWN: u64 = 20;
+        let has_compiler_backend = matches!(std::env::consts::ARCH, "x86_64" | "aarch64" | "riscv64" | "s390x");
+        if engine == PluginEngine::Pulley || !has_compiler_backend {
+            self.plugins.call_ms *= INTERPRETER_SLOWDOWN;
+            self.plugins.configure_ms *= INTERPRETER_SLOWDOWN;
         }
     }
 
