@@ -23,6 +23,9 @@ const MAX_SOURCES: usize = 50_000;
 const TRIAL_SHARE: f64 = 0.25;
 /// Replaces [`TRIAL_SHARE`] once a quarantine has outlasted one restriction.
 const RENEWED_TRIAL_SHARE: f64 = 0.02;
+/// A window lasts at least this many times as long as its timeouts, or too few long ones would fit into it. The factor
+/// exceeds four, because an input pauses a decoder so that its crashes take a quarter of the time.
+const WINDOW_PER_TIMEOUT: u32 = 5;
 
 /// How a plugin is protected from its sources.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,17 +51,20 @@ enum SourceResult {
 struct FailureWindow {
     since: Option<Instant>,
     count: u32,
+    /// The total duration of the calls that timed out before the count reached its limit.
+    timeouts: Duration,
 }
 
 impl FailureWindow {
     fn has_expired(&self, limits: &PluginLimits, now: Instant) -> bool {
-        self.since.is_some_and(|since| now.saturating_duration_since(since) >= period(limits))
+        let length = period(limits).max(WINDOW_PER_TIMEOUT * self.timeouts);
+        self.since.is_some_and(|since| now.saturating_duration_since(since) >= length)
     }
 
     /// Counts a failure, and returns whether the limit is reached.
     fn record(&mut self, limits: &PluginLimits, now: Instant) -> bool {
         if self.since.is_none() || self.has_expired(limits, now) {
-            *self = Self { since: Some(now), count: 0 };
+            *self = Self { since: Some(now), ..Self::default() };
         }
         self.count = self.count.saturating_add(1);
         self.count >= limits.quarantine_faults
@@ -111,6 +117,9 @@ impl FailureTracker {
             restriction.trial_time = restriction.trial_time.saturating_sub(crash.duration);
         }
         if !self.crashes.record(limits, now) {
+            if matches!(crash.fault, PluginFault::Deadline) {
+                self.crashes.timeouts += crash.duration;
+            }
             return false;
         }
         let is_broken = self.working_sources == 0
@@ -264,6 +273,23 @@ mod tests {
         let (mut tracker, start) = (FailureTracker::default(), Instant::now());
         let fail_at = |seconds| crash(&mut tracker, "a", Subscription, start + Duration::from_secs(seconds));
         assert_eq!([0, 9, 10, 11, 12].map(fail_at), [false, false, false, false, true]);
+    }
+
+    #[test]
+    fn long_timeouts_lead_to_quarantine_unless_they_are_rare() {
+        let timeouts_until_quarantine = |call_seconds: u64, interval_seconds: u64| {
+            let mut tracker = FailureTracker::default();
+            let start = Instant::now();
+            let duration = Duration::from_secs(call_seconds);
+            let crash = Crash { fault: &PluginFault::Deadline, source: None, duration, policy: Subscription };
+            (1..100).find(|number| {
+                let now = start + Duration::from_secs(number * interval_seconds);
+                tracker.record_crash(&crash, &PluginLimits::default(), now)
+            })
+        };
+        assert_eq!(timeouts_until_quarantine(1, 4), Some(20));
+        assert_eq!(timeouts_until_quarantine(60, 60), Some(20));
+        assert_eq!(timeouts_until_quarantine(1, 6), None);
     }
 
     #[test]
