@@ -33,8 +33,7 @@ impl Config {
     /// plugins could not even check a rule's expressions.
     pub(super) fn adapt_to_engine(&mut self, engine: PluginEngine) {
         const INTERPRETER_SLOWDOWN: u64 = 20;
-        let has_compiler_backend = matches!(std::env::consts::ARCH, "x86_64" | "aarch64" | "riscv64" | "s390x");
-        if engine == PluginEngine::Pulley || !has_compiler_backend {
+        if engine.is_interpreted() {
             self.plugins.call_ms *= INTERPRETER_SLOWDOWN;
             self.plugins.configure_ms *= INTERPRETER_SLOWDOWN;
         }

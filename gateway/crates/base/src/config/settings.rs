@@ -501,6 +501,13 @@ impl PluginEngine {
             Self::Pulley => "pulley",
         }
     }
+
+    /// Whether this machine interprets plugins, by choice or because Cranelift has no backend for it.
+    #[must_use]
+    pub fn is_interpreted(self) -> bool {
+        let has_compiler_backend = matches!(std::env::consts::ARCH, "x86_64" | "aarch64" | "riscv64" | "s390x");
+        self == Self::Pulley || !has_compiler_backend
+    }
 }
 
 /// The `retention` section.

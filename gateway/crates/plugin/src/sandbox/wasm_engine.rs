@@ -153,6 +153,14 @@ mod tests {
     }
 
     #[test]
+    fn settings_and_wasmtime_agree_on_whether_plugins_are_interpreted() {
+        for setting in [PluginEngine::Auto, PluginEngine::Pulley] {
+            let engine = create_engine(&PluginLimits { engine: setting, ..PluginLimits::default() }).unwrap();
+            assert_eq!(engine.is_pulley(), setting.is_interpreted(), "{setting:?}");
+        }
+    }
+
+    #[test]
     fn ticker_stops_on_request() {
         let engine = create_engine(&PluginLimits::default()).unwrap();
         let ticker = EpochTicker::start(engine.weak()).unwrap();
