@@ -30,8 +30,10 @@ impl TrafficMeter {
         if !is_busy {
             return false;
         }
-        let previous = self.retention.replace((HeapRetention::acquire(), now_ms + 2 * PERIOD_MS));
-        previous.is_none()
+        let was_idle = self.retention.is_none();
+        let retention = self.retention.take().map_or_else(HeapRetention::acquire, |(retention, _)| retention);
+        self.retention = Some((retention, now_ms + 2 * PERIOD_MS));
+        was_idle
     }
 
     /// When the commit task must call [`TrafficMeter::take_expired_retention`].
