@@ -28,6 +28,9 @@ const MAX_EXAMINED_PER_STEP: usize = 256;
 
 impl DeletableObject for Measurement {
     async fn delete_one(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u64) -> Result<(), ApiError> {
+        if !mode.stores() {
+            return delete_by_id(app, tenant, mode, id).await;
+        }
         let found = storage::find(app, tenant.as_str(), id).await?;
         let (source, _) = found.ok_or_else(|| Self::KIND.not_found(Some(id)))?;
         let observer = app.observer().ok_or(WriteError::Stopping)?;
