@@ -189,6 +189,25 @@ async fn full_topic_rejects_messages_but_stores_objects() {
 }
 
 #[tokio::test]
+async fn steady_acknowledgements_do_not_postpone_the_wal_warm_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = TestWriter::open(dir.path()).await;
+    let topic = key("steady");
+    let consumer = fixture.attach(&topic, "c").await.unwrap();
+    let wal = dir.path().join("tidegate.db-wal");
+    let mut messages = 0;
+    while std::fs::metadata(&wal).unwrap().len() < 4 << 20 {
+        assert!(messages < 30, "the WAL is still short after {messages} messages");
+        fixture.writer.commit(change_with(vec![message(&topic, 10)])).await.unwrap();
+        fixture.writer.acknowledge(consumer.topic().clone(), "c".into(), consumer.claim(1, 1)).await;
+        messages += 1;
+        // At this interval, the writer becomes idle, but an acknowledgement is always waiting for a commit.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+    fixture.close().await;
+}
+
+#[tokio::test]
 async fn consumers_and_topics_are_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open(dir.path()).await;
