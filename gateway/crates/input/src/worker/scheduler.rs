@@ -21,7 +21,7 @@ const MIN_REORDER_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_RANKED_BYTES: u64 = 1 << 10;
 /// How long after the last crash all suspicion ends.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(60);
-/// Suspects pause this many times as long as their crashes took.
+/// Suspects pause this many times as long as their crashes took. The quarantine's `WINDOW_PER_TIMEOUT` depends on it.
 const PAUSE_FACTOR: u32 = 3;
 /// The limit on each set of [`RecentCrashes`].
 const MAX_TRACKED_SENDERS: usize = 20_000;
