@@ -201,8 +201,16 @@ async fn bridged_announcements_wait_for_one_approval() {
     wait_for_counts(&gateway, json!({"devices": 0, "waiting": 3})).await;
     assert_prints(&gateway, "status", "tidegate input approve home");
 
-    switches.fail_commits();
-    assert!(gateway.call("POST", &format!("{HOME}/approve")).await.status >= 500);
+    switches.hold("before-commit");
+    let approval = gateway.call("POST", &format!("{HOME}/approve")).into_future();
+    let (response, ()) = tokio::join!(approval, async {
+        switches.reached("before-commit").await;
+        let counts = input_status(&gateway, "home").await["discovery"].take();
+        assert!(has_fields(&counts, &json!({"devices": 0, "waiting": 3})), "counted before the commit: {counts}");
+        switches.fail_commits();
+        switches.release("before-commit");
+    });
+    assert!(response.status >= 500);
     wait_for_counts(&gateway, json!({"devices": 0, "waiting": 3})).await;
     switches.allow_commits();
     assert_prints(&gateway, "input approve home", "3 approved");

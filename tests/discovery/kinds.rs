@@ -58,8 +58,6 @@ async fn radiator_vent_and_lock_can_be_set_and_each_press_toggles_a_lamp_once() 
     hub.subscribe("z/+/set/#", 1).await;
     create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
     wait_for_counts(&gateway, json!({"devices": 5, "unusable": 1})).await;
-    // The counts include retained announcements before their commit, which stores all these descriptions.
-    wait_for_device(&gateway, "lamp", json!({"descriptions": {"light.color": {"color": true}}})).await;
 
     set(&gateway, &mut hub, "radiator/climate.target", json!(21.5), "21.5", json!({"setpoint": 21.5})).await;
     set(&gateway, &mut hub, "vent/cover.open", json!(true), "OPEN", json!({"state": "OPEN", "position": 90})).await;
@@ -71,6 +69,7 @@ async fn radiator_vent_and_lock_can_be_set_and_each_press_toggles_a_lamp_once() 
         "unusable": [{"name": "cleaner", "reason": "entities of the kind `vacuum` are not supported"}],
     });
     wait_for_device(&gateway, "vent", vent).await;
+    wait_for_device(&gateway, "lamp", json!({"descriptions": {"light.color": {"color": true}}})).await;
     let found = gateway.get(&format!("{DEVICES}?search=greenh")).await.json()["devices"].take();
     assert_eq!((found.as_array().unwrap().len(), &found[0]["id"]), (1, &json!("vent")));
     assert_prints(&gateway, "device show door", "(Locked)");

@@ -352,6 +352,8 @@ impl Drop for CatalogEdit<'_> {
                 None => catalog.remove(state, &key),
             };
         }
+        let counts = self.discovery.catalog.read().counts();
+        *self.discovery.committed_counts.lock() = counts;
     }
 }
 

@@ -48,6 +48,8 @@ pub struct Discovery {
     /// How the input's devices announce themselves.
     pub format: DiscoveryFormat,
     pub(super) catalog: RwLock<Catalog>,
+    /// Excludes an edit in progress, so that a client can use every device that is counted.
+    pub(super) committed_counts: Mutex<DiscoveryCounts>,
     pub(super) budget: Arc<CatalogBudget>,
     pub(super) declarers: Arc<TopicDeclarers>,
     /// `None` unless the format has sessions.
@@ -73,6 +75,7 @@ impl Discovery {
         budget.set(input, tenant, catalog.bytes());
         Ok(Self {
             format,
+            committed_counts: Mutex::new(catalog.counts()),
             catalog: RwLock::new(catalog),
             budget,
             declarers,
@@ -181,7 +184,7 @@ impl Discovery {
 
     /// The number of devices in the catalog, and of entities in each state.
     pub fn counts(&self) -> DiscoveryCounts {
-        self.catalog.read().counts()
+        *self.committed_counts.lock()
     }
 
     /// Sorted by key.
