@@ -12,6 +12,8 @@
 //! - InfluxDB 1.6 and its shell, mbpoll, socat, and libmodbus with its headers.
 //! - A compiler for the `wasm32-unknown-unknown` target (`plugins/build.sh --install`).
 
+// Tests start in alphabetical order. This one takes minutes, and would leave a CPU idle if it came last.
+mod api_schema;
 mod bridge;
 mod broker_libraries;
 mod broker_programs;
@@ -39,7 +41,6 @@ mod plugin_templates;
 mod prometheus;
 mod proxy;
 mod rumqtt;
-mod schemathesis;
 mod site_schema;
 mod sparkplug;
 mod sunspec;
