@@ -48,7 +48,7 @@ pub struct Discovery {
     /// How the input's devices announce themselves.
     pub format: DiscoveryFormat,
     pub(super) catalog: RwLock<Catalog>,
-    /// Excludes an edit in progress, so that a client can use every device that is counted.
+    /// The catalog's counts when the last edit ended. During an edit, the catalog has devices that are not stored yet.
     pub(super) committed_counts: Mutex<DiscoveryCounts>,
     pub(super) budget: Arc<CatalogBudget>,
     pub(super) declarers: Arc<TopicDeclarers>,

@@ -21,7 +21,8 @@ const MIN_REORDER_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_RANKED_BYTES: u64 = 1 << 10;
 /// How long after the last crash all suspicion ends.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(60);
-/// Suspects pause this many times as long as their crashes took. The quarantine's `WINDOW_PER_TIMEOUT` depends on it.
+/// Suspects pause this many times as long as their crashes took.
+/// `WINDOW_PER_TIMEOUT` in tidegate-plugin must exceed this factor plus one, or long timeouts never cause a quarantine.
 const PAUSE_FACTOR: u32 = 3;
 /// The limit on each set of [`RecentCrashes`].
 const MAX_TRACKED_SENDERS: usize = 20_000;
