@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, PASSWORD, eventually, object_subscription};
 use crate::inputs::{connect, create_input, json_input, publish};
+use crate::rules::{put_rule, wait_for_rule};
 
 const DEVICES: &str = "/tidegate/v1/devices";
 const MEASUREMENTS: &str = "/measurement/measurements";
@@ -115,6 +116,14 @@ async fn rare_value_is_found_behind_more_rows_than_one_request_reads() {
     let last = get_device(&gateway, "meter").await;
     assert_eq!(last["values"]["battery"]["value"], 70);
     assert_eq!(last.get("incomplete"), None);
+
+    // A rule reads its values only once, so it must not stop where a request would.
+    let rule =
+        json!({"values": {"b": "meter/battery"}, "when": "b < 10", "then": [{"publish": "low", "payload": "1"}]});
+    put_rule(&gateway, "low", &rule).await.expect(201);
+    gateway.restart().await;
+    let values = wait_for_rule(&gateway, "low", "/instances/0", &json!({"state": "inactive"})).await["values"].take();
+    assert_eq!(values["b"].as_f64(), Some(70.0));
 }
 
 #[tokio::test]

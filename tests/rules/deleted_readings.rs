@@ -60,3 +60,30 @@ async fn rules_forget_measurements_that_are_deleted_through_the_cumulocity_api()
         expect_message(&mut devices, "down/echo", "21 3").await;
     }
 }
+
+#[tokio::test]
+async fn active_rule_that_has_lost_a_value_shows_a_problem() {
+    let gateway = Gateway::start().await;
+    let mut devices = connect_devices(&gateway).await;
+    let room = register_device(&gateway, "room", "room").await;
+    let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);
+    let rule = json!({
+        "values": {"t": "room/t", "target": "room/setpoint"},
+        "when": "t < target",
+        "then": [{"publish": "down/heater", "payload": "ON"}],
+        "else": [{"publish": "down/heater", "payload": "OFF"}],
+    });
+    put_rule(&gateway, "heat", &rule).await.expect(201);
+    report("t", 50).await;
+    assert_eq!(rule_status(&gateway, "heat").await.get("problem"), None, "the rule has switched nothing yet");
+    report("setpoint", 60).await;
+    expect_message(&mut devices, "down/heater", "ON").await;
+
+    gateway.delete("/tidegate/v1/devices/room/values/setpoint").await.expect(200);
+    let problem = "room/setpoint has no reading, so the rule cannot change its state; have the device report it";
+    wait_for_rule(&gateway, "heat", "", &json!({"problem": problem})).await;
+
+    report("setpoint", 40).await;
+    expect_message(&mut devices, "down/heater", "OFF").await;
+    assert_eq!(rule_status(&gateway, "heat").await.get("problem"), None);
+}

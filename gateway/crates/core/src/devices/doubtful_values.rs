@@ -41,10 +41,10 @@ pub fn doubtful_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
         for devices in devices.chunks(DEVICES_PER_READ) {
             let all_values = status::current_values(app, devices).await?;
             let mut all_descriptions = descriptions::load(app, tenant, devices).await?;
-            for (&device, mut found) in devices.iter().zip(all_values) {
+            for (&device, mut values) in devices.iter().zip(all_values) {
                 let description = all_descriptions.remove(&device).unwrap_or_default();
-                quality::mark_stale(&mut found.values, &description, false, &app.clock);
-                for value in found.values.iter().filter(|value| value.quality != Quality::Good) {
+                quality::mark_stale(&mut values, &description, false, &app.clock);
+                for value in values.iter().filter(|value| value.quality != Quality::Good) {
                     let name = value.name().to_string();
                     if !description.values.get(&name).is_some_and(|described| described.is_hidden) {
                         doubtful.push(DoubtfulValue { device, name, quality: value.quality, since_ms: value.time_ms });

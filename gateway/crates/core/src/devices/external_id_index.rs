@@ -7,6 +7,9 @@ use tidegate_base::message::Tenant;
 
 /// The type of external id that identifies a device, unless a client says otherwise.
 pub const SERIAL_TYPE: &str = "c8y_Serial";
+/// The type of the device that stands for an InfluxDB series, and of its external id. With a serial number, an input
+/// could reach that device.
+pub const SERIES_ID_TYPE: &str = "influx_Series";
 
 /// Tenant, type and value, separated by NUL, which none of them can contain.
 type IndexKey = Arc<str>;

@@ -21,8 +21,8 @@ pub async fn hidden_ids(app: &App, tenant: &Tenant) -> Result<Vec<u64>, ApiError
     own.extend(app.inventory.find_external_id(tenant, SERIAL_TYPE, RULES_DEVICE).filter(|id| !own.contains(id)));
 
     let mut hidden = ids_with_settings(app, tenant, |settings| settings.is_hidden == Some(true)).await?;
-    for (id, found) in own.iter().zip(current_values(app, &own).await?) {
-        if found.values.is_empty() {
+    for (id, values) in own.iter().zip(current_values(app, &own).await?) {
+        if values.is_empty() {
             hidden.push(*id);
         }
     }

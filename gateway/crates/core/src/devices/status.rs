@@ -20,6 +20,7 @@ use crate::device_data::table_mapping::id_list;
 use crate::discrete::ONLINE;
 use crate::discrete::device_state::{DiscreteState, ValueState};
 use crate::error::ApiError;
+use crate::measurements::value_reader::MAX_ROWS_PER_REQUEST;
 use crate::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 use crate::range_counts::RangeCount;
 
@@ -49,7 +50,8 @@ pub struct DeviceStatus {
     pub out_of_range: BTreeMap<String, RangeCount>,
 }
 
-/// Returns the status of each device, from the data that the caller may read.
+/// Returns the status of each device, from the data that the caller may read. It does not wait for a long search, so
+/// the caller must check [`DeviceValues::is_complete`].
 pub fn load<'a>(
     app: &'a App,
     caller: &'a Caller,
@@ -65,7 +67,8 @@ pub fn load<'a>(
         let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
         // In this order, a device that has just come online also has the values of that message.
         let all_online = reported_online(app, &ids).await?;
-        let mut all_values = current_values(app, &readable).await?.into_iter();
+        let numbers = app.current_values.read_within(app, &readable, MAX_ROWS_PER_REQUEST).await?;
+        let mut all_values = add_other_types(app, &readable, numbers).await?.into_iter();
         let mut all_descriptions = descriptions::load(app, &principal.tenant, &ids).await?;
         let order = TimeOrder::new(&app.clock);
         let mut devices = Vec::with_capacity(entries.len());
@@ -154,21 +157,31 @@ fn is_sign_of_life(value: &CurrentValue) -> bool {
     !value.is_retained && !is_offline_report
 }
 
-/// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
-/// Unavailable values are marked, but stale ones are not.
-pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<DeviceValues>, ApiError>> {
+/// Returns all values of distinct devices, in the same order, however deep they lie in the history. The caller must
+/// check access to them. Unavailable values are marked, but stale ones are not.
+pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<Vec<CurrentValue>>, ApiError>> {
     Box::pin(async move {
-        let mut all_values = app.current_values.read(app, devices).await?;
-        let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
-        let mut all_retained = retained_values::load(&app.store, devices).await?;
-        let on_off = value_names::announced_on_off(&app.store, devices).await?;
-        let order = TimeOrder::new(&app.clock);
-        for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
-            restore_on_off(*device, &on_off, values);
-            merge(values, all_discrete.remove(device), all_retained.remove(device), &order);
-        }
-        Ok(all_values)
+        let numbers = app.current_values.read(app, devices).await?;
+        let all_values = add_other_types(app, devices, numbers).await?;
+        Ok(all_values.into_iter().map(|found| found.values).collect())
     })
+}
+
+/// Adds the on/off, text and retained values of the devices to their numbers.
+async fn add_other_types(
+    app: &App,
+    devices: &[u64],
+    mut all_values: Vec<DeviceValues>,
+) -> Result<Vec<DeviceValues>, ApiError> {
+    let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
+    let mut all_retained = retained_values::load(&app.store, devices).await?;
+    let on_off = value_names::announced_on_off(&app.store, devices).await?;
+    let order = TimeOrder::new(&app.clock);
+    for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
+        restore_on_off(*device, &on_off, values);
+        merge(values, all_discrete.remove(device), all_retained.remove(device), &order);
+    }
+    Ok(all_values)
 }
 
 /// Like [`current_values`], for a caller that cannot wait for a long search. Numbers are only read for the devices in

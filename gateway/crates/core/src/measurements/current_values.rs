@@ -69,9 +69,17 @@ impl CurrentValues {
         self.watch.stop(device);
     }
 
-    /// Returns the numbers of distinct devices, in the same order. The caller must check access to them.
+    /// Returns all numbers of distinct devices, in the same order. The caller must check access to them.
     pub(crate) async fn read(&self, app: &SharedState, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
-        self.read_within(app, devices, MAX_ROWS_PER_REQUEST).await
+        let mut max_rows = MAX_ROWS_PER_REQUEST;
+        loop {
+            let found = self.read_within(app, devices, max_rows).await?;
+            if found.iter().all(|device| device.is_complete) {
+                return Ok(found);
+            }
+            // Other readers run between two rounds. The budget grows, so that even a search that restarts will end.
+            max_rows = max_rows.saturating_mul(2);
+        }
     }
 
     /// Like [`CurrentValues::read`], but stops searching after about `max_rows` measurements.

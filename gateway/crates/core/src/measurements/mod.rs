@@ -9,5 +9,5 @@ pub(crate) mod storage;
 pub(crate) mod typed;
 #[cfg(test)]
 mod typed_tests;
-mod value_reader;
+pub(crate) mod value_reader;
 pub mod value_search;

@@ -19,7 +19,7 @@ use crate::history::selection::Selection;
 
 const MAX_VALUES_PER_DEVICE: usize = 1000;
 /// The measurements that one request reads, beyond the first step of each device.
-pub(super) const MAX_ROWS_PER_REQUEST: usize = 50_000;
+pub(crate) const MAX_ROWS_PER_REQUEST: usize = 50_000;
 /// A large measurement counts as one more row for each this many bytes.
 const BYTES_PER_ROW: usize = 1024;
 /// Reading a summary, and decoding a chunk, count as this many rows.

@@ -11,4 +11,4 @@ mod storage;
 pub(crate) use self::additions::{CatalogLimits, check_name};
 pub(crate) use self::model::Catalog;
 pub(crate) use self::registry::Catalogs;
-pub(crate) use self::storage::{SERIES_ID_TYPE, free_address};
+pub(crate) use self::storage::free_address;

@@ -7,13 +7,14 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
 use super::additions::{Additions, CatalogLimits, check_name};
 use super::model::Catalog;
-use super::storage::{self, SERIES_ID_TYPE};
+use super::storage;
 use crate::line_protocol::Line;
 
 const MAX_DATABASES_PER_TENANT: usize = 200;

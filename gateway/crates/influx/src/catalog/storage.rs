@@ -7,6 +7,7 @@ use serde_json::json;
 use siphasher::sip::SipHasher13;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::devices::{creation, managed_object};
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::ProcessingOptions;
@@ -19,8 +20,6 @@ use super::additions::Additions;
 use super::model::Catalog;
 use crate::line_protocol::series_key;
 
-/// The type of a series' device and of its external id. With a serial number, an input could reach that device.
-pub(crate) const SERIES_ID_TYPE: &str = "influx_Series";
 /// Leaves space within the limit on external ids for a hash and a number.
 const MAX_ADDRESS_CHARS: usize = 220;
 const FIELD_TYPES: [FieldType; 5] =

@@ -40,7 +40,7 @@ async fn to_report(app: &App, lost: &LostValues) -> DiscreteReport {
     let now_ms = app.clock.now_ms();
     // An API, or an input that does not monitor its source, may have taken over.
     let current = current_values(app, &[lost.device]).await.unwrap_or_default();
-    let current = current.iter().flat_map(|device| &device.values);
+    let current = current.iter().flatten();
     let newer = current.filter(|value| lost.since_ms < value.time_ms && value.time_ms <= now_ms);
     let mut exempt: BTreeSet<String> = newer.map(|value| value.name().to_string()).collect();
     if lost.is_device_read {

@@ -188,6 +188,7 @@ impl RuleEngine {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
             let text = text.or_else(|| outage_problem(&running.rule, instance));
+            let text = text.or_else(|| lost_value_problem(&running.rule, instance));
             let text = text.or_else(|| counter_problem(instance));
             let text =
                 text.or_else(|| self.environment.reconciler.problem_of(&key_of(&running.rule, instance), now_ms))?;
@@ -207,6 +208,19 @@ fn outage_problem(rule: &Rule, instance: &Instance) -> Option<String> {
     let value =
         unavailable_values(rule, instance).next().filter(|_| rule.on_unavailable == OnUnavailable::UseLastGood)?;
     Some(format!("{value} is unavailable, so the rule has only its last good reading; check the sensor"))
+}
+
+/// A rule keeps its state while a value is unknown, so whatever it has switched on stays on.
+fn lost_value_problem(rule: &Rule, instance: &Instance) -> Option<String> {
+    if !matches!(rule.trigger, Trigger::Condition) || rule.on_unknown.is_some() {
+        return None;
+    }
+    let has_left_safe_state = !instance.is_unfired(rule) && instance.branch() != rule.preferred_branch();
+    if !instance.state.is_active && !has_left_safe_state {
+        return None;
+    }
+    let value = instance.values.first_without_reading(rule)?.address.for_instance(&instance.name);
+    Some(format!("{value} has no reading, so the rule cannot change its state; have the device report it"))
 }
 
 fn counter_problem(instance: &Instance) -> Option<String> {

@@ -69,6 +69,11 @@ impl LatestValues {
         Self(vec![Slot::default(); rule.sources.len()].into())
     }
 
+    /// The first of the rule's values that has no reading at all.
+    pub(super) fn first_without_reading<'a>(&self, rule: &'a Rule) -> Option<&'a ValueSource> {
+        rule.sources.iter().zip(&self.0).find(|(_, slot)| slot.latest.is_none()).map(|(source, _)| source)
+    }
+
     /// Returns the values that the report has updated.
     pub(super) fn update(
         &mut self,

@@ -10,7 +10,7 @@ use tidegate_base::reading::Quality;
 use tidegate_core::App;
 use tidegate_core::devices::{status, value_names};
 use tidegate_core::error::ApiError;
-use tidegate_core::measurements::value_search::{CurrentValue, DeviceValues};
+use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_core::reported::{OwnedReading, ValueReport};
 
 use super::watched::WatchedValues;
@@ -18,7 +18,7 @@ use super::watched::WatchedValues;
 /// Few enough for the limit on the values of one read.
 const DEVICES_PER_READ: usize = 32;
 
-/// Returns a report for each watched value, oldest first. One that lies deep in its device's history may be missing.
+/// Returns a report for each watched value, oldest first.
 pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
     let devices = watched_devices(app, tenant, watched).await?;
     load_devices(app, &devices, watched).await
@@ -33,7 +33,7 @@ pub(super) async fn load_devices(
     let mut reports = Vec::new();
     for devices in devices.chunks(DEVICES_PER_READ) {
         let found = status::current_values(app, devices).await?;
-        for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(found) {
+        for (&device, mut values) in devices.iter().zip(found) {
             let watch = watched.of_device(&app.inventory, device);
             values.retain(|value| watch.contains(&value.name().to_string()));
             reports.extend(values.iter().filter_map(|value| to_report(device, value, &app.clock)));
@@ -46,7 +46,7 @@ pub(super) async fn load_devices(
 /// Like [`load`], for one value of one device.
 pub(super) async fn load_one(app: &App, device: u64, name: &str) -> Result<Vec<ValueReport>, ApiError> {
     let found = status::current_values(app, &[device]).await?;
-    let values = found.iter().flat_map(|found| &found.values).filter(|value| value.name().is_displayed_as(name));
+    let values = found.iter().flatten().filter(|value| value.name().is_displayed_as(name));
     Ok(values.filter_map(|value| to_report(device, value, &app.clock)).collect())
 }
 

@@ -155,7 +155,7 @@ async fn still_stale(app: &App, tenant: &Tenant, open: &OpenAlarms) -> Result<Ve
             continue;
         }
         let description = descriptions::load(app, tenant, &[device]).await?.remove(&device).unwrap_or_default();
-        for value in current_values(app, &[device]).await?.into_iter().flat_map(|found| found.values) {
+        for value in current_values(app, &[device]).await?.into_iter().flatten() {
             let name = value.name().to_string();
             let shown = description.values.get(&name).filter(|described| !described.is_hidden);
             let Some(max_age_seconds) = shown.and_then(|described| described.max_age_seconds) else { continue };

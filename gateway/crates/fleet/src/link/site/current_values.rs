@@ -43,7 +43,7 @@ impl SiteLink {
         for device in devices {
             // A change of state holds this lock until it is in the queue, so the older state cannot follow it.
             let _lock = app.object_locks.lock(device.id).await;
-            let mut values = current_values(app, &[device.id]).await?.swap_remove(0).values;
+            let mut values = current_values(app, &[device.id]).await?.swap_remove(0);
             values.retain(|value| sends_numbers || matches!(value.data, ValueData::Discrete(_)));
             if let Some(is_online) = derived_online(device) {
                 values.retain(|value| !value.name().is_displayed_as(ONLINE));
