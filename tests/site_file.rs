@@ -1,5 +1,6 @@
 //! The site file: `tidegate apply`, `tidegate export`, `tidegate serve --site` and `/tidegate/v1/site`.
 
+mod first_start;
 mod setup_hash;
 mod variables;
 

@@ -188,8 +188,8 @@ pub(crate) fn main() -> ExitCode {
     let result = match Cli::parse().command {
         // Run without a tokio runtime, whose threads could exceed the child's resource limits.
         Some(Command::CompilePlugin(args)) => compiler::run_child(&args).map_err(anyhow::Error::msg),
-        None => run(serve::run(ServeArgs::default())),
-        Some(Command::Serve(args)) => run(serve::run(args)),
+        None => serve::run(ServeArgs::default()),
+        Some(Command::Serve(args)) => serve::run(args),
         Some(Command::Listen(args)) => run(listen::run(args)),
         Some(Command::Demo(args)) => run(demo::run(args)),
         Some(Command::Device(args)) => run(device::run(args)),

@@ -12,6 +12,7 @@ mod site_file;
 mod startup;
 mod systemd;
 
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,17 @@ const PLUGIN_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves until SIGTERM or SIGINT.
-pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
+    // After an error the writer's thread still uses the runtime's timers. Shutting the runtime down would make it panic,
+    // and end the process before the error is printed.
+    let runtime = ManuallyDrop::new(tokio::runtime::Runtime::new()?);
+    runtime.block_on(Box::pin(serve(args)))?;
+    // A thread that is blocked on file I/O must not keep the process alive.
+    ManuallyDrop::into_inner(runtime).shutdown_timeout(Duration::from_secs(1));
+    Ok(())
+}
+
+async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let site_paths = site_file::SitePaths::new(&args);
     let CheckedConfig { config, tls, site } = configuration::load(&args, &site_paths)?;
     let given_files = [&args.config, &site_paths.site, &site_paths.variables].map(Option::as_deref);

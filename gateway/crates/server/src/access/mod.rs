@@ -59,6 +59,12 @@ pub struct Principal {
 }
 
 impl Principal {
+    /// Whether this is the gateway itself, which has no account.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.password_version == PasswordVersion::default()
+    }
+
     /// Whether the user holds `role`. As in Cumulocity, no role implies another: ADMIN does not include READ.
     #[must_use]
     pub fn allows(&self, role: Role) -> bool {
