@@ -289,7 +289,7 @@ async fn status_shows_a_withdrawal_until_the_broker_takes_it() {
 }
 
 #[tokio::test]
-async fn devices_beyond_the_limit_are_reported() {
+async fn devices_beyond_the_limit_are_reported_and_displace_none() {
     let gateway = Gateway::start().await;
     create_input(&gateway, "sensors", &json_input("sensors/+")).await;
     let mut hub = connect(&gateway, "hub").await;
@@ -299,6 +299,36 @@ async fn devices_beyond_the_limit_are_reported() {
     eventually("all devices exist", async || find_device(&gateway, "s1000").await).await;
     let output = create_output(&gateway, "ha", &json!({"format": "homeassistant"})).await;
     wait_for_error(&gateway, &output, "only 1000 devices are announced").await;
+
+    // By name, the new device is the first, and `s998` the last of those that are announced.
+    let mut observer = connect(&gateway, "observer").await;
+    observer.subscribe("tidegate/+/s998/t", 0).await;
+    assert_eq!(observer.receive().await.payload, b"1");
+    publish(&mut hub, "sensors/a", r#"{"t":1}"#).await;
+    eventually("the new device exists", async || find_device(&gateway, "a").await).await;
+    publish(&mut hub, "sensors/s998", r#"{"t":2}"#).await;
+    assert_eq!(observer.receive().await.payload, b"2", "an announced device stays");
+}
+
+#[tokio::test]
+async fn influxdb_series_is_announced_only_if_listed() {
+    let gateway = Gateway::start().await;
+    gateway.call("POST", "/influx/query?q=CREATE+DATABASE+db").await.expect(200);
+    gateway.call("POST", "/influx/write?db=db").body("text/plain", "cpu load=1".to_owned()).await.expect(204);
+    let series = device_ids(&gateway).await;
+    assert_eq!(series.len(), 1);
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    publish(&mut connect(&gateway, "hub").await, "sensors/room", r#"{"t":1}"#).await;
+    let mut home_assistant = HomeAssistant::connect(&gateway).await;
+
+    create_output(&gateway, "all", &json!({"format": "homeassistant", "gatewayId": "all"})).await;
+    home_assistant.expect("tidegate/all/room/t", "1").await;
+    // The status is the last message of a snapshot.
+    home_assistant.expect("tidegate/all/status", "online").await;
+    assert!(!home_assistant.messages.keys().any(|topic| topic.contains("load")), "{:?}", home_assistant.messages);
+
+    create_output(&gateway, "some", &json!({"format": "homeassistant", "gatewayId": "some", "devices": series})).await;
+    home_assistant.wait_until(|messages| messages.keys().find(|topic| topic.ends_with("load")).map(drop)).await;
 }
 
 #[tokio::test]

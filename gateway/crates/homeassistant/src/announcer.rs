@@ -72,13 +72,14 @@ impl Announcer<'_> {
     ) -> Result<(), PushFailure> {
         let (context, destination) = (self.context, self.destination);
         let app = &context.app;
-        let reader = SnapshotReader { context, tenant, config, topics };
         let is_announcing = matches!(self.job, Job::Announce(_));
         let mut link = Link::open(app, tenant, (config, topics), inbox, is_announcing).await?;
         let mut ledger = Ledger::new(link.withdrawal_grace());
         loop {
             let mut snapshot = Snapshot::default();
             if is_announcing {
+                let published = ledger.published(&self.record.topics);
+                let reader = SnapshotReader { context, tenant, config, topics, published };
                 snapshot = link.serve_during(reader.read()).await?.map_err(|error| {
                     let reason = format!("the current values cannot be read: {}", error.message);
                     PushFailure::new(PushFailureKind::Unavailable, reason)

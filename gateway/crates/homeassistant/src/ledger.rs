@@ -29,6 +29,13 @@ impl Ledger {
         self.sent.clear();
     }
 
+    /// Those of the `known` topics that this connection has not withdrawn.
+    pub(crate) fn published<'a>(&self, known: &'a BTreeSet<String>) -> HashSet<&'a str> {
+        let empty = stable_hash("");
+        let is_withdrawn = |topic: &str| self.sent.get(topic).is_some_and(|(hash, _)| *hash == empty);
+        known.iter().map(String::as_str).filter(|topic| !is_withdrawn(topic)).collect()
+    }
+
     /// Returns the messages to publish, withdrawals first. `known` lists the topics that may have a retained message at
     /// the broker. New topics are added to it. A later call removes a withdrawn topic, once the grace period has passed.
     pub(crate) fn changes(

@@ -1,10 +1,13 @@
 //! Reads what an output should have published now.
+//!
+//! At each limit, what is already announced comes first, so that a new device or value never displaces it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use tidegate_base::message::Tenant;
-use tidegate_core::devices::address::candidates;
+use tidegate_core::devices::address;
+use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::devices::listing::{self, DeviceEntry, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
 use tidegate_core::error::ApiError;
@@ -20,7 +23,7 @@ use crate::HomeAssistantContext;
 use crate::entity::Entity;
 use crate::topics::{ONLINE, Publication, Topics};
 
-const MAX_DEVICES: u32 = 1000;
+const MAX_DEVICES: usize = 1000;
 pub(crate) const MAX_ENTITIES: usize = 2000;
 /// Keeps a faulty device from displacing all others.
 const MAX_ENTITIES_PER_DEVICE: usize = 250;
@@ -51,18 +54,46 @@ impl Snapshot {
         Duration::from_secs(1 + ((self.device_count + self.entity_count) / ITEMS_PER_SECOND) as u64)
     }
 
-    /// Returns how many of a device's values are within the limits, and counts them.
-    fn admit_values(&mut self, address: &str, count: usize) -> usize {
-        let admitted = count.min(MAX_ENTITIES_PER_DEVICE).min(MAX_ENTITIES - self.entity_count);
-        if admitted < count && self.problem.is_none() {
-            self.problem = Some(format!(
+    /// Adds the entities that are within the limit on all of them. Those that are already announced come first.
+    fn add_entities(&mut self, candidates: Candidates) {
+        let mut devices = BTreeMap::new();
+        for entity in candidates.announced.into_iter().chain(candidates.new) {
+            if self.entity_count == MAX_ENTITIES {
+                self.report_omitted_values(&entity.address);
+                break;
+            }
+            self.entity_count += 1;
+            self.publications.extend(entity.publications);
+            self.commands.extend(entity.command);
+            devices.insert(entity.address, entity.device_availability);
+        }
+        self.publications.extend(devices.into_values());
+    }
+
+    fn report_omitted_values(&mut self, address: &str) {
+        self.problem.get_or_insert_with(|| {
+            format!(
                 "values of '{address}' are left out: the limits are {MAX_ENTITIES_PER_DEVICE} for a device, and \
                  {MAX_ENTITIES} in all; remove some, or choose devices with `devices`"
-            ));
-        }
-        self.entity_count += admitted;
-        admitted
+            )
+        });
     }
+}
+
+/// The entities that compete for [`MAX_ENTITIES`].
+#[derive(Default)]
+struct Candidates {
+    announced: Vec<RenderedEntity>,
+    new: Vec<RenderedEntity>,
+}
+
+struct RenderedEntity {
+    /// The address of its device.
+    address: String,
+    device_availability: Publication,
+    publications: Vec<Publication>,
+    /// Its entry in [`CommandTargets`].
+    command: Option<(String, (u64, Settable))>,
 }
 
 pub(crate) struct SnapshotReader<'a> {
@@ -70,6 +101,8 @@ pub(crate) struct SnapshotReader<'a> {
     pub(crate) tenant: &'a Tenant,
     pub(crate) config: &'a HomeAssistantConfig,
     pub(crate) topics: &'a Topics,
+    /// The topics that have a message at the broker.
+    pub(crate) published: HashSet<&'a str>,
 }
 
 impl SnapshotReader<'_> {
@@ -77,45 +110,66 @@ impl SnapshotReader<'_> {
         let app = &self.context.app;
         let mut snapshot = Snapshot::default();
         let computed = self.computed_values();
-        let mut entries = self.list_devices(&mut snapshot).await?;
-        entries.retain(|entry| {
-            !self.has_announced_itself(entry.id) || computed.iter().any(|target| self.stores_on(target, entry.id))
-        });
+        let mut entries = self.list_devices(&computed, &mut snapshot).await?;
         snapshot.device_count = entries.len();
         let mut caller = Caller::internal(self.tenant, "");
         caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
+        let mut candidates = Candidates::default();
         while !entries.is_empty() {
             let page = entries.drain(..entries.len().min(DEVICES_PER_READ)).collect();
             for device in status::load(app, &caller, page).await? {
-                self.add_device(&device, &computed, &mut snapshot).await?;
+                self.add_device(&device, &computed, &mut candidates, &mut snapshot).await?;
             }
         }
+        if snapshot.is_partial {
+            // Announced values that the search has not reached yet keep their share of the limit.
+            let announced = self.published.iter().filter(|topic| self.topics.is_announcement(topic)).count();
+            candidates.new.truncate(MAX_ENTITIES.saturating_sub(announced));
+        }
+        snapshot.add_entities(candidates);
         // While the store fails, the current values stand still.
         snapshot.publications.push(Publication::availability(self.topics.status(), !app.writer.is_rejecting()));
         Ok(snapshot)
     }
 
-    async fn list_devices(&self, snapshot: &mut Snapshot) -> Result<Vec<DeviceEntry>, ApiError> {
+    async fn list_devices(&self, computed: &[ValueRef], snapshot: &mut Snapshot) -> Result<Vec<DeviceEntry>, ApiError> {
         let app = &self.context.app;
         let mut listed = BTreeSet::new();
         for address in self.config.devices.iter().flatten() {
-            listed.extend(candidates(app, self.tenant, address).await?);
+            listed.extend(address::candidates(app, self.tenant, address).await?);
         }
         let ids = self.config.devices.is_some().then_some(&listed);
         let filter = DeviceFilter { search: "", ids, excluded: &[], announced_areas: &BTreeMap::new() };
-        let page = PageRequest { current: 1, size: MAX_DEVICES, with_total_pages: false, with_total_elements: false };
-        let found = listing::list(app, self.tenant, &filter, page).await?;
-        if found.has_more {
+        // Home Assistant can write its history to the InfluxDB API. Announcing those series would create ever more.
+        let excluded_type = self.config.devices.is_none().then_some(SERIES_ID_TYPE);
+        let mut ids = listing::list_ids(app, self.tenant, &filter, excluded_type).await?;
+        ids.retain(|id| !self.has_announced_itself(*id) || computed.iter().any(|target| self.stores_on(target, *id)));
+        if ids.len() > MAX_DEVICES {
             snapshot.problem = Some(format!("only {MAX_DEVICES} devices are announced; choose them with `devices`"));
+            ids.sort_by_cached_key(|id| !self.is_device_announced(*id));
+            ids.truncate(MAX_DEVICES);
         }
-        Ok(found.objects)
+        let ids = BTreeSet::from_iter(ids);
+        let filter = DeviceFilter { ids: Some(&ids), ..filter };
+        let page =
+            PageRequest { current: 1, size: MAX_DEVICES as u32, with_total_pages: false, with_total_elements: false };
+        Ok(listing::list(app, self.tenant, &filter, page).await?.objects)
+    }
+
+    fn is_device_announced(&self, device: u64) -> bool {
+        let has_availability = |address: &str| self.published.contains(self.topics.state(address, ONLINE).as_str());
+        let mut is_announced = has_availability(&format!("id:{device}"));
+        self.context.app.inventory.for_each_external_id(device, |address| is_announced |= has_availability(address));
+        is_announced
     }
 
     /// Home Assistant already has such a device, unless the user has listed it.
     fn has_announced_itself(&self, device: u64) -> bool {
         let has_identity =
             |format: &DiscoveryFormat| format.identity_of(&self.context.app, self.tenant, device).is_some();
-        self.config.devices.is_none() && DiscoveryFormat::ALL.iter().any(has_identity)
+        // Home Assistant does not read Sparkplug.
+        let mut formats = DiscoveryFormat::ALL.iter().filter(|format| **format != DiscoveryFormat::Sparkplug);
+        self.config.devices.is_none() && formats.any(has_identity)
     }
 
     fn computed_values(&self) -> Vec<ValueRef> {
@@ -144,6 +198,7 @@ impl SnapshotReader<'_> {
         &self,
         device: &DeviceStatus,
         computed: &[ValueRef],
+        candidates: &mut Candidates,
         snapshot: &mut Snapshot,
     ) -> Result<(), ApiError> {
         let Some(found) = &device.values else { return Ok(()) };
@@ -165,16 +220,29 @@ impl SnapshotReader<'_> {
             values.retain(|name, _| computed.iter().any(|it| *it.value == **name && self.stores_on(it, device.id)));
         }
 
-        let count = snapshot.admit_values(&device.address, values.len());
-        for (name, &(current, settable)) in values.iter().take(count) {
-            snapshot.publications.extend(Entity { device, name, current, settable }.publications(self.topics));
-            if let Some(settable) = settable {
-                snapshot.commands.insert(self.topics.command(&device.address, name), (device.id, settable.clone()));
-            }
+        let address = &device.address;
+        let is_announced = |name: &str| self.published.contains(self.topics.availability(address, name).as_str());
+        let mut values = Vec::from_iter(values);
+        if values.len() > MAX_ENTITIES_PER_DEVICE {
+            snapshot.report_omitted_values(address);
+            values.sort_by_cached_key(|(name, _)| !is_announced(name));
+            values.truncate(MAX_ENTITIES_PER_DEVICE);
         }
-        if count > 0 {
-            let topic = self.topics.state(&device.address, ONLINE);
-            snapshot.publications.push(Publication::availability(topic, device.online != Some(false)));
+        let availability = Publication::availability(self.topics.state(address, ONLINE), device.online != Some(false));
+        for (name, (current, settable)) in values {
+            let entities = if is_announced(&name) { &mut candidates.announced } else { &mut candidates.new };
+            if entities.len() == MAX_ENTITIES {
+                snapshot.report_omitted_values(address);
+                continue;
+            }
+            entities.push(RenderedEntity {
+                address: address.clone(),
+                device_availability: availability.clone(),
+                publications: Vec::from_iter(
+                    Entity { device, name: &name, current, settable }.publications(self.topics),
+                ),
+                command: settable.map(|settable| (self.topics.command(address, &name), (device.id, settable.clone()))),
+            });
         }
         Ok(())
     }
@@ -184,15 +252,25 @@ impl SnapshotReader<'_> {
 mod tests {
     use super::*;
 
+    fn entities(address: &str, count: usize) -> Vec<RenderedEntity> {
+        let entity = |number| RenderedEntity {
+            address: address.to_owned(),
+            device_availability: Publication::availability(address.to_owned(), true),
+            publications: vec![Publication::new(format!("{address}/{number}"), "1".to_owned())],
+            command: None,
+        };
+        (0..count).map(entity).collect()
+    }
+
     #[test]
     fn values_are_limited_in_sum_and_lengthen_the_interval() {
         let mut snapshot = Snapshot::default();
         assert_eq!(snapshot.interval(), Duration::from_secs(1));
-        for _ in 0..10 {
-            assert_eq!(snapshot.admit_values("meter", 199), 199);
-        }
-        assert_eq!(snapshot.admit_values("pump", 11), 10);
-        assert_eq!(snapshot.admit_values("fan", 1), 0);
+        let mut new = entities("pump", 11);
+        new.extend(entities("fan", 1));
+        snapshot.add_entities(Candidates { announced: entities("meter", 1990), new });
+        let count = |prefix| snapshot.publications.iter().filter(|it| it.topic.starts_with(prefix)).count();
+        assert_eq!(["meter/", "pump/", "fan"].map(count), [1990, 10, 0]);
         assert_eq!(snapshot.interval(), Duration::from_secs(9));
         assert!(snapshot.problem.is_some_and(|problem| problem.contains("'pump' are left out")));
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::TryStreamExt as _;
-use sqlx::query::QueryAs;
+use sqlx::query::{QueryAs, QueryScalar};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 use tidegate_base::message::Tenant;
@@ -100,6 +100,19 @@ pub async fn list(
         total = Some(count);
     }
     Ok(ListResult { objects, has_more, total })
+}
+
+/// The ids of all matching devices that do not have the type `excluded_type`, in the order of [`list`].
+pub async fn list_ids(
+    app: &App,
+    tenant: &Tenant,
+    filter: &DeviceFilter<'_>,
+    excluded_type: Option<&str>,
+) -> sqlx::Result<Vec<u64>> {
+    let arguments = filter.arguments(app, tenant).await?;
+    let query = sqlx::query_scalar(device_query!("id", "AND (?6 IS NULL OR type IS NOT ?6) ORDER BY name, id"));
+    let query = arguments.iter().fold(query, QueryScalar::bind).bind(excluded_type);
+    query.fetch_all(&mut *app.long_reads.begin().await?).await
 }
 
 /// Like [`list`], in the order of [`DeviceSortKey`]. No index has that order, so it reads all matching names.

@@ -52,7 +52,8 @@ pub struct HomeAssistantConfig {
     password: Option<String>,
     /// The protocol version of that broker. Default: `mqtt5.0`.
     mqtt_version: Option<BrokerProtocolVersion>,
-    /// The ids of the devices to announce. Default: all except discovered ones, and all values that rules compute.
+    /// The ids of the devices to announce. Default: all except InfluxDB series. Of a device that Home Assistant
+    /// discovers by itself, the default has only the values that rules compute.
     #[schemars(length(min = 1, max = MAX_LISTED_DEVICES))]
     pub devices: Option<Vec<String>>,
     /// The ids of the devices whose values Home Assistant may set, or `true` for all that are announced. Any client that
