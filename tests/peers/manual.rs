@@ -1,10 +1,10 @@
-//! Runs the manual's tutorials, which use curl and Mosquitto's programs.
+//! Runs the manual's tutorials and clients, which use curl, Mosquitto's programs and Node.js.
 
 use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::harness::{Gateway, PASSWORD, USER};
+use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, eventually, measurement_subscription};
 
 /// Runs `prelude` and then the commands of a section in one shell. Returns their output.
 fn paste(gateway: &Gateway, page: &str, heading: &str, prelude: &str) -> String {
@@ -71,4 +71,31 @@ async fn ngsi_tutorial_works() {
     let prelude = format!("trap 'kill $(jobs -p)' EXIT\n{programs}");
     let stdout = paste(&gateway, "compatibility/ngsi-ld.md", "The first notification", &prelude);
     assert!(stdout.contains(r#""type":"Notification""#) && stdout.contains("urn:ngsi-ld:Room:1"), "{stdout}");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn javascript_consumer_recovers_from_an_error_in_its_handler() {
+    let gateway = Gateway::start().await;
+    let pump = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("pumps", &pump)).await;
+    gateway.consumer("pumps", "javascript").await.close().await;
+    gateway.measure(&pump, "temperature", 1).await;
+
+    let page = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/consuming.md"));
+    let client = page.split("```js\n").nth(1).unwrap().split("```").next().unwrap();
+    let fail_once = "if (!globalThis.failed) { globalThis.failed = true; throw new Error('the handler failed'); }";
+    fs::write(gateway.path("consumer.mjs"), client.replace("console.log(", &format!("{fail_once} console.log(")))
+        .unwrap();
+    std::os::unix::fs::symlink(std::env::var("TIDEGATE_NODE_MODULES").unwrap(), gateway.path("node_modules")).unwrap();
+    let mut node = Command::new("node");
+    node.arg("consumer.mjs");
+    let url = format!("http://{}", gateway.addr);
+    let env = [("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let client = ChildProcess::spawn_command(node, &env, &gateway.path("."), "consumer");
+
+    eventually("the message is handled", async || client.stdout().contains(" CREATE ").then_some(())).await;
+    assert!(client.stderr().contains("the handler failed"), "{}", client.stderr());
+    gateway.wait_for_backlog("pumps", "javascript", 0).await;
 }
