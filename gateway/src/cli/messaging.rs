@@ -7,7 +7,6 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::Value;
-use tidegate_base::compact::CollectMap as _;
 use tidegate_dsh::access::api_client_handlers::API_CLIENTS_PATH;
 use tidegate_dsh::streams::handlers::STREAMS_PATH;
 
@@ -74,7 +73,7 @@ impl MessagingSetup {
 
 fn index_by(list: &Value, field: &str) -> anyhow::Result<BTreeMap<String, Value>> {
     let elements = list.as_array().context("the response does not contain the expected list; check the URL")?;
-    Ok(elements.iter().map(|element| (text(&element[field]).to_owned(), element.clone())).collect_map())
+    Ok(elements.iter().map(|element| (text(&element[field]).to_owned(), element.clone())).collect())
 }
 
 /// Runs `tidegate messaging`.
@@ -172,7 +171,7 @@ impl SetupCopy {
         };
         // An explicit null removes the list of tenants, whereas an omitted field would keep it.
         let fields = IMMUTABLE_STREAM_FIELDS.into_iter().chain(MUTABLE_STREAM_FIELDS);
-        let settings: BTreeMap<_, _> = fields.map(|field| (field, &stream[field])).collect_map();
+        let settings: BTreeMap<_, _> = fields.map(|field| (field, &stream[field])).collect();
         self.target.put(&path, &settings).await?;
         self.report(&change)
     }

@@ -4,7 +4,6 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -92,7 +91,7 @@ pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
     let fields =
         [("quotaBytes", quota_bytes), ("ttlSeconds", ttl_seconds), ("onFull", on_full), ("gapMessages", gap_messages)];
     let body: Map<_, _> =
-        fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect_map();
+        fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect();
     let path = common.path_with_tenant(&format!("{TOPICS_PATH}/persistent/{}", encode_path_segment(&name)));
     let topic = client.put(&path, &body).await?;
     print_response(common.json, &topic, |topic: &Topic| topic_table(std::slice::from_ref(topic)))

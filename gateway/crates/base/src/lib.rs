@@ -8,10 +8,8 @@
 //! - [`config`]: the settings. [`clock`]: the only source of the current time.
 //! - [`telemetry`]: logs and metrics. [`process`]: the data directory, memory and task supervision.
 //! - [`net`] and [`tls`]: outgoing connections, their address policy, and certificates.
-//! - [`compact`]: sorting with little machine code.
 
 pub mod clock;
-pub mod compact;
 pub mod config;
 pub mod counter;
 pub mod fast_hash;

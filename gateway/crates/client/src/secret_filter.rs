@@ -7,7 +7,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
-use tidegate_base::compact::CompactSort as _;
 
 use super::failure::PushFailure;
 
@@ -31,7 +30,7 @@ impl SecretFilter {
                 forms.extend([STANDARD_NO_PAD.encode(secret), URL_SAFE_NO_PAD.encode(secret)]);
             }
         }
-        forms.compact_sort_by(|left, right| (Reverse(left.len()), left).cmp(&(Reverse(right.len()), right)));
+        forms.sort_by(|left, right| (Reverse(left.len()), left).cmp(&(Reverse(right.len()), right)));
         forms.dedup();
         Self(forms.into())
     }

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_core::AppState;
 use tidegate_core::error::ApiError;
 use tidegate_core::response::read_response;
@@ -128,7 +127,7 @@ impl ApiResource {
     fn render(&self, base_url: &str) -> Value {
         let self_url = format!("{base_url}{}", self.path);
         let links = self.links.iter().map(|(name, rest)| ((*name).to_owned(), format!("{self_url}{rest}").into()));
-        let mut resource: Map<_, _> = links.collect_map();
+        let mut resource: Map<_, _> = links.collect();
         if let Some((collection, elements_field)) = self.collection {
             // Cumulocity returns no elements here. One client requires an array for `references`.
             let empty = if elements_field == "references" { json!([]) } else { Value::Null };
@@ -146,7 +145,7 @@ impl ApiResource {
 pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
     let base_url = &caller.base_url;
     let mut platform: Map<_, _> =
-        RESOURCES.iter().map(|resource| (resource.name.to_owned(), resource.render(base_url))).collect_map();
+        RESOURCES.iter().map(|resource| (resource.name.to_owned(), resource.render(base_url))).collect();
     platform.insert("self".to_owned(), format!("{base_url}/platform").into());
     read_response(&headers, "platformapi", Value::from(platform).to_string().into_bytes())
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 use serde_json::Value;
 use tidegate_admin::site::toml_writer::format_key;
 use tidegate_admin::site::{FieldError, PLUGIN_CONTENT, ShortHash};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -153,7 +152,7 @@ impl SiteFile {
             (line, format!("{}:{line}: {field}{separator}{message}", self.source.name))
         };
         let mut lines: Vec<_> = errors.iter().chain(&gateway_errors).map(describe).collect();
-        lines.compact_sort_by_key(|(line, _)| *line);
+        lines.sort_by_key(|(line, _)| *line);
         lines.into_iter().map(|(_, text)| text).collect()
     }
 }

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use serde_json::{Number, Value};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::text_encoding::read_text;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -62,7 +61,7 @@ fn syntax_error_lines(name: &str, text: &str, errors: &[toml::de::Error]) -> Vec
     let line_index = LineIndex::new(text);
     let mut errors: Vec<_> =
         errors.iter().map(|error| (line_index.line_of(error.span().map_or(0, |span| span.start)), error)).collect();
-    errors.compact_sort_by_key(|(line, _)| *line);
+    errors.sort_by_key(|(line, _)| *line);
     errors.dedup_by_key(|(line, _)| *line);
     let source_lines: Vec<_> = text.split('\n').collect();
     let describe = |(line, error): (usize, &toml::de::Error)| {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde_json::Map;
 use tidegate_base::clock::Clock;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
@@ -72,7 +71,7 @@ impl EndpointHealth {
     pub(crate) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
         let mut push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
-        push_consumers.compact_sort_by_key(|push_consumer| push_consumer.id);
+        push_consumers.sort_by_key(|push_consumer| push_consumer.id);
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
         let subscriptions: HashMap<_, _> =
             subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();

@@ -9,7 +9,6 @@ use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::config::FullStorePolicy;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::TenantStatistics;
@@ -250,7 +249,7 @@ fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: b
 fn observe_outputs(outputs: &[OutputHealth], max_outputs: usize) {
     gauge!("tidegate_outputs_left_out").set(outputs.len().saturating_sub(max_outputs) as f64);
     let mut outputs: Vec<_> = outputs.iter().collect();
-    outputs.compact_sort_by_key(|OutputHealth { operations_error, dead_letters, paused, skipped, .. }| {
+    outputs.sort_by_key(|OutputHealth { operations_error, dead_letters, paused, skipped, .. }| {
         Reverse((operations_error.is_some(), dead_letters.count, *paused, *skipped))
     });
     for output in outputs.into_iter().take(max_outputs) {

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::config::{Config, FullStorePolicy};
 use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
 use tidegate_core::App;
@@ -229,7 +228,7 @@ fn trimmed_mean(growth: &[i64]) -> Option<i64> {
         return None;
     }
     let mut sorted = growth.to_vec();
-    sorted.compact_sort();
+    sorted.sort();
     let trimmed = &sorted[OUTLIER_HOURS..sorted.len() - OUTLIER_HOURS];
     Some(trimmed.iter().copied().fold(0, i64::saturating_add) / trimmed.len() as i64)
 }

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit;
 use tidegate_server::access::Role;
@@ -78,8 +77,8 @@ async fn plan_and_run(
     errors.into_result()?;
     let (mut deletions, mut steps): (Vec<_>, Vec<_>) =
         steps.into_iter().partition(|step| step.change.action == ChangeAction::Delete);
-    steps.compact_sort_by_key(|step| step.change.kind);
-    deletions.compact_sort_by_key(|step| Reverse(step.change.kind));
+    steps.sort_by_key(|step| step.change.kind);
+    deletions.sort_by_key(|step| Reverse(step.change.kind));
     steps.extend(deletions);
     let (total, mut changes) = (steps.len(), Vec::new());
     for PlannedStep { change, work } in steps {

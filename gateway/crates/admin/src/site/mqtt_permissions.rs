@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::message::Tenant;
 use tidegate_broker::TopicPermissions;
 use tidegate_core::error::ApiError;
@@ -23,7 +22,7 @@ const KIND: ItemKind = ItemKind::MqttPermissions;
 /// Also prunes, because nothing refers to permissions. Users are never deleted.
 pub(super) async fn plan(planner: &mut Planner<'_>, items: Vec<SiteItem>) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
-    let mut undescribed: BTreeMap<_, _> = app.broker.permissions(tenant).into_iter().collect_map();
+    let mut undescribed: BTreeMap<_, _> = app.broker.permissions(tenant).into_iter().collect();
     let mut user_count = usize::try_from(user_table(app, tenant).count("").await?).unwrap_or(usize::MAX);
     for SiteItem { name, path, fields } in items {
         let current = undescribed.remove(name.as_str());

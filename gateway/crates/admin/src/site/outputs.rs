@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::check_name;
@@ -44,7 +43,7 @@ pub(super) async fn plan(
         .list(tenant)
         .into_iter()
         .map(|push| ((push.consumer.clone(), push.topic.clone()), push))
-        .collect_map();
+        .collect();
     let repeated: BTreeSet<_> =
         items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
@@ -241,7 +240,7 @@ fn fields_with_defaults(app: &AdminState, complete: &Fields) -> Vec<String> {
 
 fn sorted(app: &AdminState, tenant: &Tenant) -> Vec<Arc<PushConsumer>> {
     let mut outputs = app.push_manager.list(tenant);
-    outputs.compact_sort_by(|a, b| (&a.consumer, &a.topic).cmp(&(&b.consumer, &b.topic)));
+    outputs.sort_by(|a, b| (&a.consumer, &a.topic).cmp(&(&b.consumer, &b.topic)));
     outputs
 }
 

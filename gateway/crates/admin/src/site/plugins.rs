@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
 use tidegate_plugin::PluginSource;
@@ -33,7 +32,7 @@ pub(super) async fn plan(
     let mut version_count = catalog.stored.values().map(Vec::len).sum();
     let mut total_bytes: u64 = catalog.stored.values().flatten().map(|row| row.size).sum();
     // Labels are numbers in an export, and the table without a label becomes the latest version.
-    items.compact_sort_by_key(|item| (!item.name.contains('@'), item.name.len()));
+    items.sort_by_key(|item| (!item.name.contains('@'), item.name.len()));
     for SiteItem { name: label, path, fields } in items {
         let name = label.split('@').next().unwrap_or_default().to_owned();
         let is_first = planner.used.insert((KIND, name.clone()));

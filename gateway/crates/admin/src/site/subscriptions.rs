@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::{Subscription, check_name};
@@ -38,7 +37,7 @@ pub(super) async fn plan(
     let existing: BTreeMap<_, _> = list(app, tenant)
         .into_iter()
         .map(|(subscription, route)| ((route.topic.clone(), subscription.source), (subscription, route)))
-        .collect_map();
+        .collect();
     let mut seen = BTreeSet::new();
     for SiteItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, check_name("", &name));

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use serde_json::{Map, Value};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::telemetry::escape_controls;
 
 use super::references::can_be_reference;
@@ -131,8 +130,7 @@ fn as_object(value: &Value) -> anyhow::Result<&Map<String, Value>> {
 /// The fields that are not null, with those in `first` before the others.
 fn sorted<'a>(fields: &'a Map<String, Value>, first: &[&str]) -> Vec<(&'a String, &'a Value)> {
     let mut fields: Vec<_> = fields.iter().filter(|(_, value)| !value.is_null()).collect();
-    fields
-        .compact_sort_by_key(|&(name, _)| (first.iter().position(|first| first == name).unwrap_or(first.len()), name));
+    fields.sort_by_key(|&(name, _)| (first.iter().position(|first| first == name).unwrap_or(first.len()), name));
     fields
 }
 

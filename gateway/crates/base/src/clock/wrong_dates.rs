@@ -5,8 +5,6 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::compact::CompactSort as _;
-
 /// Another program may have read the clock up to this long before the gateway started.
 const MARGIN_BEFORE_MS: i64 = 3_600_000;
 /// Covers the time between the last checkpoint and a power cut, for which there is no record.
@@ -59,7 +57,7 @@ impl WrongDates {
         };
         let mut unexpired_ranges: Vec<_> =
             self.0.iter().map(unexpired_range).filter(|unexpired| !unexpired.is_empty()).collect();
-        unexpired_ranges.compact_sort_by_key(|unexpired| unexpired.start);
+        unexpired_ranges.sort_by_key(|unexpired| unexpired.start);
         let (mut expired, mut from_ms) = (Vec::new(), i64::MIN);
         for unexpired in unexpired_ranges {
             expired.push(from_ms..unexpired.start.min(end_ms));

@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::Config;
 use super::allowed_values::{ValueRule, rule_for};
 use super::secret::REDACTED;
-use crate::compact::CollectMap as _;
 
 impl Config {
     /// The keys that differ from the defaults of the profile, and the profile unless it is the standard one. Values are
@@ -20,14 +19,14 @@ impl Config {
         defaults.adapt_to_engine(self.plugins.engine);
         let defaults = defaults.values();
         let changed = self.values().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
-        changed.map(|(key, value)| (key, without_login(value).to_string())).collect_map()
+        changed.map(|(key, value)| (key, without_login(value).to_string())).collect()
     }
 
     /// The files and folders that settings name, by key.
     #[must_use]
     pub fn named_files(&self) -> BTreeMap<String, PathBuf> {
         let paths = self.values().into_iter().filter(|(key, _)| matches!(rule_for(key), Some(ValueRule::Path)));
-        paths.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect_map()
+        paths.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect()
     }
 
     /// All values by dotted key.

@@ -7,7 +7,6 @@ use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Ma
 
 use super::Config;
 use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
-use crate::compact::CompactSort as _;
 use crate::text::text_encoding::read_small_text;
 
 const PREFIX: &str = "TIDEGATE_";
@@ -229,7 +228,7 @@ fn remove_invalid(
     source: ConfigSource,
     origin: impl Fn(&str) -> String,
 ) -> Vec<ConfigError> {
-    values.compact_sort_by(|(a, _), (b, _)| a.cmp(b));
+    values.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut errors = Vec::new();
     values.retain(|(key, value)| {
         let is_valid = rule_for(key).is_some_and(|rule| rule.accepts(value, source));

@@ -4,14 +4,13 @@ use serde_json::Value;
 
 use super::check::{allowed_values, describe_range};
 use super::field_names;
-use crate::compact::CompactSort as _;
 
 /// One table row for each field that users can set, required ones first. Nested fields follow their parent.
 pub fn rows(schema: &Value, prefix: &str) -> Vec<String> {
     let is_required = |name: &str| schema["required"].as_array().is_some_and(|names| names.contains(&name.into()));
     let mut names = field_names(schema);
     names.retain(|name| schema["properties"][name]["readOnly"] != true);
-    names.compact_sort_by_key(|name| (!is_required(name), schema["properties"][name]["properties"].is_object()));
+    names.sort_by_key(|name| (!is_required(name), schema["properties"][name]["properties"].is_object()));
     let mut lines = Vec::new();
     for name in names {
         let field = &schema["properties"][name];

@@ -1,7 +1,6 @@
 //! Counts what a deletion has found, and keeps a few examples.
 
 use serde_json::Number;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_store::chunk::Position;
 
@@ -49,7 +48,7 @@ impl DeletionTally {
                 examples.push(reading);
             }
         }
-        examples.compact_sort_by_key(|reading| reading.position);
+        examples.sort_by_key(|reading| reading.position);
         examples
     }
 

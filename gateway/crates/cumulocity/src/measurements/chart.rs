@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::{NamedValue, ValueName, for_each_value};
@@ -165,8 +164,7 @@ impl<'w> Chart<'w> {
     /// # Errors
     /// If it would exceed `max_bytes`.
     pub(super) fn render(&mut self, max_bytes: usize) -> Result<Vec<u8>, InvalidInput> {
-        self.columns
-            .compact_sort_by(|a, b| (a.position, &a.fragment, &a.series).cmp(&(b.position, &b.fragment, &b.series)));
+        self.columns.sort_by(|a, b| (a.position, &a.fragment, &a.series).cmp(&(b.position, &b.fragment, &b.series)));
         let mut out = b"{\"values\":{".to_vec();
         for (bucket, start) in self.bucket_starts.iter().enumerate().rev() {
             out.push(b'"');

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_store::StoreError;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +61,7 @@ impl TopicDeclarers {
     /// Sorted by input.
     pub(super) fn topics(&self, tenant: &Tenant) -> Vec<DeclaredTopic> {
         let mut topics: Vec<_> = self.of_tenant(tenant).iter().flat_map(|input| input.declared_topics()).collect();
-        topics.compact_sort_by(|left, right| left.input.cmp(&right.input));
+        topics.sort_by(|left, right| left.input.cmp(&right.input));
         topics
     }
 }

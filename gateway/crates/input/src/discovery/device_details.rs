@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::message::Tenant;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_plugin::UnusableEntity;
@@ -69,6 +68,6 @@ impl Inputs {
             }
         }
         let find = |serial: &str| self.context.app.inventory.find_external_id(tenant, SERIAL_TYPE, serial);
-        by_serial.into_iter().filter_map(|(serial, area)| Some((find(&serial)?, area))).collect_map()
+        by_serial.into_iter().filter_map(|(serial, area)| Some((find(&serial)?, area))).collect()
     }
 }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_broker::{OWN_CLIENT_ID, RetainedSummary};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -54,7 +53,7 @@ impl RetainedScan {
         reviewed.extend(discovery.entries(EntryState::Waiting).into_iter().filter(|entry| entry.publisher.is_some()));
         Self {
             unreviewed_entries: reviewed.iter().map(|entry| entry.key().to_owned()).collect(),
-            filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect_map(),
+            filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect(),
             unread_entries: discovery.entries(EntryState::Active).iter().map(|entry| entry.key().to_owned()).collect(),
         }
     }
@@ -93,7 +92,7 @@ impl RetainedScan {
         let mut page: Vec<BoundMessage> =
             by_topic.into_values().map(|(message, bindings)| (message, bindings.into_iter().collect())).collect();
         // If several topics have the same value, the newest must come last.
-        page.compact_sort_by_key(|(message, _)| message.time_ms);
+        page.sort_by_key(|(message, _)| message.time_ms);
         page
     }
 }
@@ -102,7 +101,7 @@ fn read_states(input: &BatchCommitter, filter: &str) -> Vec<Arc<RawMessage>> {
     let (mut messages, _) = read(input, filter, None);
     // The input does not get these when they are published either.
     messages.retain(|message| !(has_wildcard(filter) && message.topic.starts_with('$')));
-    messages.compact_sort_by_key(|message| Reverse(message.time_ms));
+    messages.sort_by_key(|message| Reverse(message.time_ms));
     messages.truncate(MAX_STATES_PER_FILTER);
     messages
 }

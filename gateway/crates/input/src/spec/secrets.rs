@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::json::{self, InvalidInput, for_each_field, is_null, write_field, write_string_field};
 use tidegate_client::target_secrets::{REDACTED, no_stored_secret};
 use tidegate_engine::subscription_extension::PluginSettings;
@@ -94,7 +93,7 @@ impl InputSpec {
             }
             Ok(())
         });
-        found.compact_sort_by(|left, right| left.0.cmp(&right.0));
+        found.sort_by(|left, right| left.0.cmp(&right.0));
         found
     }
 }

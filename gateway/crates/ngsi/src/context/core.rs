@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use serde_json::Value;
-use tidegate_base::compact::CompactSort as _;
 
 /// The namespace of names that no context defines.
 pub(crate) const DEFAULT_VOCABULARY: &str = "https://uri.etsi.org/ngsi-ld/default-context/";
@@ -100,7 +99,7 @@ pub(super) fn document() -> Value {
     let keywords = [("@vocab", DEFAULT_VOCABULARY), ("id", "@id"), ("type", "@type")];
     let prefixes = PREFIXES.map(|(iri, prefix)| (prefix, iri));
     let mut terms: Vec<_> = IRIS_BY_TERM.iter().map(|(term, iri)| (*term, iri.as_str())).collect();
-    terms.compact_sort();
+    terms.sort();
     keywords.into_iter().chain(prefixes).chain(terms).collect()
 }
 

@@ -13,7 +13,6 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 
 /// A compiled context. Terms of the core context take precedence over the terms defined here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +29,7 @@ impl JsonLdContext {
     /// Builds the lookup tables for `terms`.
     fn new(url: &str, terms: HashMap<Box<str>, Box<str>>) -> Self {
         let mut sorted: Vec<_> = terms.iter().collect();
-        sorted.compact_sort();
+        sorted.sort();
         let mut terms_by_iri = HashMap::with_capacity(terms.len());
         // Never compact to a core term or keyword, since it would expand to a different IRI.
         let is_unreserved =
@@ -44,7 +43,7 @@ impl JsonLdContext {
             .filter(|(_, iri)| is_namespace(iri))
             .map(|(term, iri)| ((*iri).clone(), (*term).clone()))
             .collect();
-        prefixes.compact_sort_by_key(|(iri, _)| std::cmp::Reverse(iri.len()));
+        prefixes.sort_by_key(|(iri, _)| std::cmp::Reverse(iri.len()));
         Self { url: url.into(), terms, terms_by_iri, prefixes }
     }
 
@@ -54,7 +53,7 @@ impl JsonLdContext {
 
     /// Returns a content hash, and the terms as JSON.
     pub(crate) fn to_stored(&self) -> (String, String) {
-        let terms: BTreeMap<_, _> = self.terms.iter().collect_map();
+        let terms: BTreeMap<_, _> = self.terms.iter().collect();
         let body = serde_json::to_string(&terms).expect("invariant: strings serialize");
         (hash_id(&body), body)
     }

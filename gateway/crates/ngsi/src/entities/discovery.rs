@@ -7,7 +7,6 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Value, json};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_server::http::request::PathParams;
 
 use super::query_parameters::QueryParameters;
@@ -36,7 +35,7 @@ pub(crate) async fn list_types(
     let search = request.search(None);
     let types = if !details && search.visibility.includes_all(&app.store, &search.tenant).await? {
         let names = type_index::types(&mut *app.long_reads.begin_step().await?, &search.tenant).await?;
-        names.into_iter().map(|name| (name.into(), TypeSummary::default())).collect_map()
+        names.into_iter().map(|name| (name.into(), TypeSummary::default())).collect()
     } else {
         EntitySummary::scan(&app, &search).await?.types
     };

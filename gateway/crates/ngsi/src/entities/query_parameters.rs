@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use hyper::header::{CONTENT_TYPE, LINK};
 use hyper::{HeaderMap, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_server::http::request::{parameter, query};
 
 use super::listing::EntityPageRequest;
@@ -145,7 +144,7 @@ impl<'a> QueryParameters<'a> {
             let other_parameters = self.0.iter().filter(|(name, _)| !["limit", "offset"].contains(&&**name));
             let mut query: Vec<_> = other_parameters.map(|(name, value)| (&**name, value.to_string())).collect();
             query.extend([("limit", page.limit.to_string()), ("offset", offset.to_string())]);
-            query.compact_sort();
+            query.sort();
             let query: Vec<_> =
                 query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED))).collect();
             let link = format!("<{path}?{}>;rel=\"{relation}\";type=\"{media_type}\"", query.join("&"));

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::StoreError;
@@ -40,7 +39,7 @@ impl Candidates {
     /// Entities that have one of `types`, or all entities if `types` is `None`.
     pub(crate) fn from_types(types: Option<&[&str]>) -> Self {
         let mut types: Vec<Box<str>> = types.unwrap_or(&[ANY_TYPE]).iter().copied().map(Box::from).collect();
-        types.compact_sort();
+        types.sort();
         types.dedup();
         Self::Types(types)
     }

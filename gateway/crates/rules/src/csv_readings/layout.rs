@@ -6,8 +6,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use tidegate_base::compact::CompactSort as _;
-
 use super::cells::Cell;
 use super::header::{is_annotation, is_header, is_time_name};
 use super::labels::{self, ENTITY_COLUMNS, MEASUREMENT, MEASUREMENT_COLUMNS};
@@ -208,7 +206,7 @@ impl Layout {
                 "has more than {MAX_LABEL_COLUMNS} columns that tell sensors apart; name fewer with --group-by"
             ));
         }
-        label_indexes.compact_sort();
+        label_indexes.sort();
         values.retain(|index| label_indexes.binary_search(index).is_err());
         let possible_labels = (!possible_columns.is_empty()).then(|| PossibleLabels {
             columns: possible_columns,
@@ -221,7 +219,7 @@ impl Layout {
             LabelColumn { index, name, default: annotations.defaults.get(index).cloned().unwrap_or_default() }
         };
         let mut labels: Vec<_> = label_indexes.into_iter().map(label_column).collect();
-        labels.compact_sort_by(|left, right| left.name.cmp(&right.name));
+        labels.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(Self { header, time, labels, values, unit, possible_labels })
     }
 }

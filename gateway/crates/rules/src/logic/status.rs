@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -144,7 +143,7 @@ impl RuleEngine {
             instance.next_timer(rule).into_iter().chain(of_reconciler).min()
         };
         let mut ranked: Vec<_> = instances().map(|it| (state_of(rule, it, &row(it)), it)).collect();
-        ranked.compact_sort_by_key(|&(state, instance)| (state, &instance.name));
+        ranked.sort_by_key(|&(state, instance)| (state, &instance.name));
         let listed = ranked.iter().take(max_instances);
         Some(RuleSummary {
             state: ranked.first().map_or(RuleState::Unknown, |(state, _)| *state).into(),
@@ -162,7 +161,7 @@ impl RuleEngine {
     pub(crate) fn problems(&self, now_ms: i64) -> Vec<(Name, String)> {
         let problem = |running: &RunningRule| Some((running.rule.name.clone(), self.problem_of(running, now_ms)?));
         let mut problems: Vec<_> = self.rules.values().filter_map(problem).collect();
-        problems.compact_sort();
+        problems.sort();
         problems
     }
 

@@ -4,7 +4,6 @@
 
 use std::cmp::Reverse;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::App;
@@ -33,7 +32,7 @@ pub(super) async fn rewrite_failure(app: &App, tenant: &Tenant, set: &RuleSet, f
 pub(super) async fn with_value_names(app: &App, tenant: &Tenant, rule: &Rule, instance: &Name, text: &str) -> String {
     let mut values: Vec<_> = rule.watches().into_iter().map(|value| value.for_instance(instance)).collect();
     // `plug/POWER` is also the start of `plug/POWER2`.
-    values.compact_sort_by_key(|value| Reverse(value.device.len() + value.value.len()));
+    values.sort_by_key(|value| Reverse(value.device.len() + value.value.len()));
     for value in values {
         let address = value.to_string();
         if text.contains(&address) {

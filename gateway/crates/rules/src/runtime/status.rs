@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
@@ -203,7 +202,7 @@ impl Rules {
             let orphaned = snapshot.orphaned_problems().into_iter();
             problems.extend(orphaned.map(|(name, text)| (rules.tenant().clone(), name.to_string(), text)));
         }
-        problems.compact_sort();
+        problems.sort();
         problems
     }
 

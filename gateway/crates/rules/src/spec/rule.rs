@@ -1,7 +1,6 @@
 //! A validated rule.
 
 use siphasher::sip::SipHasher13;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::json::InvalidInput;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::Expression;
@@ -191,7 +190,7 @@ impl Rule {
     pub(crate) fn watches(&self) -> Vec<&ValueRef> {
         let mut values: Vec<_> = self.reads().map(|(_, address)| address).chain(self.set_targets()).collect();
         values.extend(self.availabilities());
-        values.compact_sort();
+        values.sort();
         values.dedup();
         values
     }

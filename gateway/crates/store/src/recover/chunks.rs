@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, HashSet};
 
 use rusqlite::types::Value::{Blob, Integer, Text};
 use rusqlite::{Connection, params_from_iter};
-use tidegate_base::compact::CompactSort as _;
 
 use super::btree::BtreeRecord;
 use super::report::ChunkOutcome;
@@ -98,9 +97,7 @@ impl ChunkRecovery {
     fn make_disjoint(&self, database: &Connection, source: u64) -> Result<Vec<CopiedChunk>, StoreError> {
         let may_be_deleted = |chunk: &CopiedChunk| self.maybe_deleted.contains(&chunk.id);
         let mut chunks = list_copied(database, source)?;
-        chunks.compact_sort_by_key(|chunk| {
-            (may_be_deleted(chunk), !self.newer.contains(&chunk.id), Reverse(chunk.count))
-        });
+        chunks.sort_by_key(|chunk| (may_be_deleted(chunk), !self.newer.contains(&chunk.id), Reverse(chunk.count)));
         let mut kept: BTreeMap<Position, CopiedChunk> = BTreeMap::new();
         for chunk in chunks {
             let earlier = kept.range(..=chunk.last).rev().map(|(_, other)| other);

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use rusqlite::types::{Type, Value};
 use rusqlite::{Connection, params_from_iter};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::process::fault_points;
 
 use super::btree::BtreeRecord;
@@ -174,9 +173,7 @@ impl TargetTable {
                 targets.push(Self::new(database, schema, name, has_rowids)?);
             }
         }
-        targets.compact_sort_by_key(|target| {
-            TABLES.iter().position(|table| table.name == target.name).unwrap_or(usize::MAX)
-        });
+        targets.sort_by_key(|target| TABLES.iter().position(|table| table.name == target.name).unwrap_or(usize::MAX));
         Ok(targets)
     }
 

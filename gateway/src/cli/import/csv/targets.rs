@@ -10,7 +10,6 @@ use hyper::StatusCode;
 use tidegate_admin::api::devices::{DEVICES_PATH, Device};
 use tidegate_admin::api::history_query::{HISTORY_PATH, HistoryResponse, ValueKind};
 use tidegate_admin::api::import::readings::check_value_name;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_core::devices::address::split_value_address;
 use tidegate_rules::csv_readings::{CsvFile, Series, match_key};
 use tidegate_rules::spec::ValueRef;
@@ -136,7 +135,7 @@ async fn propose(
     let mut keys = if device.is_some() { Vec::new() } else { series.match_keys() };
     keys.extend(proposal.iter().map(|value| match_key(&value.device, &value.value)));
     let mut matches = Vec::from_iter(keys.iter().filter_map(|key| known.0.get(key)).flatten());
-    matches.compact_sort();
+    matches.sort();
     matches.dedup();
     let value = match (&matches[..], proposal) {
         ([first, second, ..], _) => {

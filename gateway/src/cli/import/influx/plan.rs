@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_influx::import::document::{FieldTypes, ImportedField, ImportedType};
 use tidegate_influx::import::is_field_address;
 
@@ -84,7 +83,7 @@ impl SeriesPlan {
 
 /// Plans the series of one database. `types` are those that it has in the gateway.
 pub(super) fn plan_database(mut all: Vec<SourceSeries>, database: &str, mut types: FieldTypes) -> Vec<SeriesPlan> {
-    all.compact_sort_by(|a, b| a.key.cmp(&b.key));
+    all.sort_by(|a, b| a.key.cmp(&b.key));
     let mut newest = BTreeMap::new();
     for series in &all {
         for column in &series.columns {

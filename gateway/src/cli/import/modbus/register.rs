@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::{bail, ensure};
-use tidegate_base::compact::CollectMap as _;
 
 pub(super) const MAX_REQUEST_REGISTERS: u16 = 125;
 const MAX_RAW_REGISTERS: u16 = 50;
@@ -171,7 +170,7 @@ impl Register {
             ("validMax", self.valid_max.map(format_number)),
             ("choices", Some(self.choices.iter().map(choice).collect::<Vec<_>>().join("|"))),
         ];
-        cells.into_iter().map(|(title, cell)| (title, cell.unwrap_or_default())).collect_map()
+        cells.into_iter().map(|(title, cell)| (title, cell.unwrap_or_default())).collect()
     }
 
     fn type_name(&self) -> String {

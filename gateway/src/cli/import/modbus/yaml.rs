@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 use serde_json::{Map, Value, json};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
 use super::fields::text;
@@ -119,7 +118,7 @@ impl YamlLoader {
                 }
             }
         }
-        files.compact_sort();
+        files.sort();
         Ok(files)
     }
 

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use tidegate_base::compact::CompactSort as _;
-
 use super::source::Findings;
 
 pub(super) const DEFAULT_PORT: u16 = 1883;
@@ -69,7 +67,7 @@ impl MosquittoListener {
 /// Returns lines of TOML. The gateway has one plain and one TLS listener, and those on the network get them first.
 pub(super) fn gateway_settings(listeners: &[MosquittoListener], findings: &mut Findings) -> Vec<String> {
     let mut listeners: Vec<_> = listeners.iter().collect();
-    listeners.compact_sort_by_key(|listener| listener.is_local());
+    listeners.sort_by_key(|listener| listener.is_local());
     let mut settings = BTreeMap::new();
     for listener in listeners {
         if let Err(reason) = add_settings(listener, &mut settings) {

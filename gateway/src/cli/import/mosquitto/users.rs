@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tidegate_admin::api::import::document::ImportedUser;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_broker::{TopicPermissions, denied_filter};
 use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER, is_guest};
 
@@ -39,7 +38,7 @@ pub(super) fn collect(config: &MosquittoConfig, admits_guests: bool, findings: &
             Err(reason) => collector.findings.problem(&format!("user {name}"), reason),
         }
     }
-    users.compact_sort_by_key(|user| is_guest(&user.name));
+    users.sort_by_key(|user| is_guest(&user.name));
     users
 }
 

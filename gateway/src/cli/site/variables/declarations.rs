@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 use tidegate_admin::site::FieldError;
 use tidegate_admin::site::toml_writer::format_key;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::{join_with_or, shorten, suggestion};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -162,7 +161,7 @@ impl Declarations {
         }
         let line_index = LineIndex::new(&file.text);
         let mut values: Vec<_> = values.iter().collect();
-        values.compact_sort_by_key(|(name, _)| name.span().start);
+        values.sort_by_key(|(name, _)| name.span().start);
         let mut errors = Vec::new();
         for (name, value) in values {
             if let Err(message) = self.assign_one(name.get_ref(), to_json(&file.text, value)) {

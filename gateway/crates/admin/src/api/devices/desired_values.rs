@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_input::command::PendingValue;
 use tidegate_plugin::DeviceValue;
@@ -58,7 +57,7 @@ impl DesiredValues {
         let is_incomplete = of_rules.is_none();
         let mut of_rules = of_rules.unwrap_or_default();
         // Rules can name a device by several addresses. The latest request wins.
-        of_rules.compact_sort_by(|left, right| left.since.cmp(&right.since));
+        of_rules.sort_by(|left, right| left.since.cmp(&right.since));
         let mut by_name = BTreeMap::new();
         for status in of_rules {
             by_name.insert(status.name.clone(), DesiredValue::of_rule(status, viewer));

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::reading::Quality;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::devices::descriptions::ValueDescription;
@@ -198,8 +197,8 @@ impl Device {
             values,
             ambiguous_values: ambiguous_values.unwrap_or_default(),
             incomplete: status.values.is_some_and(|found| !found.is_complete),
-            out_of_range: status.out_of_range.into_iter().map(|(name, count)| (name, count.into())).collect_map(),
-            settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect_map(),
+            out_of_range: status.out_of_range.into_iter().map(|(name, count)| (name, count.into())).collect(),
+            settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
             desired: BTreeMap::new(),
             desired_incomplete: false,
             model: status.description.model,

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::json::InvalidInput;
 use tidegate_broker::{TopicPermissions, denied_filter};
 use tidegate_core::error::ApiError;
@@ -23,7 +22,7 @@ pub(super) async fn import(
     let tenant = &caller.principal.tenant;
     let table = user_table(app, tenant);
     let capacity = table.limit.saturating_sub(usize::try_from(table.count("").await?).unwrap_or(usize::MAX));
-    let mut current_permissions: BTreeMap<_, _> = app.broker.permissions(tenant).into_iter().collect_map();
+    let mut current_permissions: BTreeMap<_, _> = app.broker.permissions(tenant).into_iter().collect();
     let mut names = BTreeSet::new();
     let mut new_users = Vec::new();
     let mut results = Vec::new();

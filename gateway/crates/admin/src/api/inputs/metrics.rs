@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use metrics::{counter, gauge};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::telemetry::escape_label;
 use tidegate_input::{Input, InputStatistics, Inputs};
 
@@ -13,7 +12,7 @@ pub(crate) fn observe_inputs(inputs: &Inputs, max_inputs: usize) {
     gauge!("tidegate_inputs").set(inputs.len() as f64);
     gauge!("tidegate_inputs_left_out").set(inputs.len().saturating_sub(max_inputs) as f64);
     // The sort is stable, so ties stay in the order of their names.
-    inputs.compact_sort_by_key(|(statistics, _)| {
+    inputs.sort_by_key(|(statistics, _)| {
         let lost = statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.refused;
         Reverse((is_failing(statistics), statistics.held_messages, lost))
     });

@@ -12,7 +12,6 @@ use axum::extract::State;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_input::{Input, InputSpec};
@@ -116,7 +115,7 @@ fn has_hardware(terminal: &Path) -> bool {
 
 fn list_directory(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    paths.compact_sort();
+    paths.sort();
     paths
 }
 

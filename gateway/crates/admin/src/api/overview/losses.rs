@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
 use tidegate_broker::TenantStatistics;
@@ -169,7 +168,7 @@ pub(super) fn of_gateway() -> Vec<Loss> {
 pub(super) fn render(losses: &[Loss], user: &Principal, rates: &Rates) -> LossList {
     let with_rate = |loss| (loss, Loss::counter(loss).map(|counter| rates.of(counter.id)));
     let mut losses: Vec<_> = losses.iter().filter(|loss| loss.is_visible_to(user)).map(with_rate).collect();
-    losses.compact_sort_by_key(|(loss, rate)| {
+    losses.sort_by_key(|(loss, rate)| {
         (Reverse((loss.kind == LossKind::Held, rate.is_some_and(|rate| rate > 0.0), loss.count)), loss.reason)
     });
     let items = losses.iter().take(MAX_LISTED_LOSSES).map(|(loss, rate)| render_loss(loss, *rate));

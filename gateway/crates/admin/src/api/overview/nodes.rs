@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_input::sources;
@@ -162,7 +161,7 @@ pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> 
         let rate = rates.of(CounterId::new(Series::Received, input.queue.id));
         inputs.push((input, statistics, status::input_state(statistics, now_ms), rate));
     }
-    inputs.compact_sort_by_key(|(_, statistics, state, rate)| rank(state.is_some(), *rate, statistics.received));
+    inputs.sort_by_key(|(_, statistics, state, rate)| rank(state.is_some(), *rate, statistics.received));
     let items = inputs.iter().take(MAX_LISTED_INPUTS).map(|(input, statistics, state, rate)| {
         let active = input.active();
         let spec = &active.spec;
@@ -270,7 +269,7 @@ fn collect_topics<'a>(
         }
         if let Some(node) = topics.get_mut(&*topic.key) {
             node.statistics = reads_statistics.then_some(topic);
-            node.consumers.compact_sort_by_key(|consumer| {
+            node.consumers.sort_by_key(|consumer| {
                 let backlog = consumer.statistics.map_or(0, |consumer| consumer.backlog_messages);
                 rank(consumer.state.is_some(), consumer.rate, backlog)
             });

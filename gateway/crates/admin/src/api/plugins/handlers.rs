@@ -8,7 +8,6 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::json;
-use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
@@ -140,7 +139,7 @@ async fn list(
     // An uploaded plugin hides a built-in one of the same name, which may have been added after the upload.
     let visible_built_ins = built_ins().filter(|(name, _)| !uploaded.contains_key(*name));
     plugins.extend(visible_built_ins.map(|(name, world)| PluginSummary::built_in(&app, &caller, name, world)));
-    plugins.compact_sort_by(|a, b| a.name.cmp(&b.name));
+    plugins.sort_by(|a, b| a.name.cmp(&b.name));
     let url = format!("{}{PLUGINS_PATH}", caller.base_url);
     let body = page_body(&url, &query, "plugins", page, plugins.len(), paginate(plugins, page));
     Ok(read_response(&headers, "plugincollection", body))
@@ -323,7 +322,7 @@ async fn lift_quarantine(app: &AdminState, caller: &Principal, plugins: &[Plugin
     let mut faults: Vec<_> =
         holding_routes.filter_map(|route| last_fault(route.filters.iter().chain(&route.transforms))).collect();
     let using_inputs = plugins.iter().flat_map(|plugin| app.inputs.using_plugin(tenant, plugin));
-    let inputs: BTreeMap<u64, _> = using_inputs.map(|input| (input.queue.id, input)).collect_map();
+    let inputs: BTreeMap<u64, _> = using_inputs.map(|input| (input.queue.id, input)).collect();
     for input in inputs.values() {
         let outcome = input.release().await?;
         passed += outcome.decoded;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::config::Config;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::{Message, SourceId};
@@ -132,7 +131,7 @@ impl<'a> SampleRunner<'a> {
     /// The timers that the samples have left, in the order in which they are due.
     pub fn timers(&self) -> Vec<(SourceId, i64)> {
         let mut timers = self.trials.timers();
-        timers.compact_sort_by_key(|(_, due_ms)| *due_ms);
+        timers.sort_by_key(|(_, due_ms)| *due_ms);
         timers
     }
 

@@ -7,7 +7,6 @@ use axum::extract::State;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
@@ -72,7 +71,7 @@ impl UsageCounters {
             messages: usage.messages,
             dropped: usage.dropped,
             late: usage.late,
-            faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect_map(),
+            faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect(),
             processor_microseconds: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
             last_fault: usage.last_fault.map(visible).map(RecentFault::from),
         }

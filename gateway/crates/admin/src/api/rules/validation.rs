@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use tidegate_base::compact::{CollectMap as _, CompactSort as _};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
@@ -127,7 +126,7 @@ impl RuleValidator<'_> {
         let rules = candidates.iter().map(|candidate| &candidate.rule).chain(kept.iter().copied());
         let Some(found) = find_loop(rules) else { return };
         let changed = candidates.iter().filter(|candidate| candidate.is_changed);
-        let paths: BTreeMap<_, _> = changed.map(|candidate| (&candidate.rule.name, &candidate.path)).collect_map();
+        let paths: BTreeMap<_, _> = changed.map(|candidate| (&candidate.rule.name, &candidate.path)).collect();
         // A rule outside the loop can also be its cause, by keeping it from settling.
         let path = found.rules.iter().find_map(|name| paths.get(name)).or(paths.values().next());
         if let Some(path) = path {
@@ -177,7 +176,7 @@ impl RuleValidator<'_> {
     fn check_shared_targets(&mut self, candidates: &[Candidate], kept: &[&Rule], device_ids: &HashMap<Name, u64>) {
         // Of two rules, the later one is reported, and only a changed one can be refused.
         let mut candidates: Vec<_> = candidates.iter().collect();
-        candidates.compact_sort_by_key(|candidate| candidate.is_changed);
+        candidates.sort_by_key(|candidate| candidate.is_changed);
         let rules: Vec<_> = kept.iter().copied().chain(candidates.iter().map(|candidate| &candidate.rule)).collect();
         for SharedTarget { rule, is_conflict, explanation } in find_shared_targets(&rules, device_ids) {
             let Some(index) = rule.checked_sub(kept.len()) else { continue };

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_base::reading::Quality;
 use tidegate_base::text::shorten;
@@ -171,7 +170,7 @@ async fn still_stale(app: &App, tenant: &Tenant, open: &OpenAlarms) -> Result<Ve
 
 /// Keeps the newest causes of each device, so that old ones cannot hide a new one.
 fn value_causes(mut values: Vec<DoubtfulValue>) -> Vec<(u64, Cause)> {
-    values.compact_sort_by_key(|value| (value.device, Reverse(value.since_ms)));
+    values.sort_by_key(|value| (value.device, Reverse(value.since_ms)));
     let by_device = values.chunk_by(|left, right| left.device == right.device);
     let newest = by_device.flat_map(|values| values.iter().take(MAX_VALUES_PER_DEVICE));
     let to_cause = |value: &DoubtfulValue| match value.quality {

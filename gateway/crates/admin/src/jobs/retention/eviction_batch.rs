@@ -5,7 +5,6 @@
 use std::ops::Range;
 
 use rusqlite::{Connection, ToSql, params};
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::telemetry::counters;
 use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::history::lock::HistoryLock;
@@ -192,7 +191,7 @@ impl EvictionBatch {
                 });
             }
         }
-        items.compact_sort_by_key(|item| item.order);
+        items.sort_by_key(|item| item.order);
         items.truncate(MAX_ITEMS as usize);
         let mut total = 0;
         items.retain(|item| {

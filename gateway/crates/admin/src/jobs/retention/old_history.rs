@@ -6,7 +6,6 @@
 use std::ops::Range;
 
 use rusqlite::Connection;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::config::StoreConfig;
 use tidegate_core::App;
 use tidegate_core::retention_period::{GUARANTEED_DAYS, days_to_ms};
@@ -78,7 +77,7 @@ impl OldHistory {
         if self.sizes.iter().map(|(size, _)| size).sum::<u64>() < min_bytes {
             return Ok(false);
         }
-        self.sizes.compact_sort();
+        self.sizes.sort();
         while let Some((size, tenant)) = self.sizes.pop() {
             let lock = app.history.lock().await;
             let (name, ranges) = (tenant.clone(), ranges.clone());

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::time::timestamps::format_duration;
@@ -106,7 +105,7 @@ impl<'a> RecentRefusals<'a> {
             let is_problem = is_repeated || (is_refused_device && !has_mqtt_clients(tenant));
             refusals.push(RecentRefusal { group, age, is_problem });
         }
-        refusals.compact_sort_by_key(|refusal| !refusal.is_problem);
+        refusals.sort_by_key(|refusal| !refusal.is_problem);
         Self { viewer, refusals }
     }
 

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_input::{Input, InputStatistics};
@@ -46,7 +45,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         refused += statistics.refused;
         set_aside += statistics.set_aside_messages;
     }
-    problems.compact_sort_by_key(|problem| STATES.iter().position(|known| *known == problem.state));
+    problems.sort_by_key(|problem| STATES.iter().position(|known| *known == problem.state));
     problems.extend(check_overlaps(inputs, viewer));
     let mut summary = format!(
         "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",

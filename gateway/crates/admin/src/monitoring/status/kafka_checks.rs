@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
 
@@ -41,7 +40,7 @@ pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, Status
 fn check_spools(status: &KafkaStatus) -> StatusProblems {
     let limit = status.spool_limit_bytes as u64;
     let mut streams: Vec<_> = status.streams.iter().collect();
-    streams.compact_sort_by_key(|stream| Reverse(stream.spool_bytes));
+    streams.sort_by_key(|stream| Reverse(stream.spool_bytes));
     let problems = streams.into_iter().filter_map(|stream| {
         let used = percent(stream.spool_bytes as u64, limit);
         let (state, level, consequence) = match used {
@@ -77,7 +76,7 @@ fn check_recent_drops(status: &KafkaStatus, now: Instant) -> StatusProblems {
             }
         }
     }
-    recent.compact_sort();
+    recent.sort();
     recent.into_iter().map(|(_, text)| ("dropped", text)).collect()
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::config::MqttConfig;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_duration;
@@ -126,7 +125,7 @@ fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Ins
             recent.push((age, text));
         }
     }
-    recent.compact_sort();
+    recent.sort();
     recent.into_iter().map(|(_, text)| ("dropped", text)).collect()
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
@@ -38,7 +37,7 @@ pub(super) fn check_endpoints(
         problems
             .extend(found.map(|(state, text)| names.consumer_problem(&output.topic, &output.consumer, state, &text)));
     }
-    problems.compact_sort_by_key(|problem| ENDPOINT_STATES.iter().position(|known| *known == problem.state));
+    problems.sort_by_key(|problem| ENDPOINT_STATES.iter().position(|known| *known == problem.state));
     let all_own_queues = !outputs.is_empty() && outputs.iter().all(|output| output.topic.owning_output().is_some());
     let counts = if all_own_queues && subscriptions.is_empty() {
         pluralize(outputs.len(), "output")

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::telemetry::{RefusalReason, RefusalSummary};
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::access::{Principal, Role};
@@ -21,7 +20,7 @@ pub(super) fn check_publications(
     names: &DisplayNames<'_>,
     now: Instant,
 ) -> (String, Vec<StatusProblem>) {
-    refusals.compact_sort_by_key(|summary| Reverse(summary.latest_at));
+    refusals.sort_by_key(|summary| Reverse(summary.latest_at));
     let age = |summary: &RefusalSummary| now.saturating_duration_since(summary.latest_at);
     let label = |RefusalSummary { tenant, reason, count, .. }: &RefusalSummary| {
         names.qualify(tenant.as_ref().unwrap_or(names.own_tenant), &format!("{count} {}", reason.as_str()))

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_dsh::live::LatestUsage;
 
 use super::{NEARLY_FULL_PERCENT, StatusProblems, abbreviate_list, format_bytes, percent, pluralize};
@@ -14,7 +13,7 @@ pub(super) fn check_streams(mut usages: Vec<(Arc<str>, LatestUsage)>, limit: u64
     if usages.is_empty() {
         return (String::new(), Vec::new());
     }
-    usages.compact_sort_by_key(|(_, usage)| Reverse(usage.bytes));
+    usages.sort_by_key(|(_, usage)| Reverse(usage.bytes));
     let used_percent = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
     let to_problem = |(name, usage): &(Arc<str>, LatestUsage)| {
         let description = format!(

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 
@@ -76,7 +75,7 @@ pub(super) fn check_topics<'a>(
             problems.push((Reverse(0), "held", description, &topic.key));
         }
     }
-    problems.compact_sort_by(|left, right| (left.0, left.1, &left.2).cmp(&(right.0, right.1, &right.2)));
+    problems.sort_by(|left, right| (left.0, left.1, &left.2).cmp(&(right.0, right.1, &right.2)));
     let (messages, bytes): (u64, u64) =
         (topics.iter().map(|topic| topic.messages).sum(), topics.iter().map(|topic| topic.bytes).sum());
     let consumers: usize = topics.iter().map(|topic| topic.consumers.len()).sum();
@@ -108,7 +107,7 @@ pub(super) fn check_consumers(
                 .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_stalled).map(|lag| (lag, key, consumer)));
         }
     }
-    lagging.compact_sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
+    lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
     let to_problem = |(lag, key, consumer): (ConsumerLag, &Arc<TopicKey>, &ConsumerStatistics)| {
         names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
     };

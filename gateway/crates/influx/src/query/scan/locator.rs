@@ -1,7 +1,6 @@
 //! Finds the requested fields in the body of a measurement.
 
 use memchr::memmem::Finder;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_base::json;
 use tidegate_base::reading::{ValueName, for_each_value};
 use tidegate_engine::output::formats::influx::names::{field_name, measurement_name};
@@ -30,7 +29,7 @@ impl FieldLocator {
     pub(super) fn new(request: &ScanRequest<'_>, own_kind: Option<&str>) -> Self {
         let fields = request.fields.to_vec();
         let mut by_name: Vec<usize> = (0..fields.len()).collect();
-        by_name.compact_sort_by_key(|index| &fields[*index].name);
+        by_name.sort_by_key(|index| &fields[*index].name);
         let name =
             if own_kind.is_some() { request.measurement.into() } else { point::fragment_name(request.measurement) };
         let has_suffix = |field: &FieldKey| matches!(field.name.rsplit_once('_'), Some((_, "min" | "max" | "count")));

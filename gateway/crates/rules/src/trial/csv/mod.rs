@@ -6,7 +6,6 @@ mod tests;
 use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
-use tidegate_base::compact::CompactSort as _;
 use tidegate_core::devices::address::split_value_address;
 use tidegate_plugin::DeviceValue;
 
@@ -89,7 +88,7 @@ fn choose(file: &CsvFile<'_>, mapped: &BTreeMap<usize, &str>, rule: &Rule) -> Re
         };
         candidates.extend(found.map(|(value, reason)| (without_wildcard(value, series), reason, index)));
     }
-    candidates.compact_sort();
+    candidates.sort();
     candidates.dedup_by(|later, earlier| later.0 == earlier.0 && later.1 > earlier.1);
     file.check_distinct(candidates.iter().map(|(value, _, index)| (*index, value)))?;
     if candidates.is_empty() {

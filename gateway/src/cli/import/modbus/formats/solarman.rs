@@ -6,7 +6,6 @@
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
-use tidegate_base::compact::CompactSort as _;
 
 use crate::cli::import::modbus::conversion::{Conversion, UnitKey, check_entry_count};
 use crate::cli::import::modbus::fields::{
@@ -55,9 +54,7 @@ pub(super) fn convert(profile: &Value, name: &str, variant: Option<u8>) -> anyho
         }
     }
     // Profiles often read fault registers both raw and with names. Of overlapping entries, the first is kept.
-    entries.compact_sort_by_key(|(_, register)| {
-        register.as_ref().is_ok_and(|register| register.encoding == Encoding::Raw)
-    });
+    entries.sort_by_key(|(_, register)| register.as_ref().is_ok_and(|register| register.encoding == Encoding::Raw));
     conversion.connections.push(Connection { name: name.to_owned(), ..Connection::default() });
     let unit = UnitKey { connection: 0, id: String::new() };
     for (label, register) in entries {

@@ -6,7 +6,6 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_audit::check_output_access;
-use tidegate_base::compact::CollectMap as _;
 use tidegate_base::config::allowed_range;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
 use tidegate_base::spec;
@@ -120,7 +119,7 @@ impl OutputQueueSpec {
         let current = serde_json::to_string(self).expect("invariant: the fields serialize");
         let current = JsonFields::from_validated(&current, &JsonLimits::default())?;
         let merged: BTreeMap<&str, &str> =
-            current.iter().chain(request).map(|field| (&*field.name, field.raw)).collect_map();
+            current.iter().chain(request).map(|field| (&*field.name, field.raw)).collect();
         let to_text = |name: &str| Some(format!("\"{name}\":{}", merged.get(name)?));
         let fields: Vec<_> = Self::field_names().into_iter().filter_map(to_text).collect();
         Self::parse(&format!("{{{}}}", fields.join(",")))
