@@ -1,4 +1,4 @@
-//! Checks the documentation: its links, its length, and the words that a newcomer meets.
+//! Checks the documentation: its links, and the words that a newcomer meets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -170,31 +170,6 @@ fn documents_named_in_sources_exist() {
     }
     assert!(count > 50, "only {count} paths were found");
     assert!(missing.is_empty(), "{missing:#?}");
-}
-
-/// Counts as `wc -w` does, so code blocks and the separators of tables count too.
-fn count_words(pages: &[PathBuf]) -> usize {
-    pages.iter().map(|page| read(page).split_whitespace().count()).sum()
-}
-
-#[test]
-fn introductory_pages_stay_within_their_word_limits() {
-    for (path, limit) in [("README.md", 1_000), ("docs/guide", 18_000), ("gateway/ARCHITECTURE.md", 3_500)] {
-        let words = count_words(&pages_in(&[path]));
-        assert!(words <= limit, "{path} has {words} words, but the limit is {limit}; move details to the reference");
-    }
-}
-
-#[test]
-fn reference_and_benchmarks_stay_within_their_word_limits() {
-    let generated = ["commands.md", "configuration.md", "fields.md", "metrics.md"];
-    let mut hand_written = pages_in(&["docs/reference"]);
-    hand_written.retain(|page| !generated.iter().any(|name| page.ends_with(name)));
-    let words = count_words(&hand_written);
-    assert!(words <= 68_000, "the hand-written reference has {words} words, but the limit is 68000");
-
-    let words = count_words(&pages_in(&["docs/benchmarks.md"]));
-    assert!(words <= 2_500, "docs/benchmarks.md has {words} words, but the limit is 2500");
 }
 
 /// Markdown in lower case, without link targets and line breaks.

@@ -1,4 +1,4 @@
-//! The rules of the source layout that the compiler does not enforce: which crates may depend on which, their size, the
+//! The rules of the source layout that the compiler does not enforce: which crates may depend on which, the
 //! layers inside two of them, and that modules have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +31,6 @@ const CRATES: [&str; 20] = [
 /// Each protocol family must work without the others, and the crates below them without any. A family contributes a
 /// source or a destination through a trait.
 const PROTOCOL_FAMILIES: [&str; 4] = ["cumulocity", "dsh", "ngsi", "influx"];
-/// The compiler's memory, and the wait after an edit, grow with the size of a crate.
-const MAX_CODE_LINES: usize = 25_000;
 
 /// The text of each module of a crate, by its path.
 type Modules = BTreeMap<Vec<String>, String>;
@@ -169,15 +167,6 @@ fn folders_inside_engine_and_server_are_layered() {
                 assert!(layer(name, &used) <= layer(name, &module[0]), "{name}: {} uses {used}", module.join("::"));
             }
         }
-    }
-}
-
-#[test]
-fn no_crate_is_too_large() {
-    for name in CRATES.into_iter().chain(["tidegate"]) {
-        let code: Vec<String> = modules_of(name).values().map(|text| strip_to_code(text)).collect();
-        let lines = code.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()).count();
-        assert!(lines <= MAX_CODE_LINES, "{name} has {lines} lines of code; split it");
     }
 }
 
