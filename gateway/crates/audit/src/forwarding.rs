@@ -40,7 +40,7 @@ pub(crate) async fn load_cursor(app: &App) -> sqlx::Result<i64> {
 
 /// Queues the entries after `cursor` up to `last`, and advances the cursor. Without an output, it writes nothing.
 pub(crate) async fn forward(app: &App, cursor: &mut i64, last: i64) -> Result<(), BackgroundJobError> {
-    let outputs = app.push_manager.all();
+    let outputs = app.outputs.all();
     let tenants: Vec<&str> = outputs
         .iter()
         .filter(|output| app.subscription_index.get(&output.topic.tenant, output.id).is_some_and(|it| sends_log(&it)))

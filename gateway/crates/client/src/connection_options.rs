@@ -17,7 +17,7 @@ use tidegate_base::net::http_proxy::HttpProxy;
 use tidegate_base::tls;
 use tokio_rustls::TlsConnector;
 
-use super::endpoint::PushEndpoint;
+use super::endpoint::RemoteEndpoint;
 
 /// Large enough for a system's whole list of CAs.
 const MAX_PEM_CHARS: usize = 256 << 10;
@@ -94,7 +94,7 @@ impl fmt::Debug for TlsOptions {
 impl ConnectionFields {
     /// # Errors
     /// The error names the invalid field, and never quotes a secret.
-    pub fn to_options(&self, endpoint: &PushEndpoint) -> Result<ConnectionOptions, InvalidInput> {
+    pub fn to_options(&self, endpoint: &RemoteEndpoint) -> Result<ConnectionOptions, InvalidInput> {
         let direct = ConnectionOptions::direct(self.tls.as_ref(), endpoint)?;
         let proxy = self.proxy.as_ref().map(to_proxy).transpose().map_err(|error| error.within("proxy"))?;
         Ok(ConnectionOptions { proxy: proxy.map(Arc::new), ..direct })
@@ -103,7 +103,7 @@ impl ConnectionFields {
 
 impl ConnectionOptions {
     /// Checks the field `tls`, and returns the options of a connection without a proxy.
-    pub fn direct(tls: Option<&TlsOptions>, endpoint: &PushEndpoint) -> Result<Self, InvalidInput> {
+    pub fn direct(tls: Option<&TlsOptions>, endpoint: &RemoteEndpoint) -> Result<Self, InvalidInput> {
         if let Some(tls) = tls {
             tls.check(endpoint).map_err(|error| error.within("tls"))?;
         }
@@ -116,7 +116,7 @@ impl ConnectionOptions {
 }
 
 impl TlsOptions {
-    fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+    fn check(&self, endpoint: &RemoteEndpoint) -> Result<(), InvalidInput> {
         if !endpoint.is_secure() {
             return Err(InvalidInput::new("", format!("needs a URI that begins with {}s://", endpoint.scheme)));
         }
@@ -174,7 +174,7 @@ fn to_proxy(ProxyFields { url, user, password }: &ProxyFields) -> Result<HttpPro
     if url.contains('@') {
         return Err(InvalidInput::new("url", "must not contain a login; set proxy.user and proxy.password"));
     }
-    let PushEndpoint { host, port, .. } =
+    let RemoteEndpoint { host, port, .. } =
         parse_proxy_url(url).ok_or_else(|| InvalidInput::new("url", "must have the form http://HOST:PORT"))?;
     let credentials = match (user, password.as_deref()) {
         (Some(user), _) if user.contains(':') => return Err(InvalidInput::new("user", "must not contain a colon")),
@@ -186,9 +186,9 @@ fn to_proxy(ProxyFields { url, user, password }: &ProxyFields) -> Result<HttpPro
 }
 
 /// The port is required, because programs disagree on the default port of a proxy.
-fn parse_proxy_url(url: &str) -> Option<PushEndpoint> {
+fn parse_proxy_url(url: &str) -> Option<RemoteEndpoint> {
     let uri: Uri = url.parse().ok()?;
-    let endpoint = PushEndpoint::from_uri(&uri);
+    let endpoint = RemoteEndpoint::from_uri(&uri);
     let is_valid = uri.scheme_str() == Some("http")
         && uri.port_u16().is_some_and(|port| port > 0)
         && uri.path() == "/"
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     fn parse(scheme: &'static str, target: &Value) -> Result<ConnectionOptions, String> {
-        let endpoint = PushEndpoint { scheme, host: "h".to_owned(), port: 1 };
+        let endpoint = RemoteEndpoint { scheme, host: "h".to_owned(), port: 1 };
         let fields = tidegate_base::spec::parse::<ConnectionFields>(&target.to_string());
         fields.and_then(|fields| fields.to_options(&endpoint)).map_err(|error| error.to_string())
     }

@@ -17,12 +17,12 @@ use tidegate_base::{config, tls};
 use tokio_rustls::TlsConnector;
 
 use super::connection_options::{ConnectionOptions, TlsOptions};
-use super::endpoint::PushEndpoint;
-use super::failure::{PushFailure, PushFailureKind};
+use super::endpoint::RemoteEndpoint;
+use super::failure::{ClientFailure, ClientFailureKind};
 
 /// Opens connections according to the `push` settings and a target's own options. Cheap to clone.
 #[derive(Clone)]
-pub struct PushConnector {
+pub struct ClientConnector {
     state: Arc<ConnectorState>,
     options: ConnectionOptions,
 }
@@ -37,10 +37,10 @@ struct ConnectorState {
     tls_connector: OnceLock<Result<TlsConnector, String>>,
 }
 
-impl PushConnector {
+impl ClientConnector {
     /// # Errors
     /// Fails if `push.ca` cannot be loaded.
-    pub fn new(settings: &config::PushConfig) -> anyhow::Result<Self> {
+    pub fn new(settings: &config::OutgoingConfig) -> anyhow::Result<Self> {
         let networks = settings.allowed_networks.as_deref().and_then(Networks::parse).unwrap_or_default();
         let state = ConnectorState {
             plain: if settings.allow_plain {
@@ -74,12 +74,12 @@ impl PushConnector {
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+    pub fn check(&self, endpoint: &RemoteEndpoint) -> Result<(), InvalidInput> {
         self.check_host(endpoint, "uri")?;
         self.options.proxy.as_ref().map_or(Ok(()), |proxy| self.check_host(&proxy_endpoint(proxy), "proxy.url"))
     }
 
-    fn check_host(&self, endpoint: &PushEndpoint, field: &str) -> Result<(), InvalidInput> {
+    fn check_host(&self, endpoint: &RemoteEndpoint, field: &str) -> Result<(), InvalidInput> {
         let (policy, _) = self.access_to(endpoint);
         let reason = match endpoint.host.parse() {
             Ok(address) => policy.check(address).err().map(|error| self.forbidden_reason(&error, endpoint)),
@@ -98,7 +98,7 @@ impl PushConnector {
     }
 
     /// Connects to an endpoint, if its current address is allowed.
-    pub(crate) async fn connect(&self, endpoint: &PushEndpoint) -> io::Result<Box<dyn OutgoingStream>> {
+    pub(crate) async fn connect(&self, endpoint: &RemoteEndpoint) -> io::Result<Box<dyn OutgoingStream>> {
         let tls = if endpoint.is_secure() {
             let connector = self.tls_connector(endpoint).map_err(|error| io::Error::other(format!("{error:#}")))?;
             Some((connector, ServerName::try_from(endpoint.host.clone()).map_err(io::Error::other)?))
@@ -117,7 +117,7 @@ impl PushConnector {
         Ok(grant.into_iter().chain(proxy_grant).fold(stream, |stream, grant| grant.guard(stream)))
     }
 
-    fn tls_connector(&self, endpoint: &PushEndpoint) -> anyhow::Result<TlsConnector> {
+    fn tls_connector(&self, endpoint: &RemoteEndpoint) -> anyhow::Result<TlsConnector> {
         let options = self.options.tls.as_deref();
         let connector = options.and_then(TlsOptions::own_connector).unwrap_or_else(|| {
             let create = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
@@ -135,17 +135,17 @@ impl PushConnector {
     }
 
     /// Classifies a failed or broken connection, and says what to change if that is known.
-    pub(crate) fn to_failure(&self, error: &(dyn Error + 'static), endpoint: &PushEndpoint) -> PushFailure {
+    pub(crate) fn to_failure(&self, error: &(dyn Error + 'static), endpoint: &RemoteEndpoint) -> ClientFailure {
         if let Some(error) = find_cause(error) {
             return proxy_failure(error);
         }
         if let Some(forbidden) = find_cause(error) {
-            return PushFailure::new(PushFailureKind::Forbidden, self.forbidden_reason(forbidden, endpoint));
+            return ClientFailure::new(ClientFailureKind::Forbidden, self.forbidden_reason(forbidden, endpoint));
         }
         let cause = root_cause(error);
         match self.tls_advice(error) {
-            Some(advice) => PushFailure::new(PushFailureKind::Unreachable, format!("{cause}; {advice}")),
-            None => PushFailure::new(PushFailureKind::Unreachable, cause),
+            Some(advice) => ClientFailure::new(ClientFailureKind::Unreachable, format!("{cause}; {advice}")),
+            None => ClientFailure::new(ClientFailureKind::Unreachable, cause),
         }
     }
 
@@ -190,12 +190,12 @@ impl PushConnector {
         }
     }
 
-    fn configured_policy(&self, endpoint: &PushEndpoint) -> &AddressPolicy {
+    fn configured_policy(&self, endpoint: &RemoteEndpoint) -> &AddressPolicy {
         if endpoint.is_secure() { &self.state.secure } else { &self.state.plain }
     }
 
     /// The addresses at which the endpoint may be reached, and the operator's grant if one adds to them.
-    fn access_to(&self, endpoint: &PushEndpoint) -> (AddressPolicy, Option<DestinationGrant>) {
+    fn access_to(&self, endpoint: &RemoteEndpoint) -> (AddressPolicy, Option<DestinationGrant>) {
         let configured = self.configured_policy(endpoint).clone();
         match self.allowable(endpoint).and_then(|destination| self.state.destinations.get(&destination)) {
             Some(grant) => (AddressPolicy::PrivateOr(Box::new(configured)), Some(grant)),
@@ -204,13 +204,13 @@ impl PushConnector {
     }
 
     /// The endpoint's destination, if an operator can allow it.
-    fn allowable(&self, endpoint: &PushEndpoint) -> Option<Destination> {
+    fn allowable(&self, endpoint: &RemoteEndpoint) -> Option<Destination> {
         let destination = Destination::new(&endpoint.host, endpoint.port);
         (!self.state.is_locked && destination.may_be_private()).then_some(destination)
     }
 
     /// Adds the way to allow the address to the error text.
-    fn forbidden_reason(&self, error: &ForbiddenAddress, endpoint: &PushEndpoint) -> String {
+    fn forbidden_reason(&self, error: &ForbiddenAddress, endpoint: &RemoteEndpoint) -> String {
         let plain = match self.configured_policy(endpoint) {
             AddressPolicy::Within(_) => format!(" over plain {}", endpoint.scheme),
             _ => String::new(),
@@ -232,25 +232,25 @@ fn how_to_allow(allowable: Option<Destination>) -> String {
 }
 
 /// The proxy's login is sent without TLS, so the rules for plain connections apply to its address.
-fn proxy_endpoint(proxy: &HttpProxy) -> PushEndpoint {
-    PushEndpoint { scheme: "http", host: proxy.host.clone(), port: proxy.port }
+fn proxy_endpoint(proxy: &HttpProxy) -> RemoteEndpoint {
+    RemoteEndpoint { scheme: "http", host: proxy.host.clone(), port: proxy.port }
 }
 
-fn proxy_failure(error: &ProxyError) -> PushFailure {
+fn proxy_failure(error: &ProxyError) -> ClientFailure {
     let (kind, advice) = match error {
-        ProxyError::Forbidden(_) => (PushFailureKind::Forbidden, "it is not in push.allowed_networks"),
-        ProxyError::Unreachable(_) | ProxyError::InvalidResponse => (PushFailureKind::Unreachable, "check proxy.url"),
+        ProxyError::Forbidden(_) => (ClientFailureKind::Forbidden, "it is not in push.allowed_networks"),
+        ProxyError::Unreachable(_) | ProxyError::InvalidResponse => (ClientFailureKind::Unreachable, "check proxy.url"),
         ProxyError::Refused { status: 401 | 407, .. } => {
-            (PushFailureKind::Refused, "check proxy.user and proxy.password")
+            (ClientFailureKind::Refused, "check proxy.user and proxy.password")
         }
         ProxyError::Refused { status: 408 | 429 | 500.., .. } => {
-            (PushFailureKind::Unreachable, "check that the proxy can reach this address")
+            (ClientFailureKind::Unreachable, "check that the proxy can reach this address")
         }
         ProxyError::Refused { .. } => {
-            (PushFailureKind::Refused, "the proxy must allow CONNECT to this IP address and port")
+            (ClientFailureKind::Refused, "the proxy must allow CONNECT to this IP address and port")
         }
     };
-    PushFailure::new(kind, format!("{error}; {advice}"))
+    ClientFailure::new(kind, format!("{error}; {advice}"))
 }
 
 #[cfg(test)]
@@ -260,10 +260,10 @@ mod tests {
 
     #[test]
     fn special_addresses_are_neither_offered_nor_opened_by_an_entry() {
-        let connector = PushConnector::new(&config::PushConfig::default()).unwrap();
+        let connector = ClientConnector::new(&config::OutgoingConfig::default()).unwrap();
         for host in ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1", "fd00:ec2::254", "0.0.0.0", "1.1.1.1"] {
             connector.destinations().insert(Destination::new(host, 80));
-            let error = connector.check(&PushEndpoint { scheme: "http", host: host.into(), port: 80 }).unwrap_err();
+            let error = connector.check(&RemoteEndpoint { scheme: "http", host: host.into(), port: 80 }).unwrap_err();
             assert_eq!(error.allowable_destination, None, "{host}");
         }
     }

@@ -1,4 +1,4 @@
-//! The scheme, host and port that a push consumer connects to.
+//! The scheme, host and port that an output connects to.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use hyper::http::uri::Scheme;
 
 /// The key by which consumers share connections. It has no secrets, so it can be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PushEndpoint {
+pub struct RemoteEndpoint {
     /// `http`, `https`, `mqtt` or `mqtts`. Destinations that need no connection of their own have other schemes.
     pub scheme: &'static str,
     /// A host name or an IP address, without brackets.
@@ -16,7 +16,7 @@ pub struct PushEndpoint {
     pub port: u16,
 }
 
-impl PushEndpoint {
+impl RemoteEndpoint {
     /// Extracts the endpoint of an HTTP URI.
     pub fn from_uri(uri: &Uri) -> Self {
         let (scheme, port) = if uri.scheme() == Some(&Scheme::HTTPS) { ("https", 443) } else { ("http", 80) };
@@ -30,7 +30,7 @@ impl PushEndpoint {
     }
 }
 
-impl fmt::Display for PushEndpoint {
+impl fmt::Display for RemoteEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { scheme, host, port } = self;
         if *port == 0 {

@@ -21,14 +21,14 @@ pub fn without_response_body(description: &str) -> &str {
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PushFailure {
+pub struct ClientFailure {
     /// The category, which is also a metric label.
-    pub kind: PushFailureKind,
+    pub kind: ClientFailureKind,
     /// A description for administrators. Log it only [`without_response_body`].
     pub reason: String,
     /// The delay that the endpoint requested.
     pub retry_after: Option<Duration>,
-    /// Whether the endpoint rejects this message in particular. With the kind [`PushFailureKind::Refused`], the
+    /// Whether the endpoint rejects this message in particular. With the kind [`ClientFailureKind::Refused`], the
     /// endpoint has named the message. With another kind, any message in flight may be the cause.
     pub is_message_specific: bool,
     /// Whether a message may be the cause although the endpoint does not say so.
@@ -46,9 +46,9 @@ pub enum Suspicion {
     Strong,
 }
 
-impl PushFailure {
+impl ClientFailure {
     /// Creates a failure without a requested delay.
-    pub fn new(kind: PushFailureKind, reason: impl Into<String>) -> Self {
+    pub fn new(kind: ClientFailureKind, reason: impl Into<String>) -> Self {
         Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false, suspicion: Suspicion::None }
     }
 
@@ -69,18 +69,18 @@ impl PushFailure {
 
     /// This message will never be accepted as it is.
     pub fn message_refused(reason: impl Into<String>) -> Self {
-        Self::new(PushFailureKind::Refused, reason).with_message_specific(true)
+        Self::new(ClientFailureKind::Refused, reason).with_message_specific(true)
     }
 
     /// The endpoint did not respond within `timeout`.
     pub fn timed_out(timeout: Duration) -> Self {
-        Self::new(PushFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
+        Self::new(ClientFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
     }
 }
 
 /// The category of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PushFailureKind {
+pub enum ClientFailureKind {
     /// The endpoint rejected the message, the credentials or the address.
     Refused,
     /// The endpoint is overloaded or has an internal error.
@@ -93,7 +93,7 @@ pub enum PushFailureKind {
     Forbidden,
 }
 
-impl PushFailureKind {
+impl ClientFailureKind {
     /// The value of the label `outcome`.
     #[must_use]
     pub fn label(self) -> &'static str {

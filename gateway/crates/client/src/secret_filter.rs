@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
-use super::failure::PushFailure;
+use super::failure::ClientFailure;
 
 const REDACTED: &str = "***";
 /// Shorter texts are not removed, because they would match parts of ordinary words.
@@ -61,7 +61,7 @@ impl SecretFilter {
         }
     }
 
-    pub(crate) fn redact_failure(&self, mut failure: PushFailure) -> PushFailure {
+    pub(crate) fn redact_failure(&self, mut failure: ClientFailure) -> ClientFailure {
         failure.reason = self.redact(&failure.reason);
         failure
     }

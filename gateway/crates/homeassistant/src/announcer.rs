@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::message::Tenant;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::Reconnection;
-use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::Output;
 use tidegate_engine::output::kinds::home_assistant::{HomeAssistantConfig, PendingWithdrawal};
 use tidegate_engine::writer::DEFERRED_INTERVAL;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -31,7 +31,7 @@ pub(crate) struct Announcer<'a> {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Job<'a> {
-    Announce(&'a PushConsumer),
+    Announce(&'a Output),
     Withdraw(&'a PendingWithdrawal),
 }
 
@@ -69,7 +69,7 @@ impl Announcer<'_> {
         config: &HomeAssistantConfig,
         topics: &Topics,
         inbox: &Arc<Inbox>,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let (context, destination) = (self.context, self.destination);
         let app = &context.app;
         let is_announcing = matches!(self.job, Job::Announce(_));
@@ -82,7 +82,7 @@ impl Announcer<'_> {
                 let reader = SnapshotReader { context, tenant, config, topics, published };
                 snapshot = link.serve_during(reader.read()).await?.map_err(|error| {
                     let reason = format!("the current values cannot be read: {}", error.message);
-                    PushFailure::new(PushFailureKind::Unavailable, reason)
+                    ClientFailure::new(ClientFailureKind::Unavailable, reason)
                 })?;
             }
             inbox.set_targets(std::mem::take(&mut snapshot.commands));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidegate_base::message::Tenant;
 use tidegate_broker::{Broker, DurableSubscriber};
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
 use tidegate_client::mqtt::{ClientOptions, MqttClient, RemoteFilter, RemoteMessage, RemotePacket, RetainForwardRule};
 use tidegate_core::App;
@@ -57,7 +57,7 @@ impl Link {
         (config, topics): (&HomeAssistantConfig, &Topics),
         inbox: &Arc<Inbox>,
         is_announcing: bool,
-    ) -> Result<Self, PushFailure> {
+    ) -> Result<Self, ClientFailure> {
         let will_topic = is_announcing.then(|| topics.status());
         let mut subscriptions = vec![(BIRTH_SUBSCRIPTION, topics.birth())];
         if is_announcing && config.sets_values() {
@@ -88,7 +88,7 @@ impl Link {
     }
 
     /// Publishes in order, and waits until the broker has accepted all but the states.
-    pub(crate) async fn publish(&mut self, publications: &[Publication]) -> Result<(), PushFailure> {
+    pub(crate) async fn publish(&mut self, publications: &[Publication]) -> Result<(), ClientFailure> {
         match self {
             Self::Own(link) => link.publish(publications).await,
             Self::Remote(link) => link.publish(publications).await,
@@ -96,7 +96,7 @@ impl Link {
     }
 
     /// Keeps the connection alive, and receives its messages, until `work` is done.
-    pub(crate) async fn serve_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, PushFailure> {
+    pub(crate) async fn serve_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, ClientFailure> {
         let Self::Remote(link) = self else { return Ok(work.await) };
         let mut work = pin!(work);
         loop {
@@ -110,11 +110,11 @@ impl Link {
 }
 
 impl OwnLink {
-    async fn publish(&self, publications: &[Publication]) -> Result<(), PushFailure> {
+    async fn publish(&self, publications: &[Publication]) -> Result<(), ClientFailure> {
         for burst in publications.chunks(BURST_MESSAGES) {
             for Publication { topic, payload, .. } in burst {
                 let published = self.broker.publish_state(&self.tenant, topic, payload);
-                published.map_err(|reason| PushFailure::new(PushFailureKind::Refused, reason))?;
+                published.map_err(|reason| ClientFailure::new(ClientFailureKind::Refused, reason))?;
             }
             sleep(BURST_INTERVAL).await;
         }
@@ -135,7 +135,12 @@ impl Drop for OwnLink {
 }
 
 impl RemoteLink {
-    async fn connect(app: &App, login: &BrokerLogin, topics: &Topics, inbox: Arc<Inbox>) -> Result<Self, PushFailure> {
+    async fn connect(
+        app: &App,
+        login: &BrokerLogin,
+        topics: &Topics,
+        inbox: Arc<Inbox>,
+    ) -> Result<Self, ClientFailure> {
         // With a fixed id, the broker ends a dead connection first. Its will would otherwise follow our `online`.
         // And if an edit renames the broker, the withdrawal under the old name makes the output announce again.
         let default_id = || format!("tidegate{:014x}", stable_hash(&topics.id) >> 8);
@@ -148,15 +153,18 @@ impl RemoteLink {
             max_payload_bytes: MAX_PAYLOAD_BYTES,
             timeout,
         };
-        let connected = MqttClient::connect(app.push_manager.connector(), login, &options).await;
+        let connected = MqttClient::connect(app.outputs.connector(), login, &options).await;
         let (client, _) = connected.map_err(|refusal| refusal.failure)?;
         if !client.encoder.limits.can_retain {
-            return Err(PushFailure::new(PushFailureKind::Refused, "the broker does not support retained messages"));
+            return Err(ClientFailure::new(
+                ClientFailureKind::Refused,
+                "the broker does not support retained messages",
+            ));
         }
         Ok(Self { client, inbox, unacknowledged: 0, timeout })
     }
 
-    async fn publish(&mut self, publications: &[Publication]) -> Result<(), PushFailure> {
+    async fn publish(&mut self, publications: &[Publication]) -> Result<(), ClientFailure> {
         let limits = self.client.encoder.limits;
         for window in publications.chunks(limits.max_in_flight.clamp(1, MAX_IN_FLIGHT)) {
             for (packet_id, Publication { topic, payload, is_state }) in (1..).zip(window) {
@@ -168,12 +176,12 @@ impl RemoteLink {
                 self.unacknowledged += usize::from(qos);
             }
             let limit = self.timeout;
-            timeout(limit, self.flush()).await.map_err(|_| PushFailure::timed_out(limit))??;
+            timeout(limit, self.flush()).await.map_err(|_| ClientFailure::timed_out(limit))??;
         }
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), PushFailure> {
+    async fn flush(&mut self) -> Result<(), ClientFailure> {
         while self.unacknowledged > 0 || !self.client.is_flushed() {
             self.exchange().await?;
         }
@@ -181,7 +189,7 @@ impl RemoteLink {
     }
 
     /// Cancel safe.
-    async fn exchange(&mut self) -> Result<(), PushFailure> {
+    async fn exchange(&mut self) -> Result<(), ClientFailure> {
         self.client.exchange(true).await?;
         while let Some(packet) = self.client.decoder.next_packet()? {
             match packet {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::App;
-use tidegate_engine::output::{PushConsumer, PushSettings};
+use tidegate_engine::output::{Output, OutputSettings};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -24,13 +24,13 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 const SHORT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An output, with the settings that its task uses.
-type ActiveOutput = (Arc<PushConsumer>, Arc<PushSettings>);
+type ActiveOutput = (Arc<Output>, Arc<OutputSettings>);
 
 struct DestinationState {
     /// A task holds the lock until it has closed its connection, so its successor starts only then.
     record: Arc<Mutex<Record>>,
     /// `None` while the destination is being withdrawn.
-    settings: Option<Arc<PushSettings>>,
+    settings: Option<Arc<OutputSettings>>,
     /// `None` while the output is paused, and before the start.
     task: Option<AbortOnDropHandle<()>>,
 }
@@ -52,7 +52,7 @@ impl HomeAssistantOutputs {
     pub async fn load(app: &App) -> sqlx::Result<Self> {
         let sql = "SELECT v & 0xffffffff FROM meta WHERE k = 'gateway_seed'";
         let seed: Option<u32> = sqlx::query_scalar(sql).fetch_optional(&app.store).await?;
-        app.push_manager.gateway_ids().set_seed(seed.unwrap_or_default());
+        app.outputs.gateway_ids().set_seed(seed.unwrap_or_default());
         let records = Record::load_all(app).await?.into_iter();
         let outputs = Self {
             destinations: records.map(|(destination, record)| (destination, DestinationState::new(record))).collect(),
@@ -69,7 +69,7 @@ impl HomeAssistantOutputs {
         let follow = async move {
             loop {
                 self.update(&context);
-                context.app.push_manager.changed().await;
+                context.app.outputs.changed().await;
             }
         };
         tokio::spawn(supervised("outputs to Home Assistant", stopping.run_until_cancelled_owned(follow)));
@@ -77,7 +77,7 @@ impl HomeAssistantOutputs {
 
     fn register_ids(&self, app: &App) {
         let ids = self.destinations.keys().map(|it| (it.tenant.as_str().into(), it.id.clone()));
-        app.push_manager.gateway_ids().set_in_use(ids.collect());
+        app.outputs.gateway_ids().set_in_use(ids.collect());
     }
 
     fn update(&mut self, context: &Arc<HomeAssistantContext>) {
@@ -110,11 +110,11 @@ impl HomeAssistantOutputs {
 /// The oldest outputs within the limits, one for each destination. The others get an error.
 fn admitted_outputs(app: &App) -> BTreeMap<Destination, ActiveOutput> {
     let mut admitted = BTreeMap::<Destination, ActiveOutput>::new();
-    for output in app.push_manager.all() {
+    for output in app.outputs.all() {
         let settings = output.settings();
         let Some(config) = settings.target.home_assistant() else { continue };
         let tenant = &output.topic.tenant;
-        let id = config.gateway_id(app.push_manager.gateway_ids(), tenant);
+        let id = config.gateway_id(app.outputs.gateway_ids(), tenant);
         let destination =
             Destination { tenant: tenant.to_string(), broker: settings.target.endpoint().to_string(), id };
         if let Err(problem) = check_admission(&admitted, &destination) {
@@ -159,7 +159,7 @@ async fn serve(
     if has_broker && !record.topics.is_empty() {
         let permit = withdrawal_permits.try_acquire();
         let limit = if permit.is_ok() { WITHDRAWAL_TIMEOUT } else { SHORT_WITHDRAWAL_TIMEOUT };
-        let ids = context.app.push_manager.gateway_ids();
+        let ids = context.app.outputs.gateway_ids();
         let withdrawal = ids.start_withdrawal(destination.tenant.as_str().into(), destination.broker.clone());
         let mut announcer = Announcer { context, destination, record: &mut record, job: Job::Withdraw(&withdrawal) };
         if timeout(limit, announcer.run()).await.is_err() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::JsonLimits;
 use tidegate_core::App;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_store::{Statement, Value};
 
 /// Where an output publishes. An edit that changes it withdraws everything from the previous one. It is stored, so the
@@ -26,7 +26,7 @@ impl Destination {
 /// What has been published at one destination.
 pub(crate) struct Record {
     /// The settings of the last output that published here, with the login that a withdrawal needs.
-    pub(crate) target: PushTarget,
+    pub(crate) target: OutputTarget,
     /// The topics that may have a message at the broker.
     pub(crate) topics: BTreeSet<String>,
     /// The target and the topics in the row, if they are known.
@@ -34,7 +34,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(crate) fn new(target: PushTarget) -> Self {
+    pub(crate) fn new(target: OutputTarget) -> Self {
         Self { target, topics: BTreeSet::new(), stored: None }
     }
 
@@ -43,7 +43,7 @@ impl Record {
         let sql = "SELECT destination, target, topics FROM home_assistant_topics";
         let rows: Vec<(String, String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
         let parse = |(destination, text, topics): (String, String, String)| {
-            let target = PushTarget::parse(&text, &JsonLimits::default()).ok()?;
+            let target = OutputTarget::parse(&text, &JsonLimits::default()).ok()?;
             let topics: BTreeSet<String> = serde_json::from_str(&topics).ok()?;
             let record = Self { target, topics: topics.clone(), stored: Some((text, topics)) };
             Some((serde_json::from_str(&destination).ok()?, record))

@@ -66,7 +66,7 @@ impl NgsiApp {
     ) -> BoxFuture<'_, anyhow::Result<Arc<Self>>> {
         Box::pin(async move {
             let config = &shared.config.ngsi;
-            let fetcher = config.fetch_contexts.then(|| shared.push_manager.clone());
+            let fetcher = config.fetch_contexts.then(|| shared.outputs.clone());
             let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
             let app = Self {
                 contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref())

@@ -1,7 +1,7 @@
 //! Formats outputs and their dead letters for a terminal.
 
 use serde_json::Value;
-use tidegate_admin::api::outputs::bodies::Output;
+use tidegate_admin::api::outputs::bodies::OutputResponse;
 use tidegate_admin::api::outputs::dead_letters::StoredMessage;
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 
@@ -45,7 +45,7 @@ fn selection(fetched: &FetchedOutput) -> String {
     }
 }
 
-fn state(output: &Output) -> &'static str {
+fn state(output: &OutputResponse) -> &'static str {
     if output.paused {
         "paused"
     } else if output.failing_since.is_some() || output.operations_error.is_some() {

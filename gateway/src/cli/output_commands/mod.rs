@@ -1,4 +1,4 @@
-//! `tidegate output`: manage outputs, which the API calls push consumers, and their dead letters.
+//! `tidegate output`: manage outputs, which the API calls outputs, and their dead letters.
 
 mod display;
 pub(super) mod held;
@@ -15,8 +15,8 @@ use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::DEVICES_PATH;
-use tidegate_admin::api::outputs::CONSUMERS_PATH;
-use tidegate_admin::api::outputs::bodies::{NewOutput, Output, OutputUpdate, PushAttempt};
+use tidegate_admin::api::outputs::OUTPUTS_PATH;
+use tidegate_admin::api::outputs::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
 use tidegate_admin::api::outputs::dead_letters::{DeadLetter, DeletedDeadLetters};
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicWithConsumers};
@@ -136,7 +136,7 @@ struct OutputRequest<'a> {
 
 /// An output as the gateway has returned it.
 struct FetchedOutput {
-    output: Output,
+    output: OutputResponse,
     /// Also has the fields that this version does not know.
     response: Value,
     /// The size of its backlog, if that has been read.
@@ -217,7 +217,7 @@ impl OutputCommands {
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"
         );
         check_name("the output's name", name)?;
-        let is_same = |output: &Output| output.subscriber == *name && output.non_persistent == *non_persistent;
+        let is_same = |output: &OutputResponse| output.subscriber == *name && output.non_persistent == *non_persistent;
         let exists = self.fetch_all().await?.iter().any(|fetched| is_same(&fetched.output));
         ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
         let fields = json!(NewOutput {
@@ -227,7 +227,7 @@ impl OutputCommands {
             paused: Some(*paused),
             push,
         });
-        let created = self.save(Method::POST, CONSUMERS_PATH, &OutputRequest { fields, queue }).await?;
+        let created = self.save(Method::POST, OUTPUTS_PATH, &OutputRequest { fields, queue }).await?;
         // The gateway accepts any topic name, so a misspelled one would go unnoticed.
         if let Some(topic) = &self.subscription
             && self
@@ -291,7 +291,7 @@ impl OutputCommands {
         if self.json {
             print(&[&result])?;
         }
-        let PushAttempt { delivered, error, .. } = decode(&result)?;
+        let OutputAttempt { delivered, error, .. } = decode(&result)?;
         ensure!(delivered, "the test message was not delivered: {}", escape_controls(&error.unwrap_or_default()));
         if self.json { Ok(()) } else { print(&["the test message was delivered"]) }
     }
@@ -326,11 +326,11 @@ impl OutputCommands {
                 // A full list may have dropped the dead letter since it was listed.
                 Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {
                     let error = Some("there is no such dead letter".to_owned());
-                    json!(PushAttempt { delivered: false, error, temporary: false })
+                    json!(OutputAttempt { delivered: false, error, temporary: false })
                 }
                 result => result?,
             };
-            let attempt: PushAttempt = decode(&result)?;
+            let attempt: OutputAttempt = decode(&result)?;
             delivered += usize::from(attempt.delivered);
             if !self.json {
                 let outcome =
@@ -380,7 +380,7 @@ impl OutputCommands {
 
     async fn fetch_all(&self) -> anyhow::Result<Vec<FetchedOutput>> {
         let mut outputs = Vec::new();
-        for response in self.client.get_all_pages(CONSUMERS_PATH, "consumers").await? {
+        for response in self.client.get_all_pages(OUTPUTS_PATH, "consumers").await? {
             let output: Output = decode(&response)?;
             if self.subscription.as_ref().is_none_or(|topic| output.subscription == *topic) {
                 outputs.push(FetchedOutput { output, response, waiting_messages: None });
@@ -389,7 +389,7 @@ impl OutputCommands {
         Ok(outputs)
     }
 
-    async fn find(&self, name: &OutputName) -> anyhow::Result<Output> {
+    async fn find(&self, name: &OutputName) -> anyhow::Result<OutputResponse> {
         Ok(self.fetch(name).await?.output)
     }
 
@@ -429,16 +429,16 @@ impl OutputCommands {
     }
 
     fn print_change(&self, verb: &str, response: &Value) -> anyhow::Result<()> {
-        print_response(self.json, response, |output: &Output| vec![change_line(verb, output)])
+        print_response(self.json, response, |output: &OutputResponse| vec![change_line(verb, output)])
     }
 }
 
-fn change_line(verb: &str, output: &Output) -> String {
+fn change_line(verb: &str, output: &OutputResponse) -> String {
     format!("{verb} the output {}", output.subscriber)
 }
 
-fn path(output: &Output, rest: &str) -> String {
-    format!("{CONSUMERS_PATH}/{}{rest}", encode_path_segment(&output.id))
+fn path(output: &OutputResponse, rest: &str) -> String {
+    format!("{OUTPUTS_PATH}/{}{rest}", encode_path_segment(&output.id))
 }
 
 fn topic_path(name: &str, non_persistent: bool) -> String {

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tempfile::TempDir;
-use tidegate_admin::api::outputs::CONSUMERS_PATH;
-use tidegate_admin::api::outputs::bodies::Output;
+use tidegate_admin::api::outputs::OUTPUTS_PATH;
+use tidegate_admin::api::outputs::bodies::OutputResponse;
 use tidegate_admin::api::plugins::input_explain::InputExplanationRequest;
 use tidegate_admin::api::plugins::plugin_json::PluginSummary;
 use tidegate_admin::api::plugins::samples;
@@ -175,7 +175,7 @@ impl ExplainTarget {
         let mut subscriptions: Vec<_> =
             client.get_all_pages(&path, "subscriptions").await?.iter().map(with_heading).collect();
         if self.topic.is_none() {
-            let outputs: Vec<Output> = decode_all(&client.get_all_pages(CONSUMERS_PATH, "consumers").await?)?;
+            let outputs: Vec<OutputResponse> = decode_all(&client.get_all_pages(OUTPUTS_PATH, "consumers").await?)?;
             for output in outputs.into_iter().filter(|output| output.owns_queue) {
                 subscriptions.push((output.id, Some(format!("output {}:", output.subscriber))));
             }

@@ -51,7 +51,7 @@ use tidegate_engine::consumer::GroupLimits;
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::held_retries::HeldRetrier;
 use tidegate_engine::object_ids::ObjectIds;
-use tidegate_engine::output::PushManager;
+use tidegate_engine::output::OutputManager;
 use tidegate_engine::pipeline::{Pipeline, PipelineLimits};
 use tidegate_engine::plugin_registry::{PluginRegistry, RegistryLimits};
 use tidegate_engine::plugin_state::StateLimits;
@@ -208,7 +208,7 @@ pub(super) async fn start_components(
     tokio::spawn(supervised("tenant removal", tenant_cleanup.run(stopping.clone())));
     let binaries = Arc::new(BlobStore::new(readers.clone(), writer.clone()));
     tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
-    let push_manager = PushManager::new(
+    let outputs = OutputManager::new(
         &config,
         readers.clone(),
         inventory.clone(),
@@ -260,7 +260,7 @@ pub(super) async fn start_components(
         writer,
         bodies,
         epochs: ConnectionEpochs::new(),
-        push_manager,
+        outputs,
         stopping,
         tasks,
         body_budget,
@@ -295,7 +295,7 @@ pub(super) async fn start_components(
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
     let sites = Sites::load(&core, base_url).await?;
-    core.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
+    core.outputs.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
     let home_assistant = HomeAssistantOutputs::load(&core).await?;
     let input_context = InputContext {
         app: core.clone(),
@@ -311,9 +311,9 @@ pub(super) async fn start_components(
     let commands = Commands::load(&core, inputs.clone(), base_url).await?;
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
     tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
-    core.push_manager.set_link_factory(SiteLinks::new(&sites, &inputs, &commands));
+    core.outputs.set_link_factory(SiteLinks::new(&sites, &inputs, &commands));
     // An uplink can bring commands.
-    core.push_manager.resume(&core.store).await?;
+    core.outputs.resume(&core.store).await?;
     home_assistant.start(HomeAssistantContext {
         app: core.clone(),
         inputs: inputs.clone(),

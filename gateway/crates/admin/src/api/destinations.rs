@@ -56,7 +56,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 pub(crate) fn allowed(app: &SharedState) -> &AllowedDestinations {
-    app.push_manager.connector().destinations()
+    app.outputs.connector().destinations()
 }
 
 /// Activates the stored destinations. Call this before outputs, inputs and bridges start.

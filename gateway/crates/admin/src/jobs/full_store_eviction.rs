@@ -200,7 +200,7 @@ impl Eviction {
         });
         self.app.topics.disk_bytes()
             + self.app.broker.queued_disk_bytes()
-            + self.app.push_manager.dead_letter_disk_bytes()
+            + self.app.outputs.dead_letter_disk_bytes()
             + inputs.sum::<u64>()
     }
 }

@@ -1,4 +1,4 @@
-//! The health of external destinations: the endpoints and brokers of push consumers and NGSI-LD subscriptions.
+//! The health of external destinations: the endpoints and brokers of outputs and NGSI-LD subscriptions.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
-use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::Output;
 use tidegate_engine::output::dead_letters::DeadLetterTotals;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
 use tidegate_ngsi::subscriptions::{CONSUMER, NgsiSubscription};
@@ -17,7 +17,7 @@ use crate::AdminState;
 
 /// A snapshot of the delivery state of external destinations.
 pub(crate) struct EndpointHealth {
-    /// The push consumers, oldest first.
+    /// The outputs, oldest first.
     pub(crate) outputs: Vec<OutputHealth>,
     /// NGSI-LD subscriptions, by topic.
     pub(crate) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
@@ -25,7 +25,7 @@ pub(crate) struct EndpointHealth {
     pub(crate) failing: Vec<FailingEndpoint>,
 }
 
-/// The state of a push consumer, apart from failed deliveries.
+/// The state of an output, apart from failed deliveries.
 pub(crate) struct OutputHealth {
     pub(crate) id: u64,
     pub(crate) topic: Arc<TopicKey>,
@@ -42,18 +42,18 @@ pub(crate) struct OutputHealth {
 }
 
 impl OutputHealth {
-    fn new(push_consumer: &PushConsumer) -> Self {
-        let paused = push_consumer.settings().paused;
+    fn new(output: &Output) -> Self {
+        let paused = output.settings().paused;
         Self {
-            id: push_consumer.id,
-            topic: push_consumer.topic.clone(),
-            consumer: push_consumer.consumer.clone(),
+            id: output.id,
+            topic: output.topic.clone(),
+            consumer: output.consumer.clone(),
             paused,
-            dead_letters: push_consumer.dead_letters.totals(),
-            skipped: push_consumer.skipped(),
-            operations_error: push_consumer.operations_error().filter(|_| !paused),
-            feedback_loop: push_consumer.feedback_loop(),
-            needs_dead_letters: !paused && push_consumer.status.failures().needs_dead_letters,
+            dead_letters: output.dead_letters.totals(),
+            skipped: output.skipped(),
+            operations_error: output.operations_error().filter(|_| !paused),
+            feedback_loop: output.feedback_loop(),
+            needs_dead_letters: !paused && output.status.failures().needs_dead_letters,
         }
     }
 }
@@ -70,15 +70,15 @@ impl EndpointHealth {
     /// Collects the state of each tenant that appears in `topics`.
     pub(crate) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
-        let mut push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
-        push_consumers.sort_by_key(|push_consumer| push_consumer.id);
+        let mut outputs: Vec<_> = tenants.iter().flat_map(|tenant| app.outputs.list(tenant)).collect();
+        outputs.sort_by_key(|output| output.id);
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
         let subscriptions: HashMap<_, _> =
             subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
-        let failing = push_consumers.iter().filter_map(|push_consumer| failing_push_consumer(push_consumer));
+        let failing = outputs.iter().filter_map(|output| failing_output(output));
         let failing = failing
             .chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, &app.clock)));
-        let outputs = push_consumers.iter().map(|push_consumer| OutputHealth::new(push_consumer)).collect();
+        let outputs = outputs.iter().map(|output| OutputHealth::new(output)).collect();
         Self { failing: failing.collect(), outputs, subscriptions }
     }
 
@@ -93,17 +93,17 @@ impl EndpointHealth {
     }
 }
 
-fn failing_push_consumer(push_consumer: &PushConsumer) -> Option<FailingEndpoint> {
+fn failing_output(output: &Output) -> Option<FailingEndpoint> {
     // A paused output makes no attempts, so its last error may be outdated.
-    let settings = Some(push_consumer.settings()).filter(|settings| !settings.paused)?;
-    let failures = push_consumer.status.failures();
+    let settings = Some(output.settings()).filter(|settings| !settings.paused)?;
+    let failures = output.status.failures();
     let address = redact_uri(settings.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
     let description = format!(
         "{address} since {}: {}",
         timestamps::format_ms(failures.since_ms?),
         failures.last_error.unwrap_or_default()
     );
-    Some(FailingEndpoint { topic: push_consumer.topic.clone(), consumer: push_consumer.consumer.clone(), description })
+    Some(FailingEndpoint { topic: output.topic.clone(), consumer: output.consumer.clone(), description })
 }
 
 /// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
@@ -123,7 +123,7 @@ fn failing_subscription(subscription: &NgsiSubscription, clock: &Clock) -> Optio
     let last_failure = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
     let description = format!(
         "{}, last failed at {last_failure}; search the log for {} to see the cause",
-        settings.spec.endpoint.push_endpoint(),
+        settings.spec.endpoint.remote_endpoint(),
         subscription.topic.name
     );
     is_failing.then(|| FailingEndpoint { topic: subscription.topic.clone(), consumer: CONSUMER.into(), description })

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
-use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::subscription_extension::PluginRef;
 
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
@@ -42,8 +42,8 @@ impl PlannedQueue {
         path: &SitePath,
         mut fields: Fields,
         queue: &TopicKey,
-        target: Option<&PushTarget>,
-        current: Option<&PushConsumer>,
+        target: Option<&OutputTarget>,
+        current: Option<&Output>,
     ) -> Result<Option<Self>, ApiError> {
         let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields);
         let spec = planner.errors.parse(path, fields, |fields| {
@@ -74,7 +74,7 @@ impl PlannedQueue {
         planner: &mut Planner<'_>,
         path: &SitePath,
         queue: &TopicKey,
-        current: Option<&PushConsumer>,
+        current: Option<&Output>,
         change: &mut SiteChange,
     ) -> Result<(), ApiError> {
         self.spec.check_access(planner.app, &planner.caller.principal, current)?;
@@ -100,11 +100,7 @@ impl PlannedQueue {
 }
 
 /// The fields of an output's own queue. Empty if it has none.
-pub(super) fn active_fields(
-    app: &AdminState,
-    output: &PushConsumer,
-    render_plugin: impl Fn(&PluginRef) -> Value,
-) -> Fields {
+pub(super) fn active_fields(app: &AdminState, output: &Output, render_plugin: impl Fn(&PluginRef) -> Value) -> Fields {
     let Some(spec) = OutputQueueSpec::of(app, output) else { return Fields::new() };
     let mut fields = render(spec.clone());
     add_plugin_lists(&mut fields, [&spec.filters, &spec.transforms], render_plugin);
@@ -112,7 +108,7 @@ pub(super) fn active_fields(
 }
 
 /// Omits the limits that equal their defaults.
-pub(super) fn export(app: &AdminState, output: &PushConsumer, labels: &PluginLabels) -> Fields {
+pub(super) fn export(app: &AdminState, output: &Output, labels: &PluginLabels) -> Fields {
     let tenant = &output.topic.tenant;
     let defaults = render_with_limits(app, tenant, OutputQueueSpec::default(), site_defaults(app, tenant, true));
     let mut fields = active_fields(app, output, |named| labels.render(named));

@@ -8,8 +8,8 @@ use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey};
-use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteItem};
@@ -38,12 +38,8 @@ pub(super) async fn plan(
     topic_items: &[SiteItem],
 ) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
-    let existing: BTreeMap<_, _> = app
-        .push_manager
-        .list(tenant)
-        .into_iter()
-        .map(|push| ((push.consumer.clone(), push.topic.clone()), push))
-        .collect();
+    let existing: BTreeMap<_, _> =
+        app.outputs.list(tenant).into_iter().map(|push| ((push.consumer.clone(), push.topic.clone()), push)).collect();
     let repeated: BTreeSet<_> =
         items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
@@ -57,7 +53,7 @@ pub(super) async fn plan(
         // An update keeps the braces in the URI of an earlier release's consumer literal.
         let target = planner.errors.parse(&path, fields, |fields| match &current {
             Some(push) => push.settings().target.parse_update(&to_text(fields), &json_limits(&app.config)),
-            None => PushTarget::parse(&to_text(fields), &json_limits(&app.config)),
+            None => OutputTarget::parse(&to_text(fields), &json_limits(&app.config)),
         });
         let Some(topic) = topic else { continue };
         let owns_queue = topic.owning_output().is_some();
@@ -73,7 +69,7 @@ pub(super) async fn plan(
                     .await?;
         } else if target.as_ref().is_some_and(|target| target.home_assistant().is_some()) {
             planner.errors.add(&path.join("subscription"), NOT_FOR_HOME_ASSISTANT);
-        } else if target.as_ref().is_some_and(PushTarget::is_site_link) {
+        } else if target.as_ref().is_some_and(OutputTarget::is_site_link) {
             planner.errors.add(&path.join("subscription"), NOT_FOR_SITE_LINK);
         } else if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
             let kind = if topic.non_persistent { "non-persistent" } else { "persistent" };
@@ -143,7 +139,7 @@ fn take_topic(planner: &mut Planner<'_>, path: &SitePath, output: &str, fields: 
 fn check_target(
     planner: &mut Planner<'_>,
     path: &SitePath,
-    target: &PushTarget,
+    target: &OutputTarget,
     streams: &SiteStreams,
 ) -> Result<(), ApiError> {
     // The stream may not exist yet.
@@ -151,7 +147,7 @@ fn check_target(
         return streams.check_use(planner, &path.join("uri"), stream);
     }
     check_access(planner.app, planner.caller, target)?;
-    if let Err(mut error) = planner.app.push_manager.check_target(planner.tenant, target) {
+    if let Err(mut error) = planner.app.outputs.check_target(planner.tenant, target) {
         error.field = error.field.strip_prefix("push").unwrap_or(&error.field).to_owned();
         planner.add_connection_error(path, error);
     }
@@ -228,7 +224,7 @@ fn fields_with_defaults(app: &AdminState, complete: &Fields) -> Vec<String> {
     let (mut remaining, mut omitted) = (complete.clone(), Vec::new());
     for (name, value) in complete {
         remaining.remove(name);
-        let parsed = PushTarget::parse(&to_text(&remaining), &json_limits(&app.config));
+        let parsed = OutputTarget::parse(&to_text(&remaining), &json_limits(&app.config));
         if parsed.is_ok_and(|target| canonical(&target, false) == *complete) {
             omitted.push(name.clone());
         } else {
@@ -238,14 +234,14 @@ fn fields_with_defaults(app: &AdminState, complete: &Fields) -> Vec<String> {
     omitted
 }
 
-fn sorted(app: &AdminState, tenant: &Tenant) -> Vec<Arc<PushConsumer>> {
-    let mut outputs = app.push_manager.list(tenant);
+fn sorted(app: &AdminState, tenant: &Tenant) -> Vec<Arc<Output>> {
+    let mut outputs = app.outputs.list(tenant);
     outputs.sort_by(|a, b| (&a.consumer, &a.topic).cmp(&(&b.consumer, &b.topic)));
     outputs
 }
 
 /// All fields of a target with its secrets, and `paused` if it is set.
-fn canonical(target: &PushTarget, paused: bool) -> Fields {
+fn canonical(target: &OutputTarget, paused: bool) -> Fields {
     let mut fields: Fields = serde_json::from_str(&target.to_stored_json()).expect("invariant: a target is an object");
     if paused {
         fields.insert("paused".to_owned(), true.into());

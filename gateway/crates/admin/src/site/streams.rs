@@ -75,7 +75,7 @@ pub(super) fn prune(planner: &mut Planner<'_>, described: &SiteStreams) {
     for input in app.inputs.list(None).iter().filter(|input| !planner.changing_ids.contains(&input.queue.id)) {
         used.extend(input.active().spec.source.stream_name().map(str::to_owned));
     }
-    for push in app.push_manager.list(tenant).iter().filter(|push| !planner.changing_ids.contains(&push.id)) {
+    for push in app.outputs.list(tenant).iter().filter(|push| !planner.changing_ids.contains(&push.id)) {
         used.extend(push.settings().target.stream_name().map(str::to_owned));
     }
     let has_other_tenants = app.auth.has_several_tenants();

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use super::settings::{
     BacklogConfig, ConsoleConfig, ConsumerConfig, DshConfig, Durability, FullStorePolicy, HttpConfig, LimitsConfig,
-    ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig,
-    PushConfig, RetentionConfig, StoreConfig,
+    ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, OutgoingConfig, PluginEngine,
+    PluginsConfig, RetentionConfig, StoreConfig,
 };
 use super::{CommandsConfig, InfluxConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism};
 
@@ -116,7 +116,7 @@ impl Default for CommandsConfig {
     }
 }
 
-impl Default for PushConfig {
+impl Default for OutgoingConfig {
     fn default() -> Self {
         Self {
             allowed_networks: None,

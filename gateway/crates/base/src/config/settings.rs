@@ -36,7 +36,7 @@ pub struct Config {
     pub commands: CommandsConfig,
     /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to bridges,
     /// and to inputs that read [another broker](inputs.md#other-brokers).
-    pub push: PushConfig,
+    pub push: OutgoingConfig,
     /// A *component* is a plugin's WebAssembly file, and an *instance* is a running copy of a plugin with its settings.
     /// A *call* passes a batch of messages to an instance. A call that exceeds a limit is a
     /// [plugin failure](plugins.md#when-a-plugin-fails) for the message being processed.
@@ -368,7 +368,7 @@ pub struct ConsumerConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub struct PushConfig {
+pub struct OutgoingConfig {
     /// Networks in which endpoints are allowed, even over plain HTTP or plain MQTT, such as
     /// `10.1.0.0/16,fd00::/8,127.0.0.1`. All other endpoints must be on the public internet, or be
     /// [allowed by an operator](outputs.md#allowed-addresses).

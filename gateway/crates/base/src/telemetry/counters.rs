@@ -33,7 +33,7 @@ const LOGIN_REFUSAL_REASONS: [&str; 6] = ["credentials", "missing", "busy", "tok
 const REQUEST_REFUSAL_REASONS: [&str; 9] =
     ["quota", "frame", "fan_out", "ancestors", "full", "unwritable", "locked", "failed", "stopping"];
 const COMMIT_FAILURE_REASONS: [&str; 4] = ["full", "unwritable", "locked", "failed"];
-const PUSH_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeout", "unreachable", "forbidden"];
+const OUTPUT_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeout", "unreachable", "forbidden"];
 const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTION_LIMITS: [&str; 4] = ["connections", "packet_memory", "buffer_memory", "stalled_packet"];
@@ -161,7 +161,7 @@ pub(super) fn register() {
     register_at_zero(connections_limited, &CONNECTION_LIMITS);
     register_at_zero(requests_refused, &REQUEST_REFUSAL_REASONS);
     register_at_zero(commits_failed, &COMMIT_FAILURE_REASONS);
-    register_at_zero(push_requests, &PUSH_OUTCOMES);
+    register_at_zero(push_requests, &OUTPUT_OUTCOMES);
     register_at_zero(responses_lost, &LOST_RESPONSE_REASONS);
     register_at_zero(invalid_records, &INVALID_RECORD_REASONS);
     register_at_zero(rule_faults, &RULE_FAULT_REASONS);
@@ -215,7 +215,7 @@ pub fn commits_failed(reason: &'static str) -> Counter {
     counter!("tidegate_commit_failures_total", "reason" => reason)
 }
 
-/// Requests to endpoints of push consumers.
+/// Requests to endpoints of outputs.
 pub fn push_requests(outcome: &'static str) -> Counter {
     counter!("tidegate_push_requests_total", "outcome" => outcome)
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_client::mqtt::{RemoteFilter, RetainForwardRule};
 use tidegate_server::mqtt::message::{MAX_SESSION_PACKET_ID, MessageDelivery};
 
@@ -71,7 +71,7 @@ impl<'a> CatchUp<'a> {
         }
     }
 
-    pub(super) fn start(&mut self, earlier_filters: &[String], link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn start(&mut self, earlier_filters: &[String], link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         for filter in earlier_filters {
             self.last_packet_id += 1;
             link.client.encoder.unsubscribe(self.last_packet_id, vec![filter.clone()])?;
@@ -80,7 +80,7 @@ impl<'a> CatchUp<'a> {
     }
 
     /// Ends the subscriptions, so that the session collects nothing while the bridge uses another broker.
-    pub(super) fn unsubscribe(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn unsubscribe(&mut self, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         self.step = CatchUpStep::Done;
         link.echoes.is_unsubscribed = true;
         for route in &link.routes.incoming {
@@ -91,7 +91,7 @@ impl<'a> CatchUp<'a> {
     }
 
     /// Sends a packet for each filter, because some brokers accept only a few in one.
-    fn subscribe(&mut self, is_two_way: bool, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    fn subscribe(&mut self, is_two_way: bool, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         let routes = link.routes;
         for (index, route) in routes.incoming.iter().enumerate() {
             if routes.is_two_way(route) != is_two_way {
@@ -111,7 +111,7 @@ impl<'a> CatchUp<'a> {
     }
 
     /// Takes the next step, if the current one is complete.
-    pub(super) fn advance(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn advance(&mut self, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         if self.step == CatchUpStep::Backlog && self.has_sent_all(link.local) {
             let qos_0_after = self.missing.qos_0_after.replace(self.connected_change);
             link.local.resend_retained(qos_0_after, self.connected_change);
@@ -133,12 +133,12 @@ impl<'a> CatchUp<'a> {
     pub(super) fn record_answer(
         &mut self,
         packet_id: u16,
-        result: Result<(), PushFailure>,
+        result: Result<(), ClientFailure>,
         link: &BridgeLink<'_>,
     ) -> bool {
         let Some(index) = self.unanswered.remove(&packet_id) else { return false };
         let route = &link.routes.incoming[index];
-        if let Err(PushFailure { reason, .. }) = result {
+        if let Err(ClientFailure { reason, .. }) = result {
             self.refusal = Some(format!("{reason}; allow {:?} there, and save the bridge again", route.from.filter));
         }
         link.routes.is_two_way(route)

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_client::mqtt::{AckKind, BacklogDetector, RemotePacket};
 use tidegate_server::mqtt::codec::Reason;
 use tidegate_server::mqtt::session::{SendQuota, Session as _, SessionEvent};
@@ -63,7 +63,7 @@ impl BridgeConnection<'_> {
         &mut self,
         leave: &CancellationToken,
         stop: &CancellationToken,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         self.forward(leave, None).await?;
         if !stop.is_cancelled() {
             // If both addresses lead to one broker, the new login has closed this connection, and the session keeps
@@ -74,7 +74,7 @@ impl BridgeConnection<'_> {
         self.drain().await
     }
 
-    async fn forward(&mut self, stop: &CancellationToken, until: Option<Instant>) -> Result<(), PushFailure> {
+    async fn forward(&mut self, stop: &CancellationToken, until: Option<Instant>) -> Result<(), ClientFailure> {
         while !stop.is_cancelled() && until.is_none_or(|until| Instant::now() < until) {
             self.handle_packets()?;
             let backlog_check_at = self.backlog.update(&mut self.link.client, self.incoming.in_flight());
@@ -102,7 +102,7 @@ impl BridgeConnection<'_> {
         Ok(())
     }
 
-    async fn drain(&mut self) -> Result<(), PushFailure> {
+    async fn drain(&mut self) -> Result<(), ClientFailure> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         self.handle_packets()?;
         while (self.incoming.has_pending() || self.outgoing.has_in_flight()) && Instant::now() < deadline {
@@ -112,7 +112,7 @@ impl BridgeConnection<'_> {
         Ok(())
     }
 
-    fn forward_incoming(&mut self) -> Result<(), PushFailure> {
+    fn forward_incoming(&mut self) -> Result<(), ClientFailure> {
         let was_blocked = self.incoming.refusal().is_some();
         self.incoming.forward(&mut self.link);
         match self.incoming.refusal().cloned() {
@@ -126,7 +126,7 @@ impl BridgeConnection<'_> {
     }
 
     /// Continues to catch up, or fails at the end of a pause.
-    fn advance(&mut self) -> Result<(), PushFailure> {
+    fn advance(&mut self) -> Result<(), ClientFailure> {
         let Some(pause) = self.pause.as_ref().filter(|_| !self.link.local.is_store_rejecting()) else {
             return self.catch_up.advance(&mut self.link);
         };
@@ -137,13 +137,17 @@ impl BridgeConnection<'_> {
         Err(self.fail_locally(cause))
     }
 
-    fn fail_locally(&mut self, reason: Reason) -> PushFailure {
+    fn fail_locally(&mut self, reason: Reason) -> ClientFailure {
         self.local_error = Some(reason.clone());
         local_failure(reason)
     }
 
     /// Waits for the socket or the session, and handles the session's events.
-    async fn exchange(&mut self, deliveries: usize, interruption: impl Future<Output = ()>) -> Result<(), PushFailure> {
+    async fn exchange(
+        &mut self,
+        deliveries: usize,
+        interruption: impl Future<Output = ()>,
+    ) -> Result<(), ClientFailure> {
         // A long backlog keeps the session ready without ever waiting.
         tokio::task::consume_budget().await;
         let BridgeLink { client, session, echoes, .. } = &mut self.link;
@@ -162,7 +166,7 @@ impl BridgeConnection<'_> {
         events.into_iter().try_for_each(|event| self.handle_event(event))
     }
 
-    fn handle_event(&mut self, event: SessionEvent) -> Result<(), PushFailure> {
+    fn handle_event(&mut self, event: SessionEvent) -> Result<(), ClientFailure> {
         let link = &mut self.link;
         match event {
             SessionEvent::Delivery(delivery) => {
@@ -179,7 +183,7 @@ impl BridgeConnection<'_> {
         Ok(())
     }
 
-    fn handle_packets(&mut self) -> Result<(), PushFailure> {
+    fn handle_packets(&mut self) -> Result<(), ClientFailure> {
         let link = &mut self.link;
         while let Some(packet) = link.client.decoder.next_packet()? {
             let max_delay_ms = self.backlog.record(&packet);

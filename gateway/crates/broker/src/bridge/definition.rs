@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::spec;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
 use tidegate_client::mqtt::login_options::LoginFields;
 use tidegate_client::target_secrets;
@@ -236,7 +236,7 @@ impl BridgeDefinition {
 }
 
 /// Resolves no names, because different brokers can share an address, and the network may be down.
-fn is_same_broker(one: &PushEndpoint, other: &PushEndpoint) -> bool {
+fn is_same_broker(one: &RemoteEndpoint, other: &RemoteEndpoint) -> bool {
     one.port == other.port && canonical_host(&one.host) == canonical_host(&other.host)
 }
 

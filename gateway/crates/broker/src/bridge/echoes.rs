@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_client::mqtt::{MqttClient, RemoteFilter, RemoteMessage, RetainForwardRule, random_client_id};
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ pub(super) struct EchoFilter {
 
 impl EchoFilter {
     /// Call this after each login.
-    pub(super) fn start(&mut self, may_echo: bool, client: &mut MqttClient) -> Result<(), PushFailure> {
+    pub(super) fn start(&mut self, may_echo: bool, client: &mut MqttClient) -> Result<(), ClientFailure> {
         self.apparent_echoes = 0;
         if !may_echo {
             *self = Self::default();
@@ -86,7 +86,7 @@ impl EchoFilter {
     }
 
     /// Takes the probe's SUBACK.
-    pub(super) fn send_probe(&mut self, is_granted: bool, client: &mut MqttClient) -> Result<(), PushFailure> {
+    pub(super) fn send_probe(&mut self, is_granted: bool, client: &mut MqttClient) -> Result<(), ClientFailure> {
         if !is_granted {
             self.unanswered_probes = 0;
             self.give_up();
@@ -105,7 +105,7 @@ impl EchoFilter {
     }
 
     /// Takes the probe's PUBACK. The token can come back before or after it.
-    pub(super) fn finish_probe(&mut self, client: &mut MqttClient) -> Result<(), PushFailure> {
+    pub(super) fn finish_probe(&mut self, client: &mut MqttClient) -> Result<(), ClientFailure> {
         // Mosquitto repeats acknowledgements when a session is resumed.
         if !self.has_probe_in_flight() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! What the two directions of a connected bridge share.
 
 use parking_lot::Mutex;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::MqttClient;
 use tidegate_server::mqtt::codec::Reason;
 
@@ -35,7 +35,7 @@ impl BridgeLink<'_> {
     }
 
     /// Tells the other broker whether the bridge is connected, if it has a notification topic there.
-    pub(super) fn notify(&mut self, is_connected: bool) -> Result<(), PushFailure> {
+    pub(super) fn notify(&mut self, is_connected: bool) -> Result<(), ClientFailure> {
         if let Some(notification) = self.notification {
             self.has_notification_in_flight = notification.send(is_connected, &mut self.client)?;
         }
@@ -44,6 +44,6 @@ impl BridgeLink<'_> {
 }
 
 /// Describes an error of the gateway's own broker.
-pub(super) fn local_failure(reason: Reason) -> PushFailure {
-    PushFailure::new(PushFailureKind::Unavailable, reason.text)
+pub(super) fn local_failure(reason: Reason) -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unavailable, reason.text)
 }

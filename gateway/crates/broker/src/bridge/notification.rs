@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidegate_base::json::InvalidInput;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_client::mqtt::login_options::WillOptions;
 use tidegate_client::mqtt::{MqttClient, RemoteMessage};
 
@@ -49,7 +49,7 @@ impl Notification {
     }
 
     /// Queues the message for the other broker, unless it is local. Returns whether an acknowledgement will follow.
-    pub(super) fn send(&self, is_connected: bool, client: &mut MqttClient) -> Result<bool, PushFailure> {
+    pub(super) fn send(&self, is_connected: bool, client: &mut MqttClient) -> Result<bool, ClientFailure> {
         if self.is_local_only {
             return Ok(false);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidegate_client::failure::{PushFailure, transfer_allowance};
+use tidegate_client::failure::{ClientFailure, transfer_allowance};
 use tidegate_client::mqtt::{AckKind, BrokerRefusal, RefusalAdvice, RemoteAck, RemoteMessage};
 use tidegate_server::mqtt::codec::{AckType, PacketAck};
 use tidegate_server::mqtt::message::MessageDelivery;
@@ -98,11 +98,11 @@ impl<'a> OutgoingMessages<'a> {
     }
 
     /// Fails if an acknowledgement is overdue, and retries messages that were denied or held back.
-    pub(super) fn run_timers(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn run_timers(&mut self, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         self.retry_denied(link)?;
         let is_due = self.progress_deadline().is_some_and(|deadline| deadline <= Instant::now());
         if self.has_in_flight() {
-            return if is_due { Err(PushFailure::timed_out(ACK_TIMEOUT)) } else { Ok(()) };
+            return if is_due { Err(ClientFailure::timed_out(ACK_TIMEOUT)) } else { Ok(()) };
         }
         let next = self.held_back.iter().position(|held| is_due || !self.suspects.is_held_back(held.packet_id));
         match next.and_then(|index| self.held_back.remove(index)) {
@@ -111,7 +111,7 @@ impl<'a> OutgoingMessages<'a> {
         }
     }
 
-    fn retry_denied(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    fn retry_denied(&mut self, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         if !self.has_in_flight() {
             self.denials.start_round_if_due(Instant::now(), || link.local.has_backlog());
         }
@@ -124,7 +124,11 @@ impl<'a> OutgoingMessages<'a> {
         Ok(())
     }
 
-    pub(super) fn deliver(&mut self, delivery: MessageDelivery, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn deliver(
+        &mut self,
+        delivery: MessageDelivery,
+        link: &mut BridgeLink<'_>,
+    ) -> Result<(), ClientFailure> {
         let MessageDelivery { packet_id, is_duplicate, .. } = delivery;
         if delivery.options.qos > 0 && !is_duplicate {
             // The session has repeated all that it still has. Other suspects were withdrawn.
@@ -152,7 +156,7 @@ impl<'a> OutgoingMessages<'a> {
         delivery: MessageDelivery,
         is_last_try: bool,
         link: &mut BridgeLink<'_>,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let MessageDelivery { message, options, packet_id, .. } = &delivery;
         match publish(&delivery, link) {
             Err(reason) => link.status.lock().record_drop(&message.topic, &reason),
@@ -167,7 +171,7 @@ impl<'a> OutgoingMessages<'a> {
         self.finish(*packet_id, options.qos, link)
     }
 
-    pub(super) fn release(&mut self, packet_id: u16, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    pub(super) fn release(&mut self, packet_id: u16, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         // The handshake began before an edit, at a broker with QoS 2.
         if link.client.encoder.limits.max_qos < 2 {
             return self.finish(packet_id, 2, link);
@@ -192,7 +196,7 @@ impl<'a> OutgoingMessages<'a> {
         RemoteAck { kind, packet_id }: RemoteAck,
         result: Result<(), BrokerRefusal>,
         link: &mut BridgeLink<'_>,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let sent = match (self.in_flight.get(&packet_id), kind) {
             (Some(Some(sent)), AckKind::Acknowledged | AckKind::Received) => sent,
             (Some(None), AckKind::Completed) => return self.finish(packet_id, 2, link),
@@ -222,7 +226,7 @@ impl<'a> OutgoingMessages<'a> {
         pass_ack(PacketAck { kind: AckType::PubRec, packet_id, is_error: false }, link)
     }
 
-    fn handle_denial(&mut self, packet_id: u16, reason: &str, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    fn handle_denial(&mut self, packet_id: u16, reason: &str, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         let Some(Some(SentMessage { delivery, is_last_try })) = self.in_flight.remove(&packet_id) else {
             return Ok(());
         };
@@ -242,7 +246,7 @@ impl<'a> OutgoingMessages<'a> {
     }
 
     /// Ends a handshake in the session, whichever step it has reached.
-    fn finish(&mut self, packet_id: u16, qos: u8, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    fn finish(&mut self, packet_id: u16, qos: u8, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
         if qos == 0 {
             return Ok(());
         }
@@ -254,7 +258,7 @@ impl<'a> OutgoingMessages<'a> {
     }
 
     /// Suspects the messages that the failure has interrupted.
-    pub(super) fn record_failure(&mut self, failure: &PushFailure, link: &mut BridgeLink<'_>) {
+    pub(super) fn record_failure(&mut self, failure: &ClientFailure, link: &mut BridgeLink<'_>) {
         let interrupted: Vec<u16> =
             self.in_flight.iter().filter(|(_, sent)| sent.is_some()).map(|(id, _)| *id).collect();
         if let Some(packet_id) = self.suspects.record_failure(&interrupted)
@@ -298,6 +302,6 @@ fn publish(delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<u8, 
     Ok(qos)
 }
 
-fn pass_ack(ack: PacketAck, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+fn pass_ack(ack: PacketAck, link: &mut BridgeLink<'_>) -> Result<(), ClientFailure> {
     link.session.acknowledge_packets(&[ack]).map(drop).map_err(local_failure)
 }

@@ -84,7 +84,7 @@ impl Bridges {
     /// Starts the stored bridges. Call it once the inputs have subscribed, and before anything is published.
     pub async fn load(shared: &SharedState, broker: &Arc<Broker>) -> Result<Arc<Self>, StoreError> {
         let services = Arc::new(BridgeServices {
-            connector: shared.push_manager.connector().clone(),
+            connector: shared.outputs.connector().clone(),
             clock: shared.clock.clone(),
             settings: shared.config.push.clone(),
             max_payload_bytes: shared.config.mqtt.payload_bytes,

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::clock::Clock;
-use tidegate_base::config::PushConfig;
-use tidegate_client::connector::PushConnector;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_base::config::OutgoingConfig;
+use tidegate_client::connector::ClientConnector;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::{BacklogDetector, BrokerRefusal, ClientOptions, MqttClient, Reconnection};
 use tidegate_server::mqtt::codec::Reason;
 use tidegate_server::mqtt::session::Session as _;
@@ -39,9 +39,9 @@ const TEMPORARY_SESSION_SECONDS: u32 = 24 * 3600;
 
 /// What the gateway provides to all bridges.
 pub(super) struct BridgeServices {
-    pub(super) connector: PushConnector,
+    pub(super) connector: ClientConnector,
     pub(super) clock: Clock,
-    pub(super) settings: PushConfig,
+    pub(super) settings: OutgoingConfig,
     pub(super) max_payload_bytes: usize,
 }
 
@@ -163,12 +163,12 @@ impl BridgeTask {
     }
 
     /// Tries each address once.
-    async fn connect_to_any(&self, history: &ConnectionHistory) -> Result<RemoteConnection, PushFailure> {
+    async fn connect_to_any(&self, history: &ConnectionHistory) -> Result<RemoteConnection, ClientFailure> {
         // The broker may have had no memory for the filters before.
         self.local.configure(&self.definition).map_err(local_failure)?;
         let BridgeDefinition { logins, is_round_robin, .. } = &*self.definition;
         let first = history.last_address.filter(|_| *is_round_robin).unwrap_or(PRIMARY);
-        let mut failures = Vec::<PushFailure>::new();
+        let mut failures = Vec::<ClientFailure>::new();
         for address in (first..logins.len()).chain(0..first) {
             match self.connect(address, history.addresses[address].dialect).await {
                 Ok(remote) => {
@@ -182,12 +182,12 @@ impl BridgeTask {
         let reason = reasons.join("; ");
         // The address that may recover soonest decides the backoff.
         failures.sort_by_key(|failure| failure.kind.is_permanent());
-        Err(PushFailure { reason, ..failures.swap_remove(0) })
+        Err(ClientFailure { reason, ..failures.swap_remove(0) })
     }
 
-    async fn connect(&self, address: usize, known_dialect: Option<Dialect>) -> Result<RemoteConnection, PushFailure> {
+    async fn connect(&self, address: usize, known_dialect: Option<Dialect>) -> Result<RemoteConnection, ClientFailure> {
         let logins = &self.definition.logins;
-        let with_address = |mut failure: PushFailure| {
+        let with_address = |mut failure: ClientFailure| {
             if logins.len() > 1 {
                 failure.reason = format!("{}: {}", logins[address].endpoint, failure.reason);
             }
@@ -198,7 +198,7 @@ impl BridgeTask {
         let (client, has_session) = logged_in.map_err(|refusal| with_address(refusal.with_advice()))?;
         if let Err(reason) = self.check_for_loops(dialect, started_ms) {
             client.close().await;
-            return Err(with_address(PushFailure::new(PushFailureKind::Refused, reason)));
+            return Err(with_address(ClientFailure::new(ClientFailureKind::Refused, reason)));
         }
         Ok(RemoteConnection { client, has_session, address, dialect, primary_error: None })
     }
@@ -249,7 +249,7 @@ impl BridgeTask {
         remote: RemoteConnection,
         pause: Option<IncomingPause>,
         history: &mut ConnectionHistory,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         // Any later, the bridge would count as connected, and inputs would take the message for a replay.
         self.notify_locally(true);
         if remote.primary_error.is_none() {
@@ -303,7 +303,7 @@ impl BridgeTask {
         pause: Option<IncomingPause>,
         history: &mut ConnectionHistory,
         leave: &CancellationToken,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         // Pauses begin without a backoff, so one must not follow another.
         let may_pause_next = pause.is_none();
         let opened_at = Instant::now();

@@ -1,4 +1,4 @@
-//! The HTTP client of push consumers, and of inputs that poll.
+//! The HTTP client of outputs, and of inputs that poll.
 //!
 //! Consumers with the same endpoint share a limited number of connections.
 
@@ -34,9 +34,9 @@ use url::Url;
 
 use self::status::response_failure;
 use super::connection_options::ConnectionOptions;
-use super::connector::PushConnector;
-use super::endpoint::PushEndpoint;
-use super::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
+use super::connector::ClientConnector;
+use super::endpoint::RemoteEndpoint;
+use super::failure::{ClientFailure, ClientFailureKind, Suspicion, transfer_allowance};
 use super::secret_filter::SecretFilter;
 
 const MAX_RESPONSE_HEADER_BYTES: usize = 64 << 10;
@@ -55,15 +55,15 @@ const USER_AGENT_VALUE: &str = concat!("Tidegate/", env!("CARGO_PKG_VERSION"));
 type ConnectionPool = legacy::Client<PoolConnector, Full<Bytes>>;
 
 /// Creates clients for HTTP endpoints, and fetches documents.
-pub struct HttpPushClient {
+pub struct OutgoingHttpClient {
     /// For consumers without connection options.
     shared_pool: ConnectionPool,
-    connector: PushConnector,
+    connector: ClientConnector,
     clock: Clock,
     timeout: Duration,
     max_connections: usize,
     /// Limits the concurrent requests to each endpoint that is in use.
-    permits: Mutex<HashMap<PushEndpoint, Weak<Semaphore>>>,
+    permits: Mutex<HashMap<RemoteEndpoint, Weak<Semaphore>>>,
 }
 
 /// What one consumer adds to its requests.
@@ -94,8 +94,8 @@ pub struct EndpointClient(Arc<EndpointState>);
 
 struct EndpointState {
     pool: ConnectionPool,
-    connector: PushConnector,
-    endpoint: PushEndpoint,
+    connector: ClientConnector,
+    endpoint: RemoteEndpoint,
     headers: HeaderMap,
     secrets: SecretFilter,
     permits: Arc<Semaphore>,
@@ -104,9 +104,9 @@ struct EndpointState {
     clock: Clock,
 }
 
-impl HttpPushClient {
+impl OutgoingHttpClient {
     /// Creates a client from the `push` settings.
-    pub fn new(settings: &config::PushConfig, connector: PushConnector, clock: Clock) -> Self {
+    pub fn new(settings: &config::OutgoingConfig, connector: ClientConnector, clock: Clock) -> Self {
         Self {
             shared_pool: create_pool(&connector, settings.connections_per_endpoint),
             connector,
@@ -118,7 +118,7 @@ impl HttpPushClient {
     }
 
     /// Creates a client that shares its limit on concurrent requests with all others for `endpoint`.
-    pub fn client_for(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
+    pub fn client_for(&self, endpoint: RemoteEndpoint, options: RequestOptions) -> EndpointClient {
         let RequestOptions { headers, connection, secrets, timeout } = options;
         // A connection that was opened with one consumer's certificate or proxy must not serve another consumer.
         let (pool, connector) = if connection == ConnectionOptions::default() {
@@ -140,7 +140,7 @@ impl HttpPushClient {
         }))
     }
 
-    fn permits_for(&self, endpoint: &PushEndpoint) -> Arc<Semaphore> {
+    fn permits_for(&self, endpoint: &RemoteEndpoint) -> Arc<Semaphore> {
         let mut by_endpoint = self.permits.lock();
         by_endpoint.get(endpoint).and_then(Weak::upgrade).unwrap_or_else(|| {
             by_endpoint.retain(|_, permits| permits.strong_count() > 0);
@@ -162,7 +162,7 @@ impl HttpPushClient {
                 if !matches!(uri.scheme_str(), Some("http" | "https")) {
                     return Err("must begin with https:// or http://".to_owned());
                 }
-                let endpoint = PushEndpoint::from_uri(&uri);
+                let endpoint = RemoteEndpoint::from_uri(&uri);
                 connector.check(&endpoint).map_err(|invalid| invalid.reason)?;
                 let request = Request::get(uri.clone()).header(ACCEPT, accept).header(USER_AGENT, USER_AGENT_VALUE);
                 let request = request.body(Full::default()).expect("invariant: the URI is already parsed");
@@ -176,7 +176,7 @@ impl HttpPushClient {
                         Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|error| error.to_string())?;
                     Ok::<_, String>((parts, body.to_bytes()))
                 });
-                let (parts, body) = response.await.map_err(|_| PushFailure::timed_out(*time_limit).reason)??;
+                let (parts, body) = response.await.map_err(|_| ClientFailure::timed_out(*time_limit).reason)??;
                 if parts.status.is_success() {
                     return Ok(body);
                 }
@@ -195,29 +195,29 @@ impl EndpointClient {
     ///
     /// # Errors
     /// Fails if there is no complete response in time.
-    pub async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+    pub async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, ClientFailure> {
         let time_limit = self.0.timeout;
         let (response, _permit) = self.send(request).await?;
         let (parts, body) = response.into_parts();
         match timeout(time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
             Ok(Ok(body)) => Ok(Response::from_parts(parts, body.to_bytes())),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(PushFailure::new(
-                PushFailureKind::Unavailable,
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ClientFailure::new(
+                ClientFailureKind::Unavailable,
                 format!("the response has more than {MAX_RESPONSE_BYTES} bytes; check the URI"),
             )),
             Ok(Err(error)) => Err(self.connection_failure(&*error).with_suspicion(Suspicion::Strong)),
-            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(ClientFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
         }
     }
 
     /// Like [`EndpointClient::request`], for a caller that needs only the status. The body may be incomplete.
-    pub async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+    pub async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, ClientFailure> {
         let (response, _permit) = self.send(request).await?;
         Ok(drain_response(response).await)
     }
 
     /// Describes a response whose status is not 2xx. The failure is message-specific for 400, 409, 413 and 422.
-    pub fn failure(&self, response: &Response<Bytes>) -> PushFailure {
+    pub fn failure(&self, response: &Response<Bytes>) -> ClientFailure {
         response_failure(response, &self.0.secrets, self.0.clock.now_ms())
     }
 
@@ -225,7 +225,7 @@ impl EndpointClient {
     pub fn send(
         &self,
         request: Request<Bytes>,
-    ) -> BoxFuture<'_, Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure>> {
+    ) -> BoxFuture<'_, Result<(Response<Incoming>, SemaphorePermit<'_>), ClientFailure>> {
         Box::pin(async move {
             let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
             let hold = request.extensions().get().map(|LongPoll(hold)| *hold);
@@ -242,12 +242,12 @@ impl EndpointClient {
                 Ok(Ok(response)) => Ok((response, permit)),
                 Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
                 Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
-                Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
+                Err(_) => Err(ClientFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
             }
         })
     }
 
-    fn connection_failure(&self, error: &(dyn Error + 'static)) -> PushFailure {
+    fn connection_failure(&self, error: &(dyn Error + 'static)) -> ClientFailure {
         self.0.secrets.redact_failure(self.0.connector.to_failure(error, &self.0.endpoint))
     }
 }
@@ -267,7 +267,7 @@ pub async fn drain_response(response: Response<Incoming>) -> Response<Bytes> {
     Response::from_parts(parts, received.freeze())
 }
 
-fn create_pool(connector: &PushConnector, max_idle_connections: usize) -> ConnectionPool {
+fn create_pool(connector: &ClientConnector, max_idle_connections: usize) -> ConnectionPool {
     legacy::Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
@@ -289,7 +289,7 @@ fn resolve_redirect(base: &Uri, location: &str) -> Option<Uri> {
 
 /// Opens connections for hyper's pool.
 #[derive(Clone)]
-struct PoolConnector(PushConnector);
+struct PoolConnector(ClientConnector);
 
 impl Service<Uri> for PoolConnector {
     type Response = TokioIo<Box<dyn OutgoingStream>>;
@@ -302,6 +302,6 @@ impl Service<Uri> for PoolConnector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let connector = self.0.clone();
-        Box::pin(async move { connector.connect(&PushEndpoint::from_uri(&uri)).await.map(TokioIo::new) })
+        Box::pin(async move { connector.connect(&RemoteEndpoint::from_uri(&uri)).await.map(TokioIo::new) })
     }
 }

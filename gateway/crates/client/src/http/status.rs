@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
 
-use crate::failure::{PushFailure, PushFailureKind, Suspicion};
+use crate::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use crate::secret_filter::SecretFilter;
 
 /// Upper bound on the delay that an endpoint can request with `Retry-After`.
@@ -15,13 +15,13 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 const MAX_EXCERPT_CHARS: usize = 300;
 
 /// Describes the response, with the start of its body but without any of `secrets`.
-pub(crate) fn response_failure(response: &Response<Bytes>, secrets: &SecretFilter, now_ms: i64) -> PushFailure {
+pub(crate) fn response_failure(response: &Response<Bytes>, secrets: &SecretFilter, now_ms: i64) -> ClientFailure {
     let status = response.status();
     let excerpt = excerpt(response.body(), secrets);
     let separator = if excerpt.is_empty() { "" } else { ": " };
     let retry_after = response.headers().get(RETRY_AFTER);
     let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, now_ms));
-    PushFailure {
+    ClientFailure {
         kind: classify_status(status),
         reason: format!("the endpoint answered {status}{separator}{excerpt}{}", advice(status)),
         retry_after,
@@ -63,12 +63,12 @@ fn advice(status: StatusCode) -> &'static str {
 }
 
 /// 408, 425, 429 and 5xx are temporary. Other 3xx and 4xx statuses mean that the request or the address is wrong.
-fn classify_status(status: StatusCode) -> PushFailureKind {
+fn classify_status(status: StatusCode) -> ClientFailureKind {
     let temporary = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
     if status.is_server_error() || temporary.contains(&status) {
-        PushFailureKind::Unavailable
+        ClientFailureKind::Unavailable
     } else {
-        PushFailureKind::Refused
+        ClientFailureKind::Refused
     }
 }
 
@@ -94,12 +94,12 @@ mod tests {
         for status in [408, 425, 429, 500, 502, 503, 507] {
             assert_eq!(
                 classify_status(StatusCode::from_u16(status).unwrap()),
-                PushFailureKind::Unavailable,
+                ClientFailureKind::Unavailable,
                 "{status}"
             );
         }
         for status in [300, 301, 307, 400, 401, 404, 410, 422] {
-            assert_eq!(classify_status(StatusCode::from_u16(status).unwrap()), PushFailureKind::Refused, "{status}");
+            assert_eq!(classify_status(StatusCode::from_u16(status).unwrap()), ClientFailureKind::Refused, "{status}");
         }
     }
 

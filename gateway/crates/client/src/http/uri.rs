@@ -5,7 +5,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use rustls::pki_types::ServerName;
 use tidegate_base::json::InvalidInput;
 
-use crate::endpoint::PushEndpoint;
+use crate::endpoint::RemoteEndpoint;
 use crate::field_checks::{MAX_URI_BYTES, check_bytes};
 
 /// All but the unreserved characters of RFC 3986.
@@ -29,7 +29,7 @@ pub fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
     if text.contains('#') {
         return reject("must not have a fragment");
     }
-    if ServerName::try_from(PushEndpoint::from_uri(&uri).host).is_err() {
+    if ServerName::try_from(RemoteEndpoint::from_uri(&uri).host).is_err() {
         return reject("must name a host that can be connected to");
     }
     let port = authority.as_str().rsplit_once(']').map_or(authority.as_str(), |(_, port)| port).rsplit_once(':');

@@ -12,8 +12,8 @@ use tidegate_base::json::InvalidInput;
 use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
 pub use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
-use crate::connector::PushConnector;
-use crate::endpoint::PushEndpoint;
+use crate::connector::ClientConnector;
+use crate::endpoint::RemoteEndpoint;
 use crate::field_checks::check_bytes;
 
 /// The default interval at which the client pings the broker.
@@ -47,7 +47,7 @@ impl BrokerProtocolVersion {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct BrokerLogin {
     /// The broker.
-    pub endpoint: PushEndpoint,
+    pub endpoint: RemoteEndpoint,
     /// The protocol level to send in CONNECT.
     pub version: BrokerProtocolVersion,
     pub(crate) user: Option<String>,
@@ -60,7 +60,7 @@ pub struct BrokerLogin {
 impl BrokerLogin {
     /// Creates a login with the default options.
     pub fn new(
-        endpoint: PushEndpoint,
+        endpoint: RemoteEndpoint,
         version: BrokerProtocolVersion,
         user: Option<String>,
         password: Option<String>,
@@ -83,7 +83,7 @@ impl BrokerLogin {
     }
 
     /// Adds the login's TLS options and proxy to the gateway's connector.
-    pub fn connector(&self, shared: &PushConnector) -> PushConnector {
+    pub fn connector(&self, shared: &ClientConnector) -> ClientConnector {
         shared.with_options(&self.options.connection)
     }
 
@@ -138,7 +138,7 @@ fn has_port(uri: &str) -> bool {
     after_host.split_once(':').is_some_and(|(_, port)| !port.is_empty())
 }
 
-/// The destination of an MQTT push consumer.
+/// The destination of an MQTT output.
 #[derive(Clone)]
 pub struct MqttAddress {
     /// The original URI.
@@ -249,7 +249,7 @@ impl fmt::Debug for MqttAddress {
 }
 
 /// Parses `mqtt[s]://host[:port]`. `advice` says where a login or a topic belongs.
-pub fn parse_broker_url(url: &str, advice: &str) -> Result<PushEndpoint, String> {
+pub fn parse_broker_url(url: &str, advice: &str) -> Result<RemoteEndpoint, String> {
     let (scheme, rest) = split_scheme(url).ok_or("must begin with mqtt:// or mqtts://")?;
     let host_port = rest.strip_suffix('/').unwrap_or(rest);
     if host_port.contains(['@', '/', '?', '#']) {
@@ -259,7 +259,7 @@ pub fn parse_broker_url(url: &str, advice: &str) -> Result<PushEndpoint, String>
 }
 
 /// Parses `host[:port]`. The default port depends on `scheme`.
-fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<PushEndpoint, &'static str> {
+fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<RemoteEndpoint, &'static str> {
     let (host, port) = match host_port.strip_prefix('[').and_then(|host_port| host_port.split_once(']')) {
         Some((host, "")) => (host, ""),
         Some((host, port)) => (host, port.strip_prefix(':').unwrap_or("x")),
@@ -276,10 +276,10 @@ fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<PushEndpoint,
             _ => return Err("must have a port from 1 to 65535, or none"),
         },
     };
-    Ok(PushEndpoint { scheme, host: host.to_owned(), port })
+    Ok(RemoteEndpoint { scheme, host: host.to_owned(), port })
 }
 
-pub(crate) fn default_websocket_port(endpoint: &PushEndpoint) -> u16 {
+pub(crate) fn default_websocket_port(endpoint: &RemoteEndpoint) -> u16 {
     if endpoint.is_secure() { 443 } else { 80 }
 }
 

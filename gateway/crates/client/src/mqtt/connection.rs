@@ -18,9 +18,9 @@ use super::encoder::{DISCONNECT, PINGREQ, RemotePacketEncoder};
 use super::packets::{BrokerLimits, ClientOptions, RemotePacket};
 use super::refusals::{BrokerRefusal, RefusalAdvice, invalid_packet};
 use super::socket;
-use crate::connector::PushConnector;
-use crate::endpoint::PushEndpoint;
-use crate::failure::{PushFailure, PushFailureKind, transfer_allowance};
+use crate::connector::ClientConnector;
+use crate::endpoint::RemoteEndpoint;
+use crate::failure::{ClientFailure, ClientFailureKind, transfer_allowance};
 
 const READ_BYTES: usize = 8 << 10;
 /// Reading stops at about this size, which bounds a commit.
@@ -45,14 +45,14 @@ pub struct MqttClient {
     /// The longest queue since the broker's last bytes. A ping may have to wait behind it.
     max_queued_bytes: usize,
     timeout: Duration,
-    connector: PushConnector,
-    endpoint: PushEndpoint,
+    connector: ClientConnector,
+    endpoint: RemoteEndpoint,
 }
 
 impl MqttClient {
     /// Connects and logs in. Also returns whether the broker has resumed a session.
     pub async fn connect(
-        connector: &PushConnector,
+        connector: &ClientConnector,
         login: &BrokerLogin,
         options: &ClientOptions,
     ) -> Result<(Self, bool), BrokerRefusal> {
@@ -60,7 +60,8 @@ impl MqttClient {
             let mut client = Self::open(connector, login, options).await?;
             client.log_in().await.map(|has_session| (client, has_session))
         };
-        let connected = timeout(options.timeout, connect).await.map_err(|_| PushFailure::timed_out(options.timeout))?;
+        let connected =
+            timeout(options.timeout, connect).await.map_err(|_| ClientFailure::timed_out(options.timeout))?;
         connected.map_err(|mut refusal| {
             if refusal.advice == Some(RefusalAdvice::Credentials) && login.has_sas_key() {
                 refusal.advice = Some(RefusalAdvice::SasKey);
@@ -71,7 +72,7 @@ impl MqttClient {
 
     /// Opens the socket. Nothing is sent before [`MqttClient::log_in`]. The caller limits the time of both.
     pub async fn open(
-        connector: &PushConnector,
+        connector: &ClientConnector,
         login: &BrokerLogin,
         options: &ClientOptions,
     ) -> Result<Self, BrokerRefusal> {
@@ -135,7 +136,7 @@ impl MqttClient {
 
     /// Writes, reads and pings, until bytes have arrived or the queued packets are written. Without `may_read`, further
     /// messages stay at the broker, and the connection stays alive. Cancel safe.
-    pub async fn exchange(&mut self, may_read: bool) -> Result<(), PushFailure> {
+    pub async fn exchange(&mut self, may_read: bool) -> Result<(), ClientFailure> {
         loop {
             self.ping_if_due();
             if !may_read {
@@ -149,7 +150,7 @@ impl MqttClient {
             let polled = timeout_at(wake_at, poll_fn(|context| self.poll_socket(context, may_read))).await;
             // Checked after reading, because the answer may have arrived while the caller was busy.
             if is_overdue && self.pinged_at.is_some() {
-                return Err(PushFailure::timed_out(limit));
+                return Err(ClientFailure::timed_out(limit));
             }
             if let Ok(result) = polled {
                 return result.map_err(|refusal| refusal.failure);
@@ -243,12 +244,12 @@ impl MqttClient {
 }
 
 /// Describes a connection that broke or could not be opened. The advice applies only during the login.
-fn describe(connector: &PushConnector, error: &io::Error, endpoint: &PushEndpoint) -> BrokerRefusal {
+fn describe(connector: &ClientConnector, error: &io::Error, endpoint: &RemoteEndpoint) -> BrokerRefusal {
     let failure = if Misconfiguration::detect(error) == Some(Misconfiguration::NoTls) {
-        PushFailure::new(PushFailureKind::Unreachable, "the port does not speak TLS; is it a plain MQTT port?")
+        ClientFailure::new(ClientFailureKind::Unreachable, "the port does not speak TLS; is it a plain MQTT port?")
     } else if error.kind() == ErrorKind::UnexpectedEof {
         // rustls describes this as a missing close_notify, which says little to an operator.
-        PushFailure::new(PushFailureKind::Unreachable, "the broker closed the connection")
+        ClientFailure::new(ClientFailureKind::Unreachable, "the broker closed the connection")
     } else {
         connector.to_failure(error, endpoint)
     };

@@ -9,7 +9,7 @@ use super::packets::{
     AckKind, BrokerLimits, MAX_IN_FLIGHT, MAX_OVERHEAD_BYTES, RemoteAck, RemoteMessage, RemotePacket,
 };
 use super::refusals::{disconnect_refusal, invalid_packet, login_refusal, message_refusal, refusal_failure};
-use crate::failure::PushFailure;
+use crate::failure::ClientFailure;
 
 const PUBLISH_TYPE: u8 = 3;
 const PINGRESP: u8 = 0xd0;
@@ -36,7 +36,7 @@ impl RemotePacketDecoder {
     /// Returns `None` if more bytes are needed.
     ///
     /// A PUBLISH that is too large or malformed is no error, because the broker would repeat it after each reconnect.
-    pub fn next_packet(&mut self) -> Result<Option<RemotePacket>, PushFailure> {
+    pub fn next_packet(&mut self) -> Result<Option<RemotePacket>, ClientFailure> {
         let skipped = self.skip_bytes.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skip_bytes -= skipped;
@@ -92,7 +92,7 @@ impl RemotePacketDecoder {
 }
 
 /// The sizes of the fixed header and of the whole packet, once the fixed header is complete.
-fn packet_size(bytes: &[u8]) -> Result<Option<(usize, usize)>, PushFailure> {
+fn packet_size(bytes: &[u8]) -> Result<Option<(usize, usize)>, ClientFailure> {
     let mut length = 0;
     for index in 0..4 {
         let Some(byte) = bytes.get(1 + index) else { return Ok(None) };

@@ -7,7 +7,7 @@ use rumqttc_v4 as v3;
 
 use super::broker_uri::{BrokerLogin, BrokerProtocolVersion, MAX_STRING_BYTES};
 use super::packets::{BrokerLimits, ClientOptions, MAX_IN_FLIGHT, RemoteAck, RemoteFilter, RemoteMessage};
-use crate::failure::{PushFailure, PushFailureKind};
+use crate::failure::{ClientFailure, ClientFailureKind};
 
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
@@ -35,7 +35,7 @@ impl RemotePacketEncoder {
         login: &BrokerLogin,
         password: Option<String>,
         options: &ClientOptions,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         match self.version {
             BrokerProtocolVersion::V3 => self.connect_v3(login, password, options),
             BrokerProtocolVersion::V5 => self.connect_v5(login, password, options),
@@ -47,7 +47,7 @@ impl RemotePacketEncoder {
         login: &BrokerLogin,
         password: Option<String>,
         options: &ClientOptions,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let auth = match (login.user.clone(), password.map(Into::into)) {
             (Some(username), Some(password)) => v3::ConnectAuth::UsernamePassword { username, password },
             (Some(username), None) => v3::ConnectAuth::Username { username },
@@ -75,7 +75,7 @@ impl RemotePacketEncoder {
         login: &BrokerLogin,
         password: Option<String>,
         options: &ClientOptions,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let auth = match (login.user.clone(), password.map(Into::into)) {
             (Some(username), Some(password)) => v5::ConnectAuth::UsernamePassword { username, password },
             (Some(username), None) => v5::ConnectAuth::Username { username },
@@ -101,7 +101,7 @@ impl RemotePacketEncoder {
     }
 
     /// Queues a SUBSCRIBE for one filter, with the QoS capped at the broker's maximum.
-    pub fn subscribe(&mut self, pkid: u16, request: RemoteFilter<'_>) -> Result<(), PushFailure> {
+    pub fn subscribe(&mut self, pkid: u16, request: RemoteFilter<'_>) -> Result<(), ClientFailure> {
         let qos = to_qos(request.qos.min(self.limits.max_qos));
         if self.version == BrokerProtocolVersion::V3 {
             return self.append(|bytes| v3::Subscribe { pkid, ..v3::Subscribe::new(request.filter, qos) }.write(bytes));
@@ -117,7 +117,7 @@ impl RemotePacketEncoder {
     }
 
     /// Queues one UNSUBSCRIBE for all `filters`.
-    pub fn unsubscribe(&mut self, pkid: u16, filters: Vec<String>) -> Result<(), PushFailure> {
+    pub fn unsubscribe(&mut self, pkid: u16, filters: Vec<String>) -> Result<(), ClientFailure> {
         if self.version == BrokerProtocolVersion::V3 {
             return self.append(|bytes| v3::Unsubscribe { pkid, topics: filters }.write(bytes));
         }
@@ -125,12 +125,12 @@ impl RemotePacketEncoder {
     }
 
     /// Fails if the message cannot be encoded or is too large for the broker, which would close the connection.
-    pub fn publish(&mut self, message: RemoteMessage) -> Result<(), PushFailure> {
+    pub fn publish(&mut self, message: RemoteMessage) -> Result<(), ClientFailure> {
         let RemoteMessage { topic, payload, qos, retain, packet_id, is_duplicate, properties } = message;
         if !(1..=MAX_STRING_BYTES).contains(&topic.len()) {
             let reason =
                 format!("the topic must have 1 to {MAX_STRING_BYTES} bytes once its placeholders are replaced");
-            return Err(PushFailure::message_refused(reason));
+            return Err(ClientFailure::message_refused(reason));
         }
         let (pkid, dup) = if qos == 0 { (0, false) } else { (packet_id, is_duplicate) };
         let qos = to_qos(qos);
@@ -158,7 +158,7 @@ impl RemotePacketEncoder {
     fn append<E: ToString>(
         &mut self,
         write: impl FnOnce(&mut BytesMut) -> Result<usize, E>,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let start = self.buffer.len();
         let limit = self.limits.max_packet_bytes;
         let reason = match write(&mut self.buffer) {
@@ -167,7 +167,7 @@ impl RemotePacketEncoder {
             Err(error) => error.to_string(),
         };
         self.buffer.truncate(start);
-        Err(PushFailure::new(PushFailureKind::Refused, reason))
+        Err(ClientFailure::new(ClientFailureKind::Refused, reason))
     }
 }
 

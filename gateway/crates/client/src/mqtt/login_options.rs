@@ -12,7 +12,7 @@ use tidegate_base::json::InvalidInput;
 use super::sas_token::SasSigner;
 use super::strings::{MAX_STRING_BYTES, is_disallowed};
 use crate::connection_options::{ConnectionFields, ConnectionOptions};
-use crate::endpoint::PushEndpoint;
+use crate::endpoint::RemoteEndpoint;
 use crate::field_checks::{check_bytes, default_qos};
 
 const DEFAULT_SAS_TOKEN_SECONDS: u64 = 3600;
@@ -80,7 +80,7 @@ pub struct WillOptions {
 }
 
 impl LoginFields {
-    pub(crate) fn to_options(&self, endpoint: &PushEndpoint) -> Result<LoginOptions, InvalidInput> {
+    pub(crate) fn to_options(&self, endpoint: &RemoteEndpoint) -> Result<LoginOptions, InvalidInput> {
         if let Some(client_id) = &self.client_id {
             check_mqtt_string("clientId", client_id)?;
         }

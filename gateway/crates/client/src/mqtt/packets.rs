@@ -7,7 +7,7 @@ use rumqttc::{PublishProperties, RetainForwardRule};
 use tidegate_base::random::random;
 
 use super::refusals::BrokerRefusal;
-use crate::failure::PushFailure;
+use crate::failure::ClientFailure;
 
 /// Limit on the unacknowledged messages in each direction.
 pub(super) const MAX_IN_FLIGHT: u16 = 1000;
@@ -134,7 +134,7 @@ pub enum RemotePacket {
     /// A DISCONNECT, or a CONNACK that refuses the login.
     Closed(BrokerRefusal),
     /// A SUBACK with its packet id.
-    Subscribed(u16, Result<(), PushFailure>),
+    Subscribed(u16, Result<(), ClientFailure>),
     /// A PUBLISH.
     Message(RemoteMessage),
     /// A message without its payload, and why that cannot be used. It must still be acknowledged.

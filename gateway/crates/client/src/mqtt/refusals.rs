@@ -2,7 +2,7 @@
 
 use rumqttc::{ConnectReturnCode, DisconnectReasonCode, PubAckReason};
 
-use crate::failure::{PushFailure, PushFailureKind};
+use crate::failure::{ClientFailure, ClientFailureKind};
 
 /// Mosquitto sends this code in an acknowledgement, where the standard does not allow it.
 const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
@@ -10,20 +10,20 @@ const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
 /// A failure, and its likely cause. It never quotes the broker, which could repeat a secret.
 pub struct BrokerRefusal {
     /// What happened, without the advice.
-    pub failure: PushFailure,
+    pub failure: ClientFailure,
     /// `None` if no setting is a likely cause.
     pub advice: Option<RefusalAdvice>,
 }
 
-impl From<PushFailure> for BrokerRefusal {
-    fn from(failure: PushFailure) -> Self {
+impl From<ClientFailure> for BrokerRefusal {
+    fn from(failure: ClientFailure) -> Self {
         Self { failure, advice: None }
     }
 }
 
 impl BrokerRefusal {
     /// Appends the advice, which names the fields of an output, to the failure's reason.
-    pub fn with_advice(mut self) -> PushFailure {
+    pub fn with_advice(mut self) -> ClientFailure {
         if let Some(advice) = self.advice {
             self.failure.reason = format!("{}; {}", self.failure.reason, advice.text());
         }
@@ -90,14 +90,14 @@ impl RefusalAdvice {
     }
 }
 
-pub(super) fn invalid_packet() -> PushFailure {
-    PushFailure::new(PushFailureKind::Unreachable, "the broker sent an invalid MQTT packet")
+pub(super) fn invalid_packet() -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unreachable, "the broker sent an invalid MQTT packet")
 }
 
 /// Describes a refusal by the broker, with its reason code.
-pub(super) fn refusal_failure(subject: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> PushFailure {
-    let kind = if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
-    PushFailure::new(kind, format!("the broker refused the {subject}: {reason:?}"))
+pub(super) fn refusal_failure(subject: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> ClientFailure {
+    let kind = if is_permanent { ClientFailureKind::Refused } else { ClientFailureKind::Unavailable };
+    ClientFailure::new(kind, format!("the broker refused the {subject}: {reason:?}"))
 }
 
 /// Describes the error code of an acknowledgement.
@@ -121,8 +121,8 @@ pub(super) fn message_refusal(code: u8) -> BrokerRefusal {
 
 /// Describes a DISCONNECT from the broker.
 pub(super) fn disconnect_refusal(reason: DisconnectReasonCode) -> BrokerRefusal {
+    use ClientFailureKind::{Unavailable, Unreachable};
     use DisconnectReasonCode as Code;
-    use PushFailureKind::{Unavailable, Unreachable};
     // `Unavailable` marks the reasons that have nothing to do with the messages in flight.
     let (kind, advice) = match reason {
         Code::NotAuthorized => (Unreachable, Some(RefusalAdvice::Permissions)),
@@ -141,7 +141,7 @@ pub(super) fn disconnect_refusal(reason: DisconnectReasonCode) -> BrokerRefusal 
         | Code::MaximumConnectTime => (Unavailable, None),
         _ => (Unreachable, None),
     };
-    let failure = PushFailure::new(kind, format!("the broker closed the connection: {reason:?}"))
+    let failure = ClientFailure::new(kind, format!("the broker closed the connection: {reason:?}"))
         .with_message_specific(matches!(reason, Code::PacketTooLarge | Code::PayloadFormatInvalid));
     BrokerRefusal { failure, advice }
 }

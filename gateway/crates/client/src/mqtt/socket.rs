@@ -13,15 +13,15 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::broker_uri::{BrokerLogin, default_websocket_port};
 use super::packets::MAX_OVERHEAD_BYTES;
-use crate::connector::PushConnector;
-use crate::endpoint::PushEndpoint;
+use crate::connector::ClientConnector;
+use crate::endpoint::RemoteEndpoint;
 
 /// A broker may put several packets into one WebSocket message.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 4 << 10;
 
 pub(super) fn open<'a>(
-    connector: &'a PushConnector,
+    connector: &'a ClientConnector,
     login: &'a BrokerLogin,
     max_payload_bytes: usize,
 ) -> BoxFuture<'a, io::Result<Box<dyn OutgoingStream>>> {
@@ -42,8 +42,8 @@ pub(super) fn open<'a>(
 }
 
 /// Leaves out a default port, because some servers compare the `Host` header with their bare name.
-fn websocket_url(endpoint: &PushEndpoint, path: &str) -> String {
-    let PushEndpoint { host, port, .. } = endpoint;
+fn websocket_url(endpoint: &RemoteEndpoint, path: &str) -> String {
+    let RemoteEndpoint { host, port, .. } = endpoint;
     let scheme = if endpoint.is_secure() { "wss" } else { "ws" };
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     let port = if *port == default_websocket_port(endpoint) { String::new() } else { format!(":{port}") };

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_client::http::{EndpointClient, SplittableRequest};
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -30,7 +30,7 @@ const MAX_ID_BYTES: usize = 64;
 /// Why a step of the uplink failed.
 #[derive(Debug)]
 pub(super) struct UplinkError {
-    pub(super) failure: PushFailure,
+    pub(super) failure: ClientFailure,
     /// The status, if the cloud responded with an error.
     pub(super) status: Option<StatusCode>,
     /// The item that the cloud blames for the failure of a bulk request.
@@ -42,12 +42,12 @@ pub(super) type UplinkResult<T> = Result<T, UplinkError>;
 impl UplinkError {
     /// A failure that does not depend on the message, and may pass.
     pub(super) fn unavailable(reason: impl Into<String>) -> Self {
-        PushFailure::new(PushFailureKind::Unavailable, reason).into()
+        ClientFailure::new(ClientFailureKind::Unavailable, reason).into()
     }
 
     /// The message can never be forwarded.
     pub(super) fn invalid_message(reason: impl Into<String>) -> Self {
-        PushFailure::message_refused(reason).into()
+        ClientFailure::message_refused(reason).into()
     }
 
     /// Marks the failure of a request that all messages depend on, so that it makes no dead letters.
@@ -81,8 +81,8 @@ impl UplinkError {
     }
 }
 
-impl From<PushFailure> for UplinkError {
-    fn from(failure: PushFailure) -> Self {
+impl From<ClientFailure> for UplinkError {
+    fn from(failure: ClientFailure) -> Self {
         Self { failure, status: None, failed_index: None }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::process::fault_points;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_core::api::Api;
 use tidegate_engine::output::transport::{BatchTransport, OutgoingMessage};
 
@@ -35,7 +35,7 @@ impl BatchTransport for Forwarder {
         select_batch(waiting)
     }
 
-    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>> {
+    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), ClientFailure>> {
         Box::pin(async move { self.send_batch(&batch).await.map_err(|error| error.failure) })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::time::timestamps::format_duration;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tokio::time::Instant;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
@@ -19,14 +19,14 @@ const MAX_DELAY: Duration = Duration::from_secs(12 * 3600);
 pub(super) struct LoginGuard(Mutex<Option<RefusedLogin>>);
 
 struct RefusedLogin {
-    failure: PushFailure,
+    failure: ClientFailure,
     backoff: ExponentialBackoff,
     retry_at: Instant,
 }
 
 impl LoginGuard {
     /// Repeats the last refusal, unless a request may be sent.
-    pub(super) fn check(&self, now: Instant) -> Result<(), PushFailure> {
+    pub(super) fn check(&self, now: Instant) -> Result<(), ClientFailure> {
         match &*self.0.lock() {
             Some(refused) if now < refused.retry_at => Err(refused.failure.clone()),
             _ => Ok(()),
@@ -34,7 +34,7 @@ impl LoginGuard {
     }
 
     /// Records a 401, and returns the failure to report.
-    pub(super) fn record_refusal(&self, mut failure: PushFailure, now: Instant) -> PushFailure {
+    pub(super) fn record_refusal(&self, mut failure: ClientFailure, now: Instant) -> ClientFailure {
         let mut refused = self.0.lock();
         let mut backoff =
             refused.as_ref().map_or(ExponentialBackoff::new(INITIAL_DELAY, MAX_DELAY), |earlier| earlier.backoff);
@@ -61,7 +61,7 @@ impl LoginGuard {
 
 #[cfg(test)]
 mod tests {
-    use tidegate_client::failure::PushFailureKind;
+    use tidegate_client::failure::ClientFailureKind;
 
     use super::*;
 
@@ -72,7 +72,7 @@ mod tests {
         for minute in 0..6 * 7 * 24 * 60 {
             let now = start + Duration::from_secs(60 * minute);
             if guard.check(now).is_ok() {
-                guard.record_refusal(PushFailure::new(PushFailureKind::Refused, "401"), now);
+                guard.record_refusal(ClientFailure::new(ClientFailureKind::Refused, "401"), now);
                 logins.push(minute);
             }
         }

@@ -121,8 +121,8 @@ pub(super) struct MappingStore {
 }
 
 impl MappingStore {
-    pub(super) fn new(store: SqlitePool, writer: Writer, push_id: u64, scope: i64) -> Self {
-        Self { store, writer, push: push_id.cast_signed(), scope, writes: AtomicU32::new(0) }
+    pub(super) fn new(store: SqlitePool, writer: Writer, output_id: u64, scope: i64) -> Self {
+        Self { store, writer, push: output_id.cast_signed(), scope, writes: AtomicU32::new(0) }
     }
 
     pub(super) async fn get(&self, kind: MappingKind, local: i64) -> UplinkResult<Option<Mapping>> {

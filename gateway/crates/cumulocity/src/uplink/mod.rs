@@ -43,7 +43,7 @@ use self::forwarder::Forwarder;
 use self::mappings::MappingStore;
 use self::operations::OperationRelay;
 
-/// Creates the transports of push consumers with `"format":"cumulocity"`.
+/// Creates the transports of outputs with `"format":"cumulocity"`.
 pub struct CumulocityUplinks {
     /// Weak, because the application owns the push manager, which owns this factory.
     app: Weak<App>,
@@ -53,7 +53,7 @@ pub struct CumulocityUplinks {
     writer: Writer,
     inventory: Arc<InventoryIndex>,
     clock: Clock,
-    /// By push consumer. They outlive a transport, which is replaced when the consumer is edited.
+    /// By output. They outlive a transport, which is replaced when the consumer is edited.
     operation_locks: Arc<KeyedLocks<u64>>,
 }
 
@@ -74,9 +74,9 @@ impl CumulocityUplinks {
 
 impl TransportFactory<UplinkSpec> for CumulocityUplinks {
     fn create(&self, spec: UplinkSpec) -> Arc<dyn BatchTransport> {
-        let UplinkSpec { push_id, tenant, base_url, options, client } = spec;
+        let UplinkSpec { output_id, tenant, base_url, options, client } = spec;
         let scope = mappings::scope(&base_url, &options.user, &options.gateway_id);
-        let mappings = Arc::new(MappingStore::new(self.store.clone(), self.writer.clone(), push_id, scope));
+        let mappings = Arc::new(MappingStore::new(self.store.clone(), self.writer.clone(), output_id, scope));
         let cloud = CloudClient::new(client, base_url);
         let agent = Arc::new(Agent::new(cloud.clone(), options.gateway_id));
         let devices = Arc::new(DeviceDirectory {
@@ -93,7 +93,7 @@ impl TransportFactory<UplinkSpec> for CumulocityUplinks {
         let operations = OperationRelay {
             app: self.app.clone(),
             caller: Caller::internal(&tenant, &self.base_url),
-            push_id,
+            output_id,
             locks: self.operation_locks.clone(),
             poll_interval: options.operation_poll_interval,
             command_author: options.sets_values.then_some(options.user),

@@ -83,7 +83,7 @@ struct ExternalIdValue {
 pub(super) struct OperationRelay {
     pub(super) app: Weak<App>,
     pub(super) caller: Caller,
-    pub(super) push_id: u64,
+    pub(super) output_id: u64,
     /// An uplink's lock is held from the check that an operation is new until its commit.
     pub(super) locks: Arc<KeyedLocks<u64>>,
     pub(super) poll_interval: Duration,
@@ -123,7 +123,7 @@ impl OperationRelay {
             };
             if previous.is_none() {
                 let reason = without_response_body(&failure.reason);
-                tracing::warn!(id = self.push_id, reason, "an uplink cannot exchange operations");
+                tracing::warn!(id = self.output_id, reason, "an uplink cannot exchange operations");
             }
             tokio::time::sleep(self.poll_interval.max(failure.retry_after.unwrap_or_default())).await;
         }
@@ -229,7 +229,7 @@ impl OperationRelay {
     /// Creates a local operation unless there is one, or else fails the operation in the cloud. Returns whether it has
     /// created one.
     async fn relay(&self, app: &Arc<App>, agent: &CloudId, pending: &CloudOperation, body: &str) -> UplinkResult<bool> {
-        let guard = self.locks.lock(self.push_id).await;
+        let guard = self.locks.lock(self.output_id).await;
         for kind in [MappingKind::Operation, MappingKind::FinishedOperation] {
             let mappings = self.mappings.find(kind, &pending.id).await?;
             if let Some(mut mapping) = mappings.into_iter().find(|known| known.sent.created == pending.creation_time) {
@@ -262,7 +262,7 @@ impl OperationRelay {
         let statements = vec![self.mappings.save_statement(MappingKind::Operation, &mapping)];
         let (task_app, caller) = (app.clone(), self.caller.clone());
         let tenant = &caller.principal.tenant;
-        let output = app.push_manager.get(tenant, self.push_id);
+        let output = app.outputs.get(tenant, self.output_id);
         let actor = Actor::output(tenant, output.as_ref().map_or("uplink", |output| &output.consumer), None);
         // In its own task, so that the lock is held and the device is notified even if this future is dropped.
         let task = app.tasks.spawn(async move {

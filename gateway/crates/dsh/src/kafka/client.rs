@@ -63,8 +63,8 @@ pub struct TopicSettings {
 pub enum ProducerKind {
     /// Retries forever, because only the library's own retries are free of duplicates.
     Spool,
-    /// Gives up after `push.timeout_seconds`, so that the push consumer can report the failure.
-    Push,
+    /// Gives up after `push.timeout_seconds`, so that the output can report the failure.
+    Output,
 }
 
 /// A record to write.

@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{Config, KafkaAcknowledgement};
 use tidegate_base::process::supervisor::supervised;
-use tidegate_engine::output::kinds::kafka::transport::KafkaPushError;
+use tidegate_engine::output::kinds::kafka::transport::KafkaOutputError;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -162,23 +162,23 @@ impl Kafka {
         if let ConnectionState::Failed(reason) = &*self.connection.lock() { Some(reason.clone()) } else { None }
     }
 
-    /// Writes a push consumer's record, bypassing the spool.
+    /// Writes an output's record, bypassing the spool.
     pub(super) fn push(
         &self,
         topic: &str,
         record: OutgoingRecord<'_>,
-    ) -> BoxFuture<'static, Result<(), KafkaPushError>> {
-        let failures = self.client.produce(ProducerKind::Push, topic, &[record]);
+    ) -> BoxFuture<'static, Result<(), KafkaOutputError>> {
+        let failures = self.client.produce(ProducerKind::Output, topic, &[record]);
         failures
             .map(|mut failures| match failures.pop() {
                 None => Ok(()),
                 Some((_, error)) if error.kind == ClientErrorKind::Other => {
-                    Err(KafkaPushError::Unavailable(error.message))
+                    Err(KafkaOutputError::Unavailable(error.message))
                 }
                 Some((_, error)) if error.kind == ClientErrorKind::TooLarge => {
-                    Err(KafkaPushError::TooLarge(error.message))
+                    Err(KafkaOutputError::TooLarge(error.message))
                 }
-                Some((_, error)) => Err(KafkaPushError::Refused(error.message)),
+                Some((_, error)) => Err(KafkaOutputError::Refused(error.message)),
             })
             .boxed()
     }

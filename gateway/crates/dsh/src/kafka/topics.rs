@@ -35,8 +35,8 @@ pub(super) struct KafkaStream {
     pub(super) opened_ms: i64,
     /// Cancelled when the stream is deleted or the gateway stops.
     pub(super) stopped: CancellationToken,
-    /// The origins for which push consumers write.
-    pushed_origins: Mutex<BTreeSet<Arc<str>>>,
+    /// The origins for which outputs write.
+    output_origins: Mutex<BTreeSet<Arc<str>>>,
     push_origin_added: Notify,
     writable_origins: Mutex<BTreeSet<Arc<str>>>,
 }
@@ -79,7 +79,7 @@ impl KafkaStream {
             settings,
             health: StreamHealth::default(),
             stopped: CancellationToken::new(),
-            pushed_origins: Mutex::default(),
+            output_origins: Mutex::default(),
             push_origin_added: Notify::new(),
             writable_origins: Mutex::default(),
         }
@@ -91,7 +91,7 @@ impl KafkaStream {
 
     /// See [`Kafka::prepare_topic`].
     pub(super) fn prepare_topic(&self, origin: &str) -> Result<(), String> {
-        if self.pushed_origins.lock().insert(origin.into()) {
+        if self.output_origins.lock().insert(origin.into()) {
             self.push_origin_added.notify_one();
         }
         if self.writable_origins.lock().contains(origin) {
@@ -134,7 +134,7 @@ impl KafkaStream {
         topics: &mut BTreeMap<Arc<str>, Topic>,
         listed: Option<BTreeMap<Arc<str>, u32>>,
     ) {
-        let mut written = self.pushed_origins.lock().clone();
+        let mut written = self.output_origins.lock().clone();
         written.extend(self.replica.spooled_origins().into_iter().chain([EXTERNAL_ORIGIN.into()]));
         let partitions = (self.settings)().partitions;
         for origin in &written {

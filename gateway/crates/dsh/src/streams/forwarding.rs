@@ -1,4 +1,4 @@
-//! Lets push consumers forward the messages of a topic into a stream.
+//! Lets outputs forward the messages of a topic into a stream.
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};

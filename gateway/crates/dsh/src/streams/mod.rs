@@ -3,7 +3,7 @@
 mod forwarding;
 pub mod handlers;
 mod input_source;
-mod kafka_push;
+mod kafka_output;
 mod publishing;
 mod settings;
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 
 /// A failure that takes this long may be the timeout of a proxy or of the server.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ impl AttemptSize {
     }
 
     /// Records a failure that does not name a message. Returns whether the next attempt searches for the cause.
-    pub(super) fn record_failed_batch(&mut self, messages: usize, elapsed: Duration, failure: &PushFailure) -> bool {
+    pub(super) fn record_failed_batch(&mut self, messages: usize, elapsed: Duration, failure: &ClientFailure) -> bool {
         self.failures = self.failures.saturating_add(1);
         // One failure is more likely to be a hiccup of the endpoint.
         let min_failures = match failure.suspicion {
@@ -77,7 +77,7 @@ impl AttemptSize {
             Suspicion::Strong if self.search_limit.is_some() => 1,
             Suspicion::Strong => 2,
         };
-        if failure.kind == PushFailureKind::Timeout || elapsed >= SLOW_FAILURE {
+        if failure.kind == ClientFailureKind::Timeout || elapsed >= SLOW_FAILURE {
             self.link_limit = Some(LinkLimit { max_messages: messages / 2, timeout: elapsed, full_requests: 0 });
             return false;
         }
@@ -108,7 +108,7 @@ mod tests {
                 size.record_delivered_batch(messages, elapsed);
                 delivered += messages;
             } else {
-                let failure = PushFailure::timed_out(TIMEOUT).with_suspicion(Suspicion::Strong);
+                let failure = ClientFailure::timed_out(TIMEOUT).with_suspicion(Suspicion::Strong);
                 size.record_failed_batch(messages, TIMEOUT, &failure);
                 repeated += messages;
             }
@@ -129,7 +129,7 @@ mod tests {
     fn only_repeated_failures_that_a_message_may_cause_start_a_search() {
         for (suspicion, expected) in [(Suspicion::None, None), (Suspicion::Weak, Some(5)), (Suspicion::Strong, Some(2))]
         {
-            let failure = PushFailure::new(PushFailureKind::Unavailable, "").with_suspicion(suspicion);
+            let failure = ClientFailure::new(ClientFailureKind::Unavailable, "").with_suspicion(suspicion);
             let mut size = AttemptSize::default();
             assert_eq!((1..10).find(|_| size.record_failed_batch(100, Duration::ZERO, &failure)), expected);
             assert_eq!(size.max_messages(), expected.map_or(usize::MAX, |_| 50));

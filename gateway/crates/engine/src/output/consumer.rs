@@ -1,4 +1,4 @@
-//! One push consumer: its settings, which can be replaced while it runs, and its state.
+//! One output: its settings, which can be replaced while it runs, and its state.
 //!
 //! An edit replaces the `DeliveryOptions` and not the task, so the consumer stays attached and keeps its position. A
 //! request in flight gets some time to complete, because aborting it can cause a duplicate.
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_plugin::SourceDirectory;
 use tidegate_store::Statement;
 use tokio::sync::Notify;
@@ -20,21 +20,21 @@ use super::dead_letters::DeadLetters;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, test_frame};
-use super::status::PushStatus;
-use super::target_options::PushTarget;
-use super::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, Transport};
+use super::status::OutputStatus;
+use super::target_options::OutputTarget;
+use super::transport::{DeliveryOptions, OutgoingMessage, OutputNotifier, Transport};
 use crate::backlog::{Demand, TopicKey, message_id};
 
-/// What a user can change about a push consumer.
-pub struct PushSettings {
+/// What a user can change about an output.
+pub struct OutputSettings {
     /// Where the messages are sent.
-    pub target: PushTarget,
+    pub target: OutputTarget,
     /// A paused consumer keeps its position and sends nothing.
     pub paused: bool,
 }
 
 /// A consumer whose messages the gateway pushes to a target.
-pub struct PushConsumer {
+pub struct Output {
     /// The id, from the sequence of object ids.
     pub id: u64,
     /// The topic that it consumes.
@@ -44,7 +44,7 @@ pub struct PushConsumer {
     /// Creation time in ms since the epoch.
     pub created_ms: i64,
     /// The failures since the last successful delivery.
-    pub status: PushStatus,
+    pub status: OutputStatus,
     /// The messages that the endpoint has refused for good.
     pub dead_letters: Arc<DeadLetters>,
     /// Cancelled when the consumer is unsubscribed.
@@ -59,7 +59,7 @@ pub struct PushConsumer {
 }
 
 pub(super) struct ActiveSettings {
-    pub(crate) settings: Arc<PushSettings>,
+    pub(crate) settings: Arc<OutputSettings>,
     /// `None` while the consumer's task is not running, so that the connections of the transport close.
     pub(crate) options: Option<DeliveryOptions>,
 }
@@ -72,10 +72,10 @@ pub(super) struct SkipCounter {
     newest_id: AtomicU64,
 }
 
-impl PushConsumer {
+impl Output {
     /// The current settings.
     #[must_use]
-    pub fn settings(&self) -> Arc<PushSettings> {
+    pub fn settings(&self) -> Arc<OutputSettings> {
         self.active.lock().settings.clone()
     }
 
@@ -122,38 +122,39 @@ impl PushConsumer {
     }
 
     /// Sends a test message, even if the consumer is paused.
-    pub async fn send_test(&self, now_ms: i64) -> Result<(), PushFailure> {
+    pub async fn send_test(&self, now_ms: i64) -> Result<(), ClientFailure> {
         self.send_now(0, &test_frame(&self.topic, now_ms)).await
     }
 
     /// Sends one stored message outside the order of the topic, even if the consumer is paused.
-    pub async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), PushFailure> {
+    pub async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), ClientFailure> {
         let (settings, options) = {
             let active = self.active.lock();
             (active.settings.clone(), active.options.clone())
         };
         let options =
-            options.ok_or_else(|| PushFailure::new(PushFailureKind::Unavailable, "the consumer has stopped"))?;
+            options.ok_or_else(|| ClientFailure::new(ClientFailureKind::Unavailable, "the consumer has stopped"))?;
         let message = self.render_for(&settings, message_id, stored)?;
         let message = message.filter(|message| message.is_test() || options.transport.accepts(message));
-        let message = message.ok_or_else(|| PushFailure::message_refused("the format cannot express this message"))?;
+        let message =
+            message.ok_or_else(|| ClientFailure::message_refused("the format cannot express this message"))?;
         options.wait_for_pacer().await;
         options.transport.send_alone(message).await
     }
 
     fn render_for(
         &self,
-        settings: &PushSettings,
+        settings: &OutputSettings,
         id: u64,
         stored: &Bytes,
-    ) -> Result<Option<OutgoingMessage>, PushFailure> {
+    ) -> Result<Option<OutgoingMessage>, ClientFailure> {
         let Self { topic, consumer, sources, influx_points, .. } = self;
         let (target, loop_guard) = (&settings.target, &self.loop_guard.lock().clone());
         MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard }.render(id, stored)
     }
 }
 
-impl PushNotifier for PushConsumer {
+impl OutputNotifier for Output {
     fn options(&self) -> Option<DeliveryOptions> {
         let active = self.active.lock();
         active.options.clone().filter(|_| !active.settings.paused)
@@ -163,7 +164,11 @@ impl PushNotifier for PushConsumer {
         Box::pin(self.changed.notified())
     }
 
-    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
+    fn render<'a>(
+        &'a self,
+        id: u64,
+        stored: &'a Bytes,
+    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>> {
         Box::pin(ready(self.render_for(&self.settings(), message_id(id), stored)))
     }
 

@@ -1,4 +1,4 @@
-//! The messages that a push consumer's endpoint has refused for good, in the table `dead_letter`.
+//! The messages that an output's endpoint has refused for good, in the table `dead_letter`.
 //!
 //! A dead letter is committed before its message is acknowledged. After a crash between the two, the message is sent
 //! again, and a second refusal replaces the row.
@@ -67,10 +67,10 @@ pub(super) enum SetAsideError {
     Write(#[from] WriteError),
 }
 
-/// The dead letters of one push consumer.
+/// The dead letters of one output.
 pub struct DeadLetters {
     store: DeadLetterStore,
-    push_id: u64,
+    output_id: u64,
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
     change_lock: tokio::sync::Mutex<()>,
@@ -89,10 +89,10 @@ struct DeadLetterIndex {
 
 impl DeadLetterStore {
     /// Creates the empty list of a new consumer.
-    pub(super) fn create(&self, push_id: u64) -> DeadLetters {
+    pub(super) fn create(&self, output_id: u64) -> DeadLetters {
         DeadLetters {
             store: self.clone(),
-            push_id,
+            output_id,
             index: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
             retry_lock: tokio::sync::Mutex::default(),
@@ -103,14 +103,14 @@ impl DeadLetterStore {
     /// Loads the list of a stored consumer. The last two arguments are from its row.
     pub(super) async fn load(
         &self,
-        push_id: u64,
+        output_id: u64,
         last_delivered: u64,
         dropped: u64,
     ) -> Result<DeadLetters, StoreError> {
         let query = sqlx::query_as("SELECT message, length(frame) FROM dead_letter WHERE push = ?");
-        let sizes: Vec<(u64, u64)> = query.bind(push_id.cast_signed()).fetch_all(&self.readers).await?;
+        let sizes: Vec<(u64, u64)> = query.bind(output_id.cast_signed()).fetch_all(&self.readers).await?;
         let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped });
-        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(push_id) })
+        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(output_id) })
     }
 }
 
@@ -143,7 +143,7 @@ impl DeadLetters {
         statements.push(Statement {
             sql: "INSERT OR REPLACE INTO dead_letter(push, message, time, error, frame) VALUES (?, ?, ?, ?, ?)",
             values: vec![
-                int(self.push_id),
+                int(self.output_id),
                 int(message_id),
                 self.now(),
                 Value::Text(error.into()),
@@ -152,7 +152,7 @@ impl DeadLetters {
         });
         statements.push(Statement {
             sql: "UPDATE push SET last_delivered = ?, dropped_dead_letters = dropped_dead_letters + ? WHERE id = ?",
-            values: vec![int(last_delivered), int(evicted.len() as u64), int(self.push_id)],
+            values: vec![int(last_delivered), int(evicted.len() as u64), int(self.output_id)],
         });
         self.store.writer.commit_rows(statements).await?;
         let mut index = self.index.lock();
@@ -199,7 +199,7 @@ impl DeadLetters {
         let query = sqlx::query_as(
             "SELECT message, time, error, frame FROM dead_letter WHERE push = ? AND message >= ? ORDER BY message LIMIT ?",
         );
-        let query = query.bind(self.push_id.cast_signed()).bind(message_id.cast_signed()).bind(limit);
+        let query = query.bind(self.output_id.cast_signed()).bind(message_id.cast_signed()).bind(limit);
         let rows: Vec<(u64, i64, String, Vec<u8>)> = query.fetch_all(&self.store.readers).await?;
         let entries = rows.into_iter().map(|(message_id, time_ms, error, frame)| DeadLetter {
             message_id,
@@ -214,7 +214,7 @@ impl DeadLetters {
     pub async fn update_error(&self, message_id: u64, error: &str) -> Result<(), WriteError> {
         let statement = Statement {
             sql: "UPDATE dead_letter SET time = ?, error = ? WHERE push = ? AND message = ?",
-            values: vec![self.now(), Value::Text(error.into()), int(self.push_id), int(message_id)],
+            values: vec![self.now(), Value::Text(error.into()), int(self.output_id), int(message_id)],
         };
         self.store.writer.commit_bookkeeping(vec![statement]).await
     }
@@ -231,7 +231,7 @@ impl DeadLetters {
         let _guard = self.change_lock.lock().await;
         let statements =
             ["DELETE FROM dead_letter WHERE push = ?", "UPDATE push SET dropped_dead_letters = 0 WHERE id = ?"];
-        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.push_id)] });
+        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.output_id)] });
         self.store.writer.delete_rows(statements.into()).await?;
         Ok(std::mem::take(&mut *self.index.lock()).sizes.len())
     }
@@ -239,7 +239,7 @@ impl DeadLetters {
     fn delete_statement(&self, message_id: u64) -> Statement {
         Statement {
             sql: "DELETE FROM dead_letter WHERE push = ? AND message = ?",
-            values: vec![int(self.push_id), int(message_id)],
+            values: vec![int(self.output_id), int(message_id)],
         }
     }
 

@@ -1,4 +1,4 @@
-//! The delivery loop of one push consumer. It sends messages in topic order, as many at a time as the transport's
+//! The delivery loop of one output. It sends messages in topic order, as many at a time as the transport's
 //! window or batch allows.
 //!
 //! The next messages are sent once the previous ones are acknowledged or dropped by the topic. After a failure, all
@@ -20,17 +20,17 @@ use tidegate_base::clock::Clock;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::random::random_fraction;
 use tidegate_base::telemetry::{LogThrottle, push_requests};
-use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion, without_response_body};
+use tidegate_client::endpoint::RemoteEndpoint;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion, without_response_body};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt_size::AttemptSize;
 use super::blame::{BlameTracker, FAILURES_BEFORE_PROBE, Verdict};
 use super::dead_letters::{DeadLetters, SetAsideError};
-use super::status::PushStatus;
+use super::status::OutputStatus;
 use super::transport::{
-    BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, RefusalPolicy,
+    BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, OutputNotifier, OutputTransport, RefusalPolicy,
     Transport,
 };
 use crate::backlog::{BodyCache, ConsumerConnection, Demand, TopicKey, message_id};
@@ -52,7 +52,7 @@ static FAILURE_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottl
 
 /// Why the delivery loop ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PushExit {
+pub(super) enum OutputExit {
     /// The gateway is stopping.
     Stopping,
     /// The consumer was unsubscribed.
@@ -60,14 +60,14 @@ pub(super) enum PushExit {
 }
 
 /// The delivery loop of one consumer.
-pub(super) struct PushSender<'a> {
+pub(super) struct OutputSender<'a> {
     pub(crate) connection: ConsumerConnection,
     pub(crate) bodies: &'a BodyCache,
     pub(crate) writer: &'a Writer,
     /// Renders the messages and provides the transport.
-    pub(crate) notifier: Arc<dyn PushNotifier>,
+    pub(crate) notifier: Arc<dyn OutputNotifier>,
     /// Updated after each attempt.
-    pub(crate) status: &'a PushStatus,
+    pub(crate) status: &'a OutputStatus,
     /// For the timestamps of failures.
     pub(crate) clock: &'a Clock,
     /// Upper bound on the backoff, unless the endpoint requests a longer delay.
@@ -80,7 +80,7 @@ pub(super) struct PushSender<'a> {
 type StoredMessage = (u64, Bytes);
 
 /// The result for one message. `None` if the message is skipped.
-type SendOutcome = Option<Result<(), PushFailure>>;
+type SendOutcome = Option<Result<(), ClientFailure>>;
 
 /// The failure that ended an attempt.
 struct FailedAttempt {
@@ -88,7 +88,7 @@ struct FailedAttempt {
     id: u64,
     /// How many messages may have caused the failure.
     suspects: usize,
-    failure: PushFailure,
+    failure: ClientFailure,
     /// How long the request took, if it was a batch.
     elapsed: Duration,
 }
@@ -132,9 +132,9 @@ impl RefusalCounter {
     }
 }
 
-impl PushSender<'_> {
+impl OutputSender<'_> {
     /// Delivers until the gateway stops or the consumer is unsubscribed. Detaches from the consumer on return.
-    pub(super) async fn run(mut self) -> PushExit {
+    pub(super) async fn run(mut self) -> OutputExit {
         let unsubscribed = self.connection.unsubscribed().clone();
         // Since when messages may have waited for a fuller batch.
         let mut waiting_since = None;
@@ -147,10 +147,10 @@ impl PushSender<'_> {
             let delivered = if next.is_empty() {
                 tokio::select! {
                     biased;
-                    () = unsubscribed.cancelled() => Err(PushExit::Unsubscribed),
+                    () = unsubscribed.cancelled() => Err(OutputExit::Unsubscribed),
                     () = self.stopping.cancelled() => Ok(()),
                     () = self.notifier.changed() => Ok(()),
-                    changed = self.connection.changed() => if changed { Ok(()) } else { Err(PushExit::Unsubscribed) },
+                    changed = self.connection.changed() => if changed { Ok(()) } else { Err(OutputExit::Unsubscribed) },
                     () = sleep_until(batch_deadline.unwrap_or_else(Instant::now)), if batch_deadline.is_some() => Ok(()),
                 }
             } else {
@@ -158,7 +158,7 @@ impl PushSender<'_> {
                 waiting_since = Some(Instant::now());
                 tokio::select! {
                     biased;
-                    () = unsubscribed.cancelled() => Err(PushExit::Unsubscribed),
+                    () = unsubscribed.cancelled() => Err(OutputExit::Unsubscribed),
                     delivered = self.deliver(next, &mut state) => delivered,
                 }
             };
@@ -166,7 +166,7 @@ impl PushSender<'_> {
                 return exit;
             }
         }
-        PushExit::Stopping
+        OutputExit::Stopping
     }
 
     /// Returns the current options, and declares their demand to the topic. `None` while the consumer is paused.
@@ -202,7 +202,7 @@ impl PushSender<'_> {
     }
 
     /// Retries until the messages are acknowledged or dropped.
-    async fn deliver(&self, mut ids: Vec<u64>, state: &mut DeliveryState) -> Result<(), PushExit> {
+    async fn deliver(&self, mut ids: Vec<u64>, state: &mut DeliveryState) -> Result<(), OutputExit> {
         state.size.end_search();
         state.refusals = RefusalCounter::default();
         loop {
@@ -211,7 +211,7 @@ impl PushSender<'_> {
                 Some(options) => tokio::select! {
                     delay = self.attempt(&options, &ids, state) => delay,
                     () = async { self.stopping.cancelled().await; sleep(REQUEST_GRACE).await } => {
-                        return Err(PushExit::Stopping)
+                        return Err(OutputExit::Stopping)
                     }
                 },
             };
@@ -224,7 +224,7 @@ impl PushSender<'_> {
                 }
             }
             if self.stopping.is_cancelled() {
-                return Err(PushExit::Stopping);
+                return Err(OutputExit::Stopping);
             }
             // The topic may also have dropped some messages.
             ids.retain(|id| self.connection.is_in_flight(*id));
@@ -325,7 +325,7 @@ impl PushSender<'_> {
                 if state.blame.skips_backoff() { Duration::ZERO } else { delay.max(requested.unwrap_or_default()) }
             }
             Verdict::Blame { failures } => {
-                let failure = PushFailure::message_refused(blame_reason(&options.endpoint, &failure, failures));
+                let failure = ClientFailure::message_refused(blame_reason(&options.endpoint, &failure, failures));
                 if !self.set_blamed_aside(options, dead_letters, &suspect, failure, &state.blame).await {
                     return delay;
                 }
@@ -381,8 +381,8 @@ impl PushSender<'_> {
             let outcome = options.transport.send_alone(message.clone()).await;
             count_request(&outcome);
             // The suspect may have crashed the endpoint, and would do so again before each probe.
-            let is_down = |failure: &PushFailure| {
-                failure.kind == PushFailureKind::Unreachable && failure.suspicion == Suspicion::None
+            let is_down = |failure: &ClientFailure| {
+                failure.kind == ClientFailureKind::Unreachable && failure.suspicion == Suspicion::None
             };
             if repetitions < MAX_PROBE_REPETITIONS && outcome.as_ref().is_err_and(is_down) {
                 repetitions += 1;
@@ -400,7 +400,7 @@ impl PushSender<'_> {
         options: &DeliveryOptions,
         dead_letters: &DeadLetters,
         suspect: &StoredMessage,
-        failure: PushFailure,
+        failure: ClientFailure,
         blame: &BlameTracker,
     ) -> bool {
         dead_letters.record_delivery(blame.last_accepted().unwrap_or_default());
@@ -418,7 +418,7 @@ impl PushSender<'_> {
     async fn send_separately(
         &self,
         options: &DeliveryOptions,
-        transport: &dyn PushTransport,
+        transport: &dyn OutputTransport,
         stored: &[StoredMessage],
         state: &mut DeliveryState,
     ) -> Result<(), FailedAttempt> {
@@ -440,7 +440,7 @@ impl PushSender<'_> {
                     if outcome.is_ok() {
                         state.blame.record_delivery();
                     }
-                    let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == PushFailureKind::Refused);
+                    let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == ClientFailureKind::Refused);
                     result = self.settle(options, message, if is_named { 1 } else { stored.len() }, outcome).await;
                     has_response |= result.is_ok();
                 }
@@ -462,7 +462,7 @@ impl PushSender<'_> {
     async fn start_send(
         &self,
         options: &DeliveryOptions,
-        transport: &dyn PushTransport,
+        transport: &dyn OutputTransport,
         message: &StoredMessage,
     ) -> Option<BoxFuture<'static, SendOutcome>> {
         let rendered = self.render(options, message).await;
@@ -537,7 +537,7 @@ impl PushSender<'_> {
         &self,
         options: &DeliveryOptions,
         (id, stored): &StoredMessage,
-    ) -> Result<Option<OutgoingMessage>, PushFailure> {
+    ) -> Result<Option<OutgoingMessage>, ClientFailure> {
         let message = self.notifier.render(*id, stored).await?.filter(|message| options.transport.accepts(message));
         if message.is_none() {
             self.notifier.record_skip(*id);
@@ -551,7 +551,7 @@ impl PushSender<'_> {
         options: &DeliveryOptions,
         (id, stored): &StoredMessage,
         suspects: usize,
-        outcome: Result<(), PushFailure>,
+        outcome: Result<(), ClientFailure>,
     ) -> Result<(), FailedAttempt> {
         let failed = |failure| FailedAttempt { id: *id, suspects, failure, elapsed: Duration::ZERO };
         let RefusalPolicy::SetAside(dead_letters) = &options.on_refusal else { return outcome.map_err(failed) };
@@ -565,7 +565,7 @@ impl PushSender<'_> {
         if let Err(error) = dead_letters.add(message_id(*id), stored, &failure.reason).await {
             // A full list has space again once the endpoint has accepted a later message.
             let suspicion = if matches!(error, SetAsideError::Full) { Suspicion::Weak } else { Suspicion::None };
-            let failure = PushFailure::new(PushFailureKind::Refused, format!("{}; {error}", failure.reason));
+            let failure = ClientFailure::new(ClientFailureKind::Refused, format!("{}; {error}", failure.reason));
             return Err(failed(failure.with_suspicion(suspicion)));
         }
         self.log_refusal(options, &failure, "set a refused message aside as a dead letter");
@@ -597,7 +597,7 @@ impl PushSender<'_> {
     }
 
     /// Records a failure, and returns the backoff.
-    fn record_failure(&self, failure: &PushFailure, options: &DeliveryOptions, suspects: usize) -> Duration {
+    fn record_failure(&self, failure: &ClientFailure, options: &DeliveryOptions, suspects: usize) -> Duration {
         let attempts = self.status.record_failure(&failure.reason, self.clock.now_ms());
         let is_suspect = failure.suspicion == Suspicion::Strong && attempts >= FAILURES_BEFORE_PROBE;
         let has_dead_letters = matches!(options.on_refusal, RefusalPolicy::SetAside(_));
@@ -615,7 +615,7 @@ impl PushSender<'_> {
         failure.backoff(attempts, self.max_backoff, random_fraction())
     }
 
-    fn log_refusal(&self, options: &DeliveryOptions, failure: &PushFailure, action: &str) {
+    fn log_refusal(&self, options: &DeliveryOptions, failure: &ClientFailure, action: &str) {
         self.log_throttled(options, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
             let reason = without_response_body(&failure.reason);
             tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "{action}");
@@ -623,7 +623,7 @@ impl PushSender<'_> {
     }
 
     /// Calls `log` with the topic, consumer, endpoint and number of suppressed lines, unless the rate limit is reached.
-    fn log_throttled(&self, options: &DeliveryOptions, log: impl FnOnce(&TopicKey, &str, &PushEndpoint, u64)) {
+    fn log_throttled(&self, options: &DeliveryOptions, log: impl FnOnce(&TopicKey, &str, &RemoteEndpoint, u64)) {
         if let Some(suppressed) = FAILURE_LOG_THROTTLE.try_pass(Instant::now().into_std()) {
             log(self.connection.topic().key(), self.connection.consumer_name(), &options.endpoint, suppressed);
         }
@@ -640,10 +640,10 @@ async fn unless_replaced<T>(options: &DeliveryOptions, request: impl Future<Outp
 }
 
 /// The error of a dead letter that the endpoint has not refused in so many words.
-fn blame_reason(endpoint: &PushEndpoint, failure: &PushFailure, failures: u32) -> String {
+fn blame_reason(endpoint: &RemoteEndpoint, failure: &ClientFailure, failures: u32) -> String {
     let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times in a row") };
     let reason = &failure.reason;
-    if endpoint.scheme.starts_with("mqtt") && failure.kind == PushFailureKind::Unreachable {
+    if endpoint.scheme.starts_with("mqtt") && failure.kind == ClientFailureKind::Unreachable {
         return format!(
             "the broker closed the connection {times} right after this message, and again after it had accepted a \
              later one ({reason}); check that it allows the topic, the size, qos and retained"
@@ -652,7 +652,7 @@ fn blame_reason(endpoint: &PushEndpoint, failure: &PushFailure, failures: u32) -
     format!("this message failed {times}, and again after the endpoint had accepted a later one: {reason}")
 }
 
-fn count_request(outcome: &Result<(), PushFailure>) {
+fn count_request(outcome: &Result<(), ClientFailure>) {
     push_requests(outcome.as_ref().map_or_else(|failure| failure.kind.label(), |()| "delivered")).increment(1);
 }
 

@@ -19,7 +19,7 @@ use tidegate_base::json;
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 
 const TABLE_SLOTS: usize = 1 << 15;
 /// How often the descendants of one message may pass an output. A decoder may end the cycle after a round or two.
@@ -94,12 +94,12 @@ enum Location<'a> {
 }
 
 impl<'a> Location<'a> {
-    fn of_broker(endpoint: &'a PushEndpoint) -> Self {
+    fn of_broker(endpoint: &'a RemoteEndpoint) -> Self {
         Self::Broker(if is_loopback(endpoint) { "" } else { &endpoint.host }, endpoint.port)
     }
 }
 
-fn is_loopback(endpoint: &PushEndpoint) -> bool {
+fn is_loopback(endpoint: &RemoteEndpoint) -> bool {
     endpoint.host == "localhost" || endpoint.host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
@@ -134,7 +134,7 @@ impl LoopDetector {
         &self,
         tenant: &Tenant,
         input: &InputRef,
-        broker: Option<&PushEndpoint>,
+        broker: Option<&RemoteEndpoint>,
         topic: &str,
         payload: &[u8],
     ) -> Option<Arc<Trail>> {
@@ -199,7 +199,7 @@ pub(super) struct OutputLoopGuard {
     detector: Arc<LoopDetector>,
     output: u64,
     tenant: Tenant,
-    endpoint: PushEndpoint,
+    endpoint: RemoteEndpoint,
     detected: Mutex<Option<DetectedLoop>>,
 }
 
@@ -208,7 +208,7 @@ pub(super) struct OutputLoopGuard {
 pub(super) struct InLoop;
 
 impl OutputLoopGuard {
-    pub(super) fn new(detector: Arc<LoopDetector>, output: u64, tenant: Tenant, endpoint: PushEndpoint) -> Self {
+    pub(super) fn new(detector: Arc<LoopDetector>, output: u64, tenant: Tenant, endpoint: RemoteEndpoint) -> Self {
         Self { detector, output, tenant, endpoint, detected: Mutex::default() }
     }
 
@@ -325,14 +325,14 @@ mod tests {
     /// An output to a broker, and an input that reads one.
     struct Site {
         guard: Arc<OutputLoopGuard>,
-        input_broker: PushEndpoint,
+        input_broker: RemoteEndpoint,
         filter: Arc<str>,
         last_id: u64,
     }
 
     impl Site {
         fn new(output_host: &str, input_host: &str) -> Self {
-            let broker = |host: &str| PushEndpoint { scheme: "mqtt", host: host.to_owned(), port: 1883 };
+            let broker = |host: &str| RemoteEndpoint { scheme: "mqtt", host: host.to_owned(), port: 1883 };
             let detector = Arc::new(LoopDetector::new());
             detector.watch_input();
             let guard = Arc::new(OutputLoopGuard::new(detector, 7, "edge".into(), broker(output_host)));

@@ -1,10 +1,10 @@
-//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic. The
+//! Outputs, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic. The
 //! commands and the site file call them outputs.
 //!
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 //! Quotas, conflicts and unsubscribing are therefore implemented once. An SQL trigger deletes the push settings
-//! together with the consumer, so a crash cannot bring a push consumer back.
+//! together with the consumer, so a crash cannot bring an output back.
 
 mod attempt_size;
 mod blame;
@@ -26,6 +26,6 @@ pub mod target_options;
 mod target_tests;
 pub mod transport;
 
-pub use self::consumer::{PushConsumer, PushSettings};
+pub use self::consumer::{Output, OutputSettings};
 pub use self::kinds::http::transport::compress;
-pub use self::manager::{CreatePushError, PushManager};
+pub use self::manager::{CreateOutputError, OutputManager};

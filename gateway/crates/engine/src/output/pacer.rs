@@ -1,4 +1,4 @@
-//! Limits the rate of a push consumer's requests and publications.
+//! Limits the rate of an output's requests and publications.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Renders a stored message in the format of a push consumer's target.
+//! Renders a stored message in the format of an output's target.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidegate_base::message::Action;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_plugin::SourceDirectory;
 
 use super::formats::RenderContext;
@@ -14,7 +14,7 @@ use super::formats::influx::points::InfluxPoints;
 use super::kinds::mqtt::payload::encode_payload;
 use super::loop_detection::OutputLoopGuard;
 use super::placeholders::DeviceLookup;
-use super::target_options::PushTarget;
+use super::target_options::OutputTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
 };
@@ -25,9 +25,9 @@ const TEST_DEVICE: &str = "tidegate-test";
 /// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
 const MAX_DESTINATION_BYTES: usize = 8 << 10;
 
-/// Renders the messages of one push consumer.
+/// Renders the messages of one output.
 pub(super) struct MessageRenderer<'a> {
-    pub(crate) target: &'a PushTarget,
+    pub(crate) target: &'a OutputTarget,
     pub(crate) topic: &'a TopicKey,
     pub(crate) consumer: &'a str,
     pub(crate) sources: &'a dyn SourceDirectory,
@@ -37,8 +37,8 @@ pub(super) struct MessageRenderer<'a> {
 
 impl MessageRenderer<'_> {
     /// Returns `None` if the format cannot express the message, or if it has come round in a loop.
-    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
-        let PushTarget { destination, format, .. } = self.target;
+    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, ClientFailure> {
+        let OutputTarget { destination, format, .. } = self.target;
         let mut message = self.with_headers(message_id, stored);
         // Without metadata, a gap message would look like data.
         let has_metadata = format.has_metadata() && !destination.is_batched();
@@ -74,11 +74,11 @@ impl MessageRenderer<'_> {
         OutgoingMessage { headers, media_type: media_type.into(), body, ..OutgoingMessage::default() }
     }
 
-    fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, PushFailure> {
+    fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, ClientFailure> {
         let Some(template) = &self.target.template else { return Ok(None) };
         let destination = template.expand(|placeholder| placeholder.value_in(message, self));
         if destination.len() > MAX_DESTINATION_BYTES {
-            return Err(PushFailure::message_refused(format!(
+            return Err(ClientFailure::message_refused(format!(
                 "the topic or URL for this message would have {} bytes, and the limit is {MAX_DESTINATION_BYTES}",
                 destination.len()
             )));
@@ -86,7 +86,7 @@ impl MessageRenderer<'_> {
         Ok(Some(destination))
     }
 
-    fn check_size(&self, message: &OutgoingMessage) -> Result<(), PushFailure> {
+    fn check_size(&self, message: &OutgoingMessage) -> Result<(), ClientFailure> {
         let Some(max_bytes) = self.target.destination.shared().max_message_bytes else { return Ok(()) };
         let bytes = if self.target.destination.wraps_body() {
             encode_payload(message, text_headers(&self.target.headers)).len()
@@ -94,7 +94,7 @@ impl MessageRenderer<'_> {
             message.body.len()
         };
         if bytes > max_bytes {
-            return Err(PushFailure::message_refused(format!(
+            return Err(ClientFailure::message_refused(format!(
                 "the message has {bytes} bytes, and maxMessageBytes is {max_bytes}"
             )));
         }

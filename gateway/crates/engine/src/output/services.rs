@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 
 use hyper::header::HeaderValue;
 use tidegate_base::message::Tenant;
-use tidegate_client::connector::PushConnector;
-use tidegate_client::http::HttpPushClient;
+use tidegate_client::connector::ClientConnector;
+use tidegate_client::http::OutgoingHttpClient;
 use tidegate_client::secret_filter::SecretFilter;
 
 use super::formats::TransportFactory;
@@ -17,8 +17,8 @@ use super::kinds::stream::transport::StreamSink;
 
 /// The clients and connection pools that all outputs share.
 pub(super) struct OutputServices {
-    pub(crate) connector: PushConnector,
-    pub(crate) http: HttpPushClient,
+    pub(crate) connector: ClientConnector,
+    pub(crate) http: OutgoingHttpClient,
     pub(crate) brokers: BrokerPool,
     pub(crate) streams: Arc<dyn StreamSink>,
     pub(crate) kafka: Arc<dyn KafkaSink>,
@@ -29,7 +29,7 @@ pub(super) struct OutputServices {
 /// The output for which a transport is created.
 pub(super) struct TransportContext<'a> {
     pub(crate) services: &'a OutputServices,
-    pub(crate) push_id: u64,
+    pub(crate) output_id: u64,
     pub(crate) tenant: &'a Tenant,
     pub(crate) consumer: &'a str,
     pub(crate) headers: &'a [(Box<str>, HeaderValue)],

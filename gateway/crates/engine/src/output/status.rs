@@ -1,10 +1,10 @@
-//! The delivery status of a push consumer.
+//! The delivery status of an output.
 
 use parking_lot::Mutex;
 
 /// Updated by the delivery loop, and shared with the API.
 #[derive(Debug, Default)]
-pub struct PushStatus(Mutex<FailureStreak>);
+pub struct OutputStatus(Mutex<FailureStreak>);
 
 /// The failures since the last successful delivery.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct FailureStreak {
     pub needs_dead_letters: bool,
 }
 
-impl PushStatus {
+impl OutputStatus {
     /// Returns the failures since the last successful delivery.
     #[must_use]
     pub fn failures(&self) -> FailureStreak {

@@ -1,4 +1,4 @@
-//! The target of a push consumer: a kind of output with its fields, and a format.
+//! The target of an output: a kind of output with its fields, and a format.
 //!
 //! The stored form is the user's JSON with a few additions, and not the serialized structs, so that responses and site
 //! exports show the fields that the user has written.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::parse_headers;
 use tidegate_client::secret_filter::SecretFilter;
 use tidegate_client::target_secrets;
@@ -19,9 +19,9 @@ use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
 use crate::audit::View;
 
-/// Where a push consumer sends its messages, and in which form.
+/// Where an output sends its messages, and in which form.
 #[derive(Clone)]
-pub struct PushTarget {
+pub struct OutputTarget {
     kind: &'static OutputKind,
     pub(super) destination: Arc<dyn Destination>,
     pub(super) format: Arc<dyn Format>,
@@ -35,13 +35,13 @@ pub struct PushTarget {
     stored: Value,
 }
 
-impl std::fmt::Debug for PushTarget {
+impl std::fmt::Debug for OutputTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.to_redacted_json())
     }
 }
 
-impl PushTarget {
+impl OutputTarget {
     /// Whether the target is a stream of this gateway or a Kafka topic.
     #[must_use]
     pub fn is_stream_or_kafka(&self) -> bool {
@@ -90,7 +90,7 @@ impl PushTarget {
         self.destination.stream_name()
     }
 
-    /// Parses the JSON object `push` of a push consumer. Only `uri` is required.
+    /// Parses the JSON object `push` of an output. Only `uri` is required.
     ///
     /// # Errors
     /// The error names the invalid field.
@@ -143,7 +143,7 @@ impl PushTarget {
         Ok(Self { kind, destination, format, template, expands_placeholders, headers, stored })
     }
 
-    /// Serializes the target, including its secrets, in the form that [`PushTarget::parse`] reads.
+    /// Serializes the target, including its secrets, in the form that [`OutputTarget::parse`] reads.
     #[must_use]
     pub fn to_stored_json(&self) -> String {
         self.stored.to_string()
@@ -160,7 +160,7 @@ impl PushTarget {
     }
 
     /// The endpoint that the target connects to.
-    pub fn endpoint(&self) -> PushEndpoint {
+    pub fn endpoint(&self) -> RemoteEndpoint {
         self.destination.endpoint()
     }
 
@@ -187,8 +187,8 @@ mod tests {
 
     use super::*;
 
-    fn parse(object: &str) -> Result<PushTarget, String> {
-        PushTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())
+    fn parse(object: &str) -> Result<OutputTarget, String> {
+        OutputTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -7,18 +7,18 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tidegate_base::config;
 use tidegate_base::json::JsonLimits;
-use tidegate_client::connector::PushConnector;
+use tidegate_client::connector::ClientConnector;
 use tidegate_client::target_secrets::sent_secrets;
 
 use super::kinds;
-use super::target_options::PushTarget;
+use super::target_options::OutputTarget;
 
 const SECRET: &str = "s3cret!";
 
 /// Returns the error for a target that is readable but invalid, which the API answers with 422.
 #[track_caller]
 fn parse_error(target: &Value) -> String {
-    let error = PushTarget::parse(&target.to_string(), &JsonLimits::default()).unwrap_err();
+    let error = OutputTarget::parse(&target.to_string(), &JsonLimits::default()).unwrap_err();
     assert!(!error.is_unreadable, "{target}: {error}");
     error.to_string()
 }
@@ -152,39 +152,41 @@ fn invalid_templates_and_tokens_are_explained() {
 
 #[test]
 fn forbidden_endpoints_name_the_setting() {
-    let check = |settings: config::PushConfig, uri: &str| {
-        let target = PushTarget::parse(&format!(r#"{{"uri":"{uri}"}}"#), &JsonLimits::default()).unwrap();
-        PushConnector::new(&settings).unwrap().check(&target.endpoint()).err().map(|error| error.to_string())
+    let check = |settings: config::OutgoingConfig, uri: &str| {
+        let target = OutputTarget::parse(&format!(r#"{{"uri":"{uri}"}}"#), &JsonLimits::default()).unwrap();
+        ClientConnector::new(&settings).unwrap().check(&target.endpoint()).err().map(|error| error.to_string())
     };
-    let networks =
-        |list: &str| config::PushConfig { allowed_networks: Some(list.to_owned()), ..config::PushConfig::default() };
-    let plain = config::PushConfig { allow_plain: true, ..config::PushConfig::default() };
+    let networks = |list: &str| config::OutgoingConfig {
+        allowed_networks: Some(list.to_owned()),
+        ..config::OutgoingConfig::default()
+    };
+    let plain = config::OutgoingConfig { allow_plain: true, ..config::OutgoingConfig::default() };
     for (settings, uri) in [
-        (config::PushConfig::default(), "https://a.example"),
-        (config::PushConfig::default(), "https://1.1.1.1"),
-        (config::PushConfig::default(), "https://localhost"),
+        (config::OutgoingConfig::default(), "https://a.example"),
+        (config::OutgoingConfig::default(), "https://1.1.1.1"),
+        (config::OutgoingConfig::default(), "https://localhost"),
         (plain.clone(), "http://1.1.1.1"),
         (networks("127.0.0.0/8"), "http://127.0.0.1:1"),
         (networks("127.0.0.0/8"), "http://a.example"),
         (networks("fd00::/8"), "https://[fd00::1]"),
         (networks("127.0.0.1"), "mqtt://127.0.0.1/t"),
         (plain.clone(), "mqtt://a.example/t"),
-        (config::PushConfig::default(), "mqtts://a.example/t"),
+        (config::OutgoingConfig::default(), "mqtts://a.example/t"),
     ] {
         assert_eq!(check(settings, uri), None, "{uri}");
     }
     for (settings, uri, key) in [
-        (config::PushConfig::default(), "https://127.0.0.1", "push.allowed_networks"),
-        (config::PushConfig::default(), "https://[::ffff:10.0.0.1]", "10.0.0.1 may not be reached"),
-        (config::PushConfig::default(), "http://a.example", "push.allow_plain"),
+        (config::OutgoingConfig::default(), "https://127.0.0.1", "push.allowed_networks"),
+        (config::OutgoingConfig::default(), "https://[::ffff:10.0.0.1]", "10.0.0.1 may not be reached"),
+        (config::OutgoingConfig::default(), "http://a.example", "push.allow_plain"),
         (
-            config::PushConfig::default(),
+            config::OutgoingConfig::default(),
             "mqtt://127.0.0.1/t",
             "127.0.0.1 may not be reached over plain mqtt; it is not in",
         ),
         (plain, "http://10.0.0.1", "push.allowed_networks"),
-        (config::PushConfig::default(), "mqtt://a.example/t", "plain mqtt is only for allowed destinations"),
-        (config::PushConfig::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),
+        (config::OutgoingConfig::default(), "mqtt://a.example/t", "plain mqtt is only for allowed destinations"),
+        (config::OutgoingConfig::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),
         (networks("10.0.0.0/8"), "http://1.1.1.1", "push.allowed_networks"),
         (networks("10.0.0.0/8"), "https://192.168.0.1", "push.allowed_networks"),
     ] {

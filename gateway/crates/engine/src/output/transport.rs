@@ -1,5 +1,5 @@
-//! The interfaces that push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an
-//! [`OutgoingMessage`], a [`Transport`] sends it, and a [`PushFailure`] describes a failed attempt.
+//! The interfaces that outputs of all protocols share. A [`OutputNotifier`] renders a stored message as an
+//! [`OutgoingMessage`], a [`Transport`] sends it, and a [`ClientFailure`] describes a failed attempt.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
-use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::endpoint::RemoteEndpoint;
+use tidegate_client::failure::ClientFailure;
 use tidegate_store::Statement;
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,7 @@ pub struct DeliveryOptions {
     /// Sends the messages.
     pub transport: Transport,
     /// For logs.
-    pub endpoint: PushEndpoint,
+    pub endpoint: RemoteEndpoint,
     /// Minimum delay after a failure.
     pub cooldown: Duration,
     /// What happens to a message that the endpoint rejects.
@@ -122,7 +122,7 @@ pub struct DeliveryOptions {
 
 impl DeliveryOptions {
     /// Creates options without limits of their own, which retry every message until it is accepted.
-    pub fn new(transport: Transport, endpoint: PushEndpoint) -> Self {
+    pub fn new(transport: Transport, endpoint: RemoteEndpoint) -> Self {
         Self {
             transport,
             endpoint,
@@ -157,7 +157,7 @@ impl DeliveryOptions {
     }
 }
 
-/// What happens to a message that the endpoint refuses; see [`PushFailure::is_message_specific`].
+/// What happens to a message that the endpoint refuses; see [`ClientFailure::is_message_specific`].
 #[derive(Clone)]
 pub enum RefusalPolicy {
     /// The message is retried, and blocks the later ones.
@@ -169,7 +169,7 @@ pub enum RefusalPolicy {
 }
 
 /// Renders the messages of one consumer, and is informed of each attempt's result.
-pub trait PushNotifier: Send + Sync {
+pub trait OutputNotifier: Send + Sync {
     /// The current options, read again for each attempt. `None` pauses delivery until they change.
     fn options(&self) -> Option<DeliveryOptions>;
 
@@ -179,13 +179,17 @@ pub trait PushNotifier: Send + Sync {
     }
 
     /// Renders message `id`. `None` skips the message.
-    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>>;
+    fn render<'a>(
+        &'a self,
+        id: u64,
+        stored: &'a Bytes,
+    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>>;
 
     /// Called when message `id` is skipped, possibly more than once.
     fn record_skip(&self, _id: u64) {}
 
     /// Called with the result of each attempt.
-    fn record_attempt(&self, _outcome: &Result<(), PushFailure>) {}
+    fn record_attempt(&self, _outcome: &Result<(), ClientFailure>) {}
 
     /// A statement that stores the recorded results. It is committed with the acknowledgement, if there is one.
     fn status_statement(&self) -> Option<Statement> {
@@ -197,14 +201,14 @@ pub trait PushNotifier: Send + Sync {
 #[derive(Clone)]
 pub enum Transport {
     /// One message per request or publication.
-    Single(Arc<dyn PushTransport>),
+    Single(Arc<dyn OutputTransport>),
     /// Several messages per request.
     Batched(Arc<dyn BatchTransport>, BatchLimits),
 }
 
 impl Transport {
     /// Sends one message by itself.
-    pub(super) async fn send_alone(&self, message: OutgoingMessage) -> Result<(), PushFailure> {
+    pub(super) async fn send_alone(&self, message: OutgoingMessage) -> Result<(), ClientFailure> {
         match self {
             Self::Single(transport) => transport.send(message).await,
             Self::Batched(transport, _) => transport.send(vec![message]).await,
@@ -228,13 +232,13 @@ impl Transport {
 }
 
 /// Sends messages separately, possibly with several in flight.
-pub trait PushTransport: Send + Sync {
+pub trait OutputTransport: Send + Sync {
     /// Limit on messages in flight.
     fn window(&self) -> usize;
 
     /// Sends a message. Messages are ordered by the calls of this method. The future resolves when the message is
     /// delivered.
-    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>>;
+    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>>;
 
     /// Background work. The future is dropped when the consumer is paused, edited or deleted.
     fn run(&self) -> BoxFuture<'_, ()> {
@@ -250,7 +254,7 @@ pub trait BatchTransport: Send + Sync {
 
     /// Sends a batch. After a failure all of its messages are sent again, in smaller batches if a message or the
     /// batch's size may be the cause.
-    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>>;
+    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), ClientFailure>>;
 
     /// Whether the transport has a use for the message. Other messages are skipped and counted.
     fn accepts(&self, _message: &OutgoingMessage) -> bool {

@@ -170,7 +170,7 @@ impl InputQueue {
             budget: budget.clone(),
             store: shared.store.clone(),
             writer: shared.writer.clone(),
-            gateway_ids: shared.push_manager.gateway_ids().clone(),
+            gateway_ids: shared.outputs.gateway_ids().clone(),
             clock: shared.clock.clone(),
         }))
     }

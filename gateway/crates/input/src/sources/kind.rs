@@ -26,7 +26,7 @@ use serde_json::Value;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_extension::PluginRef;
@@ -151,7 +151,7 @@ pub trait InputSource: SourceData {
     }
 
     /// The other broker that it reads. Its commands go there, and an output could reach the input through it.
-    fn remote_broker(&self) -> Option<PushEndpoint> {
+    fn remote_broker(&self) -> Option<RemoteEndpoint> {
         None
     }
 

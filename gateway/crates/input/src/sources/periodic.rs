@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tokio::time::{Instant, sleep_until};
 
 use super::kind::{ReaderContext, SourceKind};
@@ -20,7 +20,7 @@ const SKIPPED: &str = "a poll took longer than the interval, so the next one was
 
 pub(super) trait PeriodicSource: Send {
     /// An empty payload gives no message.
-    fn fetch(&mut self, reader: &ReaderContext) -> impl Future<Output = Result<Vec<u8>, PushFailure>> + Send;
+    fn fetch(&mut self, reader: &ReaderContext) -> impl Future<Output = Result<Vec<u8>, ClientFailure>> + Send;
 }
 
 /// There are no topics to select from, so the input's `topic` names that of its messages.
@@ -62,7 +62,7 @@ pub(super) async fn run(
     }
 }
 
-fn describe_failure(failure: &PushFailure) -> String {
+fn describe_failure(failure: &ClientFailure) -> String {
     match failure.retry_after {
         Some(pause) => format!("{}; polling pauses for {} s because of Retry-After", failure.reason, pause.as_secs()),
         None => failure.reason.clone(),
@@ -70,12 +70,12 @@ fn describe_failure(failure: &PushFailure) -> String {
 }
 
 /// When the next fetch is due. Like `elapsed`, it counts from the time at which the last one was due.
-fn next_fetch_after(interval: Duration, elapsed: Duration, failure: Option<&PushFailure>) -> Duration {
+fn next_fetch_after(interval: Duration, elapsed: Duration, failure: Option<&ClientFailure>) -> Duration {
     let earliest = elapsed + failure.and_then(|failure| failure.retry_after).unwrap_or_default();
     let passed_intervals = earliest.div_duration_f64(interval) as u32;
     let scheduled = interval * (passed_intervals + 1);
     match failure.map(|failure| failure.kind) {
-        Some(PushFailureKind::Unreachable | PushFailureKind::Timeout | PushFailureKind::Forbidden) => {
+        Some(ClientFailureKind::Unreachable | ClientFailureKind::Timeout | ClientFailureKind::Forbidden) => {
             scheduled.min(elapsed + UNREACHABLE_RETRY)
         }
         _ => scheduled,
@@ -86,7 +86,7 @@ fn next_fetch_after(interval: Duration, elapsed: Duration, failure: Option<&Push
 mod tests {
     use super::*;
 
-    fn next(interval: u64, elapsed: u64, failure: Option<&PushFailure>) -> u64 {
+    fn next(interval: u64, elapsed: u64, failure: Option<&ClientFailure>) -> u64 {
         next_fetch_after(Duration::from_secs(interval), Duration::from_secs(elapsed), failure).as_secs()
     }
 
@@ -97,10 +97,10 @@ mod tests {
 
     #[test]
     fn only_an_unreachable_source_is_retried_early() {
-        let unreachable = PushFailure::new(PushFailureKind::Unreachable, "");
+        let unreachable = ClientFailure::new(ClientFailureKind::Unreachable, "");
         assert_eq!(next(10, 2, Some(&unreachable)), 10);
         assert_eq!(next(3600, 2, Some(&unreachable)), 62);
-        let mut overloaded = PushFailure::new(PushFailureKind::Unavailable, "");
+        let mut overloaded = ClientFailure::new(ClientFailureKind::Unavailable, "");
         assert_eq!(next(3600, 2, Some(&overloaded)), 3600);
         overloaded.retry_after = Some(Duration::from_secs(120));
         assert_eq!(next(10, 2, Some(&overloaded)), 130);

@@ -23,7 +23,7 @@ pub(crate) fn record_decoded(
     decoded: &[(Arc<RawMessage>, Arc<StatefulOutcome>)],
     objects: &[(u64, ParsedObject)],
 ) {
-    let loops = context.app.push_manager.loops();
+    let loops = context.app.outputs.loops();
     if !loops.watch_input() {
         return;
     }

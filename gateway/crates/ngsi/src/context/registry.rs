@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
-use tidegate_engine::output::PushManager;
+use tidegate_engine::output::OutputManager;
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_store::{Statement, Value as Column};
@@ -137,7 +137,7 @@ pub(crate) struct ContextRegistry {
     writer: Writer,
     clock: Clock,
     /// Set if `ngsi.fetch_contexts` is on.
-    fetcher: Option<PushManager>,
+    fetcher: Option<OutputManager>,
     /// The preloaded contexts and the core context, by URL.
     shared: BTreeMap<Box<str>, Arc<ContextDocument>>,
     documents: RwLock<Documents>,
@@ -155,7 +155,7 @@ impl ContextRegistry {
         store: &SqlitePool,
         writer: Writer,
         clock: Clock,
-        fetcher: Option<PushManager>,
+        fetcher: Option<OutputManager>,
         preloaded: Option<&Path>,
     ) -> anyhow::Result<Self> {
         let mut documents = Documents::new();

@@ -1,4 +1,4 @@
-//! Mirrors devices as entities. The mirror is a durable push consumer of all messages from the gateway's other APIs,
+//! Mirrors devices as entities. The mirror is a durable output of all messages from the gateway's other APIs,
 //! and its transport writes to the entity store.
 //!
 //! It receives the messages through `RoutingTable::set_catch_all_topic`. NGSI-LD notifications do not take that route,
@@ -15,10 +15,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sqlx::Row as _;
 use tidegate_base::process::supervisor::supervised;
-use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::endpoint::RemoteEndpoint;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_engine::backlog::TopicKey;
-use tidegate_engine::output::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, Transport};
+use tidegate_engine::output::transport::{
+    DeliveryOptions, OutgoingMessage, OutputNotifier, OutputTransport, Transport,
+};
 use tidegate_server::access::DEFAULT_TENANT;
 use tokio::sync::{mpsc, oneshot};
 
@@ -35,7 +37,7 @@ const CONSUMER: &str = "entities";
 /// The number of reports applied per batch.
 const MAX_BATCH_SIZE: usize = 256;
 
-type QueuedMessage = (Bytes, oneshot::Sender<Result<(), PushFailure>>);
+type QueuedMessage = (Bytes, oneshot::Sender<Result<(), ClientFailure>>);
 
 /// Starts the mirror if `ngsi.mirror` is on, and otherwise removes its consumer.
 ///
@@ -53,7 +55,7 @@ pub(super) async fn start(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
     // Without a consumer, changes were missed while the mirror was off, so all objects must be backfilled.
     let is_new = !app.topics.contains(&topic);
     let (sender, receiver) = mpsc::unbounded_channel();
-    app.push_manager
+    app.outputs
         .spawn_with_notifier(&topic, CONSUMER, Arc::new(MirrorNotifier(Arc::new(MirrorTransport(sender)))))
         .await?;
     app.routes.set_catch_all_topic(topic);
@@ -63,9 +65,9 @@ pub(super) async fn start(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
 
 struct MirrorNotifier(Arc<MirrorTransport>);
 
-impl PushNotifier for MirrorNotifier {
+impl OutputNotifier for MirrorNotifier {
     fn options(&self) -> Option<DeliveryOptions> {
-        let endpoint = PushEndpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
+        let endpoint = RemoteEndpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
         Some(DeliveryOptions::new(Transport::Single(self.0.clone()), endpoint))
     }
 
@@ -73,7 +75,7 @@ impl PushNotifier for MirrorNotifier {
         &'a self,
         _id: u64,
         stored: &'a Bytes,
-    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
+    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>> {
         let message = OutgoingMessage { body: stored.clone(), ..OutgoingMessage::default() };
         async { Ok(Some(message)) }.boxed()
     }
@@ -81,19 +83,19 @@ impl PushNotifier for MirrorNotifier {
 
 struct MirrorTransport(mpsc::UnboundedSender<QueuedMessage>);
 
-impl PushTransport for MirrorTransport {
+impl OutputTransport for MirrorTransport {
     fn window(&self) -> usize {
         MAX_BATCH_SIZE
     }
 
-    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let (reply, outcome) = oneshot::channel();
         // The send fails once the gateway is stopping. The message is then redelivered.
         let _ = self.0.send((message.body, reply));
         async {
             outcome
                 .await
-                .unwrap_or_else(|_| Err(PushFailure::new(PushFailureKind::Unavailable, "the gateway is stopping")))
+                .unwrap_or_else(|_| Err(ClientFailure::new(ClientFailureKind::Unavailable, "the gateway is stopping")))
         }
         .boxed()
     }
@@ -121,8 +123,8 @@ async fn run(app: Arc<NgsiApp>, mut receiver: mpsc::UnboundedReceiver<QueuedMess
         for tenant_reports in reports.chunk_by(|report, next| report.tenant == next.tenant) {
             if outcome.is_ok() {
                 outcome = apply_reports(&app, tenant_reports).await.map_err(|error| {
-                    PushFailure::new(
-                        PushFailureKind::Unavailable,
+                    ClientFailure::new(
+                        ClientFailureKind::Unavailable,
                         format!("entities could not be stored: {}", error.detail()),
                     )
                 });

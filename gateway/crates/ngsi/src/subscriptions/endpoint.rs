@@ -114,9 +114,9 @@ impl NotificationEndpoint {
     }
 
     /// The scheme, host and port to connect to.
-    pub fn push_endpoint(&self) -> endpoint::PushEndpoint {
+    pub fn remote_endpoint(&self) -> endpoint::RemoteEndpoint {
         match &self.address {
-            EndpointAddress::Http(uri) => endpoint::PushEndpoint::from_uri(uri),
+            EndpointAddress::Http(uri) => endpoint::RemoteEndpoint::from_uri(uri),
             EndpointAddress::Mqtt(broker) => broker.login.endpoint.clone(),
         }
     }

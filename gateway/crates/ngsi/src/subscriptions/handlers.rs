@@ -307,10 +307,10 @@ fn context_rows(settings: &SubscriptionSettings) -> (Column, Vec<Statement>) {
     (Column::Text(Value::from(keys).to_string()), statements)
 }
 
-/// Starts the push consumer that notifies the subscription's endpoint.
+/// Starts the output that notifies the subscription's endpoint.
 pub(super) async fn start_delivery(app: &NgsiApp, subscription: &Arc<NgsiSubscription>) -> Result<(), Error> {
     let notifier = SubscriptionNotifier::new(app, subscription.clone());
-    app.push_manager.spawn_with_notifier(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
+    app.outputs.spawn_with_notifier(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
     Ok(())
 }
 
@@ -372,7 +372,7 @@ fn check_deliverable(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(
 
 fn check_endpoint(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(), Error> {
     let endpoint = &settings.spec.endpoint;
-    let checked = app.push_manager.check(&endpoint.push_endpoint()).and_then(|()| match &endpoint.address {
+    let checked = app.outputs.check(&endpoint.remote_endpoint()).and_then(|()| match &endpoint.address {
         EndpointAddress::Mqtt(address) => address.check(),
         EndpointAddress::Http(_) => Ok(()),
     });

@@ -29,7 +29,7 @@ use self::status::DeliveryStatus;
 use self::throttling_and_intervals::NotificationSchedule;
 use super::context::JsonLdContext;
 
-/// The name of the push consumer on each subscription's topic.
+/// The name of the output on each subscription's topic.
 pub const CONSUMER: &str = "notifications";
 
 /// The topic of a subscription is named by this prefix and its row id.

@@ -19,11 +19,11 @@ use tidegate_base::json::{
 use tidegate_base::message::{Action, Message};
 use tidegate_base::notification_frame;
 use tidegate_base::time::timestamps;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_engine::backlog::message_id;
 use tidegate_engine::output::kinds::mqtt::payload::encode_payload;
-use tidegate_engine::output::transport::{OutgoingMessage, PushNotifier};
-use tidegate_engine::output::{PushManager, transport};
+use tidegate_engine::output::transport::{OutgoingMessage, OutputNotifier};
+use tidegate_engine::output::{OutputManager, transport};
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_plugin::{PluginFault, PluginInstance, Plugins};
 use tidegate_store::Statement;
@@ -48,7 +48,7 @@ pub(crate) fn context_link(url: &str) -> String {
 /// Notifies the endpoint of one subscription.
 pub(crate) struct SubscriptionNotifier {
     subscription: Arc<NgsiSubscription>,
-    push_manager: PushManager,
+    outputs: OutputManager,
     clock: Clock,
     routes: Arc<RoutingTable>,
     plugins: Plugins,
@@ -63,7 +63,7 @@ impl SubscriptionNotifier {
     pub(crate) fn new(app: &NgsiApp, subscription: Arc<NgsiSubscription>) -> Self {
         Self {
             subscription,
-            push_manager: app.push_manager.clone(),
+            outputs: app.outputs.clone(),
             clock: app.clock.clone(),
             routes: app.routes.clone(),
             plugins: app.plugins.clone(),
@@ -74,13 +74,13 @@ impl SubscriptionNotifier {
 
     fn build_delivery(&self, endpoint: &NotificationEndpoint) -> transport::DeliveryOptions {
         let transport = match &endpoint.address {
-            EndpointAddress::Http(uri) => self.push_manager.http_transport(uri.clone(), endpoint.timeout),
-            EndpointAddress::Mqtt(broker) => self.push_manager.mqtt_transport(broker.clone()),
+            EndpointAddress::Http(uri) => self.outputs.http_transport(uri.clone(), endpoint.timeout),
+            EndpointAddress::Mqtt(broker) => self.outputs.mqtt_transport(broker.clone()),
         };
         transport::DeliveryOptions {
             cooldown: endpoint.cooldown,
             on_refusal: transport::RefusalPolicy::DropAfter(MAX_REFUSALS),
-            ..transport::DeliveryOptions::new(transport::Transport::Single(transport), endpoint.push_endpoint())
+            ..transport::DeliveryOptions::new(transport::Transport::Single(transport), endpoint.remote_endpoint())
         }
     }
 
@@ -89,7 +89,7 @@ impl SubscriptionNotifier {
         &self,
         outgoing: OutgoingMessage,
         metadata: &PluginInstance,
-    ) -> Result<OutgoingMessage, PushFailure> {
+    ) -> Result<OutgoingMessage, ClientFailure> {
         let body = encode_payload(&outgoing, std::iter::empty()).into();
         let plugin_input = Arc::new(Message {
             tenant: self.subscription.topic.tenant.clone(),
@@ -105,8 +105,8 @@ impl SubscriptionNotifier {
                 fault,
                 PluginFault::Loading | PluginFault::Stopped | PluginFault::Unavailable(_) | PluginFault::Quarantined(_)
             );
-            let kind = if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
-            PushFailure::new(kind, format!("tidegate.metadata: {fault}")).with_message_specific(is_permanent)
+            let kind = if is_permanent { ClientFailureKind::Refused } else { ClientFailureKind::Unavailable };
+            ClientFailure::new(kind, format!("tidegate.metadata: {fault}")).with_message_specific(is_permanent)
         };
         let entries = self.plugins.call_metadata(metadata, plugin_input).await.map_err(|fault| to_failure(&fault))?;
         let entries = JsonFields::parse(&entries, &JsonLimits::default()).and_then(|entries| {
@@ -125,11 +125,11 @@ impl SubscriptionNotifier {
             };
             entries.filter_map(|entry| parse_entry(entry).transpose()).collect::<Result<_, InvalidInput>>()
         });
-        let invalid = |error: InvalidInput| PushFailure::message_refused(format!("tidegate.metadata: {error}"));
+        let invalid = |error: InvalidInput| ClientFailure::message_refused(format!("tidegate.metadata: {error}"));
         Ok(OutgoingMessage { headers: entries.map_err(invalid)?, ..outgoing })
     }
 
-    fn build_notification(&self, id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
+    fn build_notification(&self, id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, ClientFailure> {
         let now_ms = self.clock.now_ms();
         let settings = self.subscription.settings();
         let notification_frame::ParsedNotification { description, body, .. } =
@@ -182,7 +182,7 @@ impl SubscriptionNotifier {
     }
 }
 
-impl PushNotifier for SubscriptionNotifier {
+impl OutputNotifier for SubscriptionNotifier {
     fn options(&self) -> Option<transport::DeliveryOptions> {
         let settings = self.subscription.settings();
         let mut delivery = self.delivery.lock();
@@ -201,7 +201,11 @@ impl PushNotifier for SubscriptionNotifier {
         self.subscription.changed.notified().boxed()
     }
 
-    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
+    fn render<'a>(
+        &'a self,
+        id: u64,
+        stored: &'a Bytes,
+    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>> {
         async move {
             let Some(outgoing) = self.build_notification(id, stored)? else { return Ok(None) };
             let route = self.routes.get(&self.subscription.topic.tenant, self.subscription.row_id);
@@ -213,7 +217,7 @@ impl PushNotifier for SubscriptionNotifier {
         .boxed()
     }
 
-    fn record_attempt(&self, outcome: &Result<(), PushFailure>) {
+    fn record_attempt(&self, outcome: &Result<(), ClientFailure>) {
         self.subscription.status().record_attempt(outcome.is_ok(), self.clock.now_ms());
     }
 

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use tidegate_base::json::{InvalidInput, TreeError};
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_engine::consumer::JoinError;
-use tidegate_engine::output::CreatePushError;
+use tidegate_engine::output::CreateOutputError;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_engine::subscription_plugin_loader::PluginLoadError;
 use tidegate_engine::writer::{AttachError, BackgroundJobError, WriteError};
@@ -273,13 +273,13 @@ impl From<AttachError> for Problem {
     }
 }
 
-impl From<CreatePushError> for Problem {
-    fn from(error: CreatePushError) -> Self {
+impl From<CreateOutputError> for Problem {
+    fn from(error: CreateOutputError) -> Self {
         match error {
-            CreatePushError::Target(invalid) => invalid.into(),
-            CreatePushError::TooMany(_) => Self::new(ProblemKind::Invalid, error.to_string()),
-            CreatePushError::Attach(error) => error.into(),
-            CreatePushError::Refused(error) => error.into(),
+            CreateOutputError::Target(invalid) => invalid.into(),
+            CreateOutputError::TooMany(_) => Self::new(ProblemKind::Invalid, error.to_string()),
+            CreateOutputError::Attach(error) => error.into(),
+            CreateOutputError::Refused(error) => error.into(),
         }
     }
 }

@@ -10,7 +10,7 @@ use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_engine::backlog::{BodyCache, TopicRegistry};
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::object_ids::ObjectIds;
-use tidegate_engine::output::PushManager;
+use tidegate_engine::output::OutputManager;
 use tidegate_engine::pipeline::Pipeline;
 use tidegate_engine::plugin_registry::PluginRegistry;
 use tidegate_engine::routing_table::RoutingTable;
@@ -50,7 +50,7 @@ pub struct SharedState {
     pub topics: TopicRegistry,
     /// The active subscriptions.
     pub routes: Arc<RoutingTable>,
-    /// Held while creating or deleting subscriptions, creating push consumers, and deleting plugins.
+    /// Held while creating or deleting subscriptions, creating outputs, and deleting plugins.
     pub subscription_lock: Mutex<()>,
     /// The plugin sandbox.
     pub plugins: Plugins,
@@ -64,11 +64,11 @@ pub struct SharedState {
     pub bodies: BodyCache,
     /// Issues the epochs that distinguish consumer connections.
     pub epochs: ConnectionEpochs,
-    /// The push consumers.
-    pub push_manager: PushManager,
+    /// The outputs.
+    pub outputs: OutputManager,
     /// Cancelled when consumers must close for shutdown.
     pub stopping: CancellationToken,
-    /// The tasks of connected consumers and push consumers, and the NGSI-LD timer task.
+    /// The tasks of connected consumers and outputs, and the NGSI-LD timer task.
     pub tasks: TaskTracker,
     /// The memory budget for large request bodies.
     pub body_budget: BodyBudget,

@@ -6,12 +6,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::time::timestamps;
-use tidegate_client::failure::PushFailure;
-use tidegate_engine::output::PushConsumer;
+use tidegate_client::failure::ClientFailure;
+use tidegate_engine::output::Output;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::component;
 
-use super::CONSUMERS_PATH;
+use super::OUTPUTS_PATH;
 use super::queues::spec::OutputQueueSpec;
 use crate::AdminState;
 
@@ -36,7 +36,7 @@ pub struct NewOutput {
     pub push: Value,
 }
 
-/// The other fields of a push consumer are ignored, so that the edited response of a GET can be sent back.
+/// The other fields of an output are ignored, so that the edited response of a GET can be sent back.
 #[derive(Default, Serialize, JsonSchema)]
 #[schemars(rename = "PushConsumerUpdate", extend("allOf" = [component("OutputQueue")]))]
 pub struct OutputUpdate {
@@ -55,12 +55,12 @@ pub struct OutputUpdate {
     pub subscriber: Option<String>,
 }
 
-/// A push consumer and its delivery status.
+/// An output and its delivery status.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "PushConsumer", extend("allOf" = [component("OutputQueue")]))]
-pub struct Output {
-    /// The ID of the push consumer.
+pub struct OutputResponse {
+    /// The ID of the output.
     pub id: String,
     #[serde(rename = "self")]
     pub(super) url: String,
@@ -104,15 +104,15 @@ pub struct Output {
     queue: Option<OutputQueueSpec>,
 }
 
-impl Output {
-    pub(super) fn new(app: &AdminState, caller: &Caller, output: &PushConsumer) -> Self {
+impl OutputResponse {
+    pub(super) fn new(app: &AdminState, caller: &Caller, output: &Output) -> Self {
         let failures = output.status.failures();
         let settings = output.settings();
         let totals = output.dead_letters.totals();
         let queue = OutputQueueSpec::of(app, output);
         Self {
             id: output.id.to_string(),
-            url: format!("{}{CONSUMERS_PATH}/{}", caller.base_url, output.id),
+            url: format!("{}{OUTPUTS_PATH}/{}", caller.base_url, output.id),
             subscription: output.topic.name.to_string(),
             subscriber: output.consumer.to_string(),
             non_persistent: output.topic.non_persistent,
@@ -146,7 +146,8 @@ pub struct DeadLetterCounts {
 
 /// The result of sending one message. A failure of the endpoint is a result, not an error.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub struct PushAttempt {
+#[schemars(rename = "PushAttempt")]
+pub struct OutputAttempt {
     /// Whether the endpoint has accepted the message.
     pub delivered: bool,
     /// Why the message was not delivered.
@@ -157,8 +158,8 @@ pub struct PushAttempt {
     pub temporary: bool,
 }
 
-impl PushAttempt {
-    pub(super) fn new(result: Result<(), PushFailure>) -> Self {
+impl OutputAttempt {
+    pub(super) fn new(result: Result<(), ClientFailure>) -> Self {
         match result {
             Ok(()) => Self { delivered: true, error: None, temporary: false },
             Err(failure) => {

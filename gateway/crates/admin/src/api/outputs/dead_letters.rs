@@ -1,4 +1,4 @@
-//! `/tidegate/v1/consumers/{id}/dead-letters`: the messages that a push consumer's endpoint has refused.
+//! `/tidegate/v1/consumers/{id}/dead-letters`: the messages that an output's endpoint has refused.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -21,7 +21,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, query};
 
 use super::ROLE;
-use super::bodies::PushAttempt;
+use super::bodies::OutputAttempt;
 use super::handlers::{TAG, find, output_route};
 use crate::api::support::pagination::page_body;
 use crate::{AdminRoute, AdminStateExtractor};
@@ -110,17 +110,17 @@ async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
+    let output = find(&app, &caller, &id)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let stored = push_consumer.dead_letters.list(page.offset(), page.size).await?;
+    let stored = output.dead_letters.list(page.offset(), page.size).await?;
     let items = stored.into_iter().map(|letter| DeadLetter {
         message: StoredMessage::new(letter.message_id, &letter.frame),
         time: timestamps::format_ms(letter.time_ms),
         error: letter.error,
     });
     let url = format!("{}{}", caller.base_url, uri.path());
-    let total = push_consumer.dead_letters.totals().count as usize;
+    let total = output.dead_letters.totals().count as usize;
     let body = page_body(&url, &query, "deadLetters", page, total, items);
     Ok(read_response(&headers, "deadlettercollection", body))
 }
@@ -137,8 +137,8 @@ async fn delete_all(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
-    Ok(ok(&DeletedDeadLetters { deleted: push_consumer.dead_letters.clear().await? }))
+    let output = find(&app, &caller, &id)?;
+    Ok(ok(&DeletedDeadLetters { deleted: output.dead_letters.clear().await? }))
 }
 
 fn describe_delete() -> Operation {
@@ -153,8 +153,8 @@ async fn delete(
     caller: Caller,
     PathParams((id, message_id)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
-    let existed = push_consumer.dead_letters.delete(parse_id(&message_id).ok_or_else(not_found)?).await?;
+    let output = find(&app, &caller, &id)?;
+    let existed = output.dead_letters.delete(parse_id(&message_id).ok_or_else(not_found)?).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(not_found()) }
 }
 
@@ -162,7 +162,7 @@ fn describe_retry() -> Operation {
     Operation::new(TAG, "Send a dead letter again")
         .description("Uses the consumer's current settings. The dead letter is deleted if the endpoint accepts it.")
         .role(ROLE)
-        .response(200, "The result of the attempt.", schema::<PushAttempt>())
+        .response(200, "The result of the attempt.", schema::<OutputAttempt>())
         .errors(&[404, 507])
 }
 
@@ -171,19 +171,19 @@ async fn retry(
     caller: Caller,
     PathParams((id, message_id)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
+    let output = find(&app, &caller, &id)?;
     let message_id = parse_id(&message_id).ok_or_else(not_found)?;
-    let dead_letters = &push_consumer.dead_letters;
+    let dead_letters = &output.dead_letters;
     let _guard = dead_letters.retry_lock.lock().await;
     let dead_letter = dead_letters.get(message_id).await?.ok_or_else(not_found)?;
-    let result = push_consumer.send_now(message_id, &dead_letter.frame).await;
+    let result = output.send_now(message_id, &dead_letter.frame).await;
     match &result {
         Ok(()) => drop(dead_letters.delete(message_id).await?),
         Err(failure) if failure.is_message_specific => dead_letters.update_error(message_id, &failure.reason).await?,
         // An outage must not replace the reason for the refusal.
         Err(_) => {}
     }
-    Ok(ok(&PushAttempt::new(result)))
+    Ok(ok(&OutputAttempt::new(result)))
 }
 
 fn not_found() -> ApiError {

@@ -19,8 +19,8 @@ use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::errors::parse_discard_state;
 use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::TopicKey;
-use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -29,12 +29,12 @@ use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
-use super::bodies::{NewOutput, Output, OutputUpdate, PushAttempt};
+use super::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
 use super::queues::changes;
 use super::queues::changes::{OutputDefinition, OwnQueue};
 use super::queues::limits::queue_settings;
 use super::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
-use super::{CONSUMERS_PATH, ROLE};
+use super::{OUTPUTS_PATH, ROLE};
 use crate::api::support::pagination::paginate;
 use crate::api::support::read_only::visible_json;
 use crate::site::queue_policy::protect_backlog;
@@ -63,7 +63,7 @@ const REQUEST_FIELDS: [&str; 5] = ["subscription", "subscriber", "nonPersistent"
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(CONSUMERS_PATH).get(list, describe_list).post(create, describe_create),
+        HttpRoute::new(OUTPUTS_PATH).get(list, describe_list).post(create, describe_create),
         output_route("").get(get, describe_get).put(update, describe_update).delete(delete, describe_delete),
         output_route("/test").post(test, describe_test),
     ]
@@ -71,7 +71,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 
 /// The route of one output, or of the path `rest` below it.
 pub(super) fn output_route(rest: &str) -> AdminRoute {
-    HttpRoute::new(format!("{CONSUMERS_PATH}/{{id}}{rest}")).parameter(|| Parameter::shared("id"))
+    HttpRoute::new(format!("{OUTPUTS_PATH}/{{id}}{rest}")).parameter(|| Parameter::shared("id"))
 }
 
 fn describe_create() -> Operation {
@@ -82,7 +82,7 @@ fn describe_create() -> Operation {
         )
         .role(ROLE)
         .body(schema::<NewOutput>())
-        .response(201, "The resource was created.", schema::<Output>())
+        .response(201, "The resource was created.", schema::<OutputResponse>())
         .location_header()
         .errors(&[409, 507])
 }
@@ -92,13 +92,13 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let PushConsumerRequest { topic, consumer, target, paused, queue } =
-        PushConsumerRequest::parse(&body, tenant, &json_limits(&app.config))?;
+    let ValidatedOutput { topic, consumer, target, paused, queue } =
+        ValidatedOutput::parse(&body, tenant, &json_limits(&app.config))?;
     check_access(&app, &caller, &target)?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
-    let push_consumer = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
-    let output = Output::new(&app, &caller, &push_consumer);
+    let output = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
+    let output = OutputResponse::new(&app, &caller, &output);
     let body = visible_json(&caller.principal, ROLE, &output);
     Ok((StatusCode::CREATED, [(LOCATION, output.url)], JSON, body).into_response())
 }
@@ -108,7 +108,7 @@ fn define_queue(
     caller: &Caller,
     topic: &TopicKey,
     spec: OutputQueueSpec,
-    target: &PushTarget,
+    target: &OutputTarget,
 ) -> Result<OwnQueue, ApiError> {
     spec.check_access(app, &caller.principal, None)?;
     let mut settings = queue_settings(app, caller, topic, &spec)?;
@@ -128,7 +128,7 @@ fn reject_queue_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
 }
 
 /// Checks that the caller may send messages to `target`.
-pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarget) -> Result<(), ApiError> {
+pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &OutputTarget) -> Result<(), ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     if target.is_stream_or_kafka() {
         caller.require(Role::TidegateStreamData)?;
@@ -140,7 +140,7 @@ pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarge
         caller.require(role)?;
     }
     for filter in
-        target.home_assistant().into_iter().flat_map(|it| it.publish_filters(app.push_manager.gateway_ids(), tenant))
+        target.home_assistant().into_iter().flat_map(|it| it.publish_filters(app.outputs.gateway_ids(), tenant))
     {
         if let Err(reason) = app.broker.check_publish_right(&caller.principal, &filter) {
             let message = format!("Access is denied. The output publishes on its own topics, but {reason}");
@@ -164,7 +164,7 @@ fn describe_update() -> Operation {
         .role(ROLE)
         .parameter(Parameter::query("discardState", discard_state).schema(flag_or_empty))
         .body(schema::<OutputUpdate>())
-        .response(200, "The changed push consumer.", schema::<Output>())
+        .response(200, "The changed push consumer.", schema::<OutputResponse>())
         .errors(&[404, 409, 507])
 }
 
@@ -179,20 +179,20 @@ async fn update(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
-    let push_consumer = find(&app, &caller, &id)?;
+    let output = find(&app, &caller, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
     fields.without(&OutputQueueSpec::field_names()).reject_unknown(&REQUEST_FIELDS)?;
     for (name, current) in [
-        ("subscription", json!(push_consumer.topic.name)),
-        ("subscriber", json!(push_consumer.consumer)),
-        ("nonPersistent", json!(push_consumer.topic.non_persistent)),
+        ("subscription", json!(output.topic.name)),
+        ("subscriber", json!(output.consumer)),
+        ("nonPersistent", json!(output.topic.non_persistent)),
     ] {
         if fields.get(name).is_some_and(|raw| serde_json::from_str::<Value>(raw).ok() != Some(current)) {
             return Err(InvalidInput::new(name, "cannot be changed; create another push consumer").into());
         }
     }
-    let settings = push_consumer.settings();
+    let settings = output.settings();
     let target = match fields.get("push") {
         Some(raw) => settings.target.parse_update(raw, &limits).map_err(|error| error.within("push"))?,
         None => settings.target.clone(),
@@ -202,17 +202,17 @@ async fn update(
     if is_resumed || fields.get("push").is_some() {
         check_access(&app, &caller, &target)?;
     }
-    let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &push_consumer) {
+    let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &output) {
         // Delivered messages must not count as waiting.
         app.writer.flush_acknowledgements().await;
-        Some(define_queue(&app, &caller, &push_consumer.topic, active.with_changes(&fields)?, &target)?)
+        Some(define_queue(&app, &caller, &output.topic, active.with_changes(&fields)?, &target)?)
     } else {
         reject_queue_fields(&fields)?;
         None
     };
     let definition = OutputDefinition { target, paused, own_queue };
-    changes::update(&app, &push_consumer, definition, parse_discard_state(&uri)?).await?;
-    Ok((JSON, render(&app, &caller, &push_consumer)).into_response())
+    changes::update(&app, &output, definition, parse_discard_state(&uri)?).await?;
+    Ok((JSON, render(&app, &caller, &output)).into_response())
 }
 
 fn describe_test() -> Operation {
@@ -222,7 +222,7 @@ fn describe_test() -> Operation {
              paused. The message does not enter the topic.",
         )
         .role(ROLE)
-        .response(200, "The result of the attempt.", schema::<PushAttempt>())
+        .response(200, "The result of the attempt.", schema::<OutputAttempt>())
         .errors(&[404])
 }
 
@@ -231,14 +231,14 @@ async fn test(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
-    Ok(ok(&PushAttempt::new(push_consumer.send_test(app.clock.now_ms()).await)))
+    let output = find(&app, &caller, &id)?;
+    Ok(ok(&OutputAttempt::new(output.send_test(app.clock.now_ms()).await)))
 }
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the tenant's push consumers, oldest first")
         .read_role(ROLE)
-        .page("One page of results.", "PushConsumerPage", "consumers", schema::<Output>())
+        .page("One page of results.", "PushConsumerPage", "consumers", schema::<OutputResponse>())
         .vendor_type("consumercollection")
 }
 
@@ -251,22 +251,21 @@ async fn list(
     let tenant = &caller.require_read(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let push_consumers = app.push_manager.list(tenant);
-    let url = format!("{}{CONSUMERS_PATH}", caller.base_url);
-    let total = push_consumers.len() as u64;
+    let outputs = app.outputs.list(tenant);
+    let url = format!("{}{OUTPUTS_PATH}", caller.base_url);
+    let total = outputs.len() as u64;
     let has_more = page.offset() + u64::from(page.size) < total;
     let envelope = PageEnvelope { url: &url, query: &query, name: "consumers", page, has_more, total: Some(total) };
-    let append =
-        |push_consumer: &Arc<PushConsumer>, out: &mut Vec<u8>| out.extend(render(&app, &caller, push_consumer));
+    let append = |output: &Arc<Output>, out: &mut Vec<u8>| out.extend(render(&app, &caller, output));
     let mut body = Vec::new();
-    envelope.render(paginate(&push_consumers, page), append, &mut body);
+    envelope.render(paginate(&outputs, page), append, &mut body);
     Ok(read_response(&headers, "consumercollection", body))
 }
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get a push consumer")
         .read_role(ROLE)
-        .response(200, "The push consumer and its delivery status. Secrets are hidden.", schema::<Output>())
+        .response(200, "The push consumer and its delivery status. Secrets are hidden.", schema::<OutputResponse>())
         .vendor_type("consumer")
         .errors(&[404])
 }
@@ -277,8 +276,8 @@ async fn get(
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find_in_tenant(&app, &caller.require_read(ROLE)?.tenant, &id)?;
-    Ok(read_response(&headers, "consumer", render(&app, &caller, &push_consumer)))
+    let output = find_in_tenant(&app, &caller.require_read(ROLE)?.tenant, &id)?;
+    Ok(read_response(&headers, "consumer", render(&app, &caller, &output)))
 }
 
 fn describe_delete() -> Operation {
@@ -295,32 +294,32 @@ async fn delete(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let _site_guard = app.site_locks.lock(caller.require(ROLE)?.tenant.clone()).await;
-    let push_consumer = find(&app, &caller, &id)?;
-    changes::delete(&app, &push_consumer.topic, &push_consumer.consumer).await?;
+    let output = find(&app, &caller, &id)?;
+    changes::delete(&app, &output.topic, &output.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
+pub(crate) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<Output>, ApiError> {
     let output = find_in_tenant(app, &caller.require(ROLE)?.tenant, id)?;
     check_output_access(app, &caller.principal, output.id)?;
     Ok(output)
 }
 
-fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
-    let push_consumer = parse_id(id).and_then(|id| app.push_manager.get(tenant, id));
-    push_consumer.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
+fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<Output>, ApiError> {
+    let output = parse_id(id).and_then(|id| app.outputs.get(tenant, id));
+    output.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
 
 /// A validated [`NewOutput`].
-struct PushConsumerRequest {
+struct ValidatedOutput {
     topic: Arc<TopicKey>,
     consumer: Box<str>,
-    target: PushTarget,
+    target: OutputTarget,
     paused: bool,
     queue: Option<OutputQueueSpec>,
 }
 
-impl PushConsumerRequest {
+impl ValidatedOutput {
     fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::parse(body, limits)?;
         let other_fields = fields.without(&OutputQueueSpec::field_names());
@@ -351,7 +350,7 @@ impl PushConsumerRequest {
         Ok(Self {
             topic: Arc::new(topic),
             consumer: name("subscriber")?,
-            target: PushTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
+            target: OutputTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
             paused: fields.get("paused").map_or(Ok(false), |raw| json::boolean(raw, "paused"))?,
             queue,
         })
@@ -370,6 +369,6 @@ fn check_own_queue_is_meant(fields: &JsonFields<'_>, limits: &JsonLimits) -> Res
 }
 
 /// Returns JSON text, because a tree would change the digits of numbers in a plugin's settings.
-fn render(app: &AdminState, caller: &Caller, push_consumer: &PushConsumer) -> Vec<u8> {
-    visible_json(&caller.principal, ROLE, &Output::new(app, caller, push_consumer)).into_bytes()
+fn render(app: &AdminState, caller: &Caller, output: &Output) -> Vec<u8> {
+    visible_json(&caller.principal, ROLE, &OutputResponse::new(app, caller, output)).into_bytes()
 }

@@ -8,5 +8,5 @@ pub mod queues;
 use tidegate_server::access::Role;
 
 /// The path of the list of outputs.
-pub const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
+pub const OUTPUTS_PATH: &str = "/tidegate/v1/consumers";
 const ROLE: Role = Role::Notification2Admin;

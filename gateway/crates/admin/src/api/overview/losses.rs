@@ -9,7 +9,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
 use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
-use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::Output;
 use tidegate_input::{Input, InputStatistics};
 use tidegate_server::access::{Principal, Role};
 
@@ -133,7 +133,7 @@ pub(super) fn of_topic(TopicStatistics { key, held, .. }: &TopicStatistics) -> O
     nonzero(Some(&key.tenant), || LossOrigin::Topic(key.name.clone()), [held]).pop()
 }
 
-pub(super) fn of_output(output: &PushConsumer) -> Vec<Loss> {
+pub(super) fn of_output(output: &Output) -> Vec<Loss> {
     let dead_letters = output.dead_letters.totals();
     let counts = [
         (LossKind::Held, "dead_letter", dead_letters.count),

@@ -316,7 +316,7 @@ fn render_subscription(app: &AdminState, route: &SubscriptionRoute) -> Option<Ov
 
 fn render_consumer(app: &AdminState, user: &Principal, consumer: &ConsumerNode<'_>) -> OverviewConsumer {
     let visible_output = consumer.output.filter(|_| user.allows(Role::Notification2Admin));
-    let output = visible_output.and_then(|output| app.push_manager.get(&user.tenant, output.id));
+    let output = visible_output.and_then(|output| app.outputs.get(&user.tenant, output.id));
     OverviewConsumer {
         name: consumer.name.to_owned(),
         state: consumer.state.unwrap_or(OK),

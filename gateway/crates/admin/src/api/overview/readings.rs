@@ -49,7 +49,7 @@ impl Readings {
         losses.extend(topics.iter().filter_map(losses::of_topic));
         losses.extend(brokers.iter().flat_map(losses::of_broker));
         for tenant in topics.iter().map(|topic| &topic.key.tenant).collect::<BTreeSet<_>>() {
-            losses.extend(app.push_manager.list(tenant).iter().flat_map(|output| losses::of_output(output)));
+            losses.extend(app.outputs.list(tenant).iter().flat_map(|output| losses::of_output(output)));
         }
         Self { inputs, topics, brokers, losses, objects_stored: objects_stored() }
     }

@@ -166,14 +166,14 @@ pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc
     let topic = Topic::new(app, caller, key, subscriptions_for(app, key).len());
     let (consumers, held) =
         app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
-    let push_consumers = app.push_manager.list(&key.tenant);
-    let is_push = |name: &str| {
-        key.is_subscription_owned() || push_consumers.iter().any(|push| push.topic == *key && *push.consumer == *name)
+    let outputs = app.outputs.list(&key.tenant);
+    let is_output = |name: &str| {
+        key.is_subscription_owned() || outputs.iter().any(|push| push.topic == *key && *push.consumer == *name)
     };
     TopicWithConsumers {
         topic,
         held: held.iter().map(|(subscription, held)| Held::new(*subscription, held)).collect(),
-        consumers: consumers.iter().map(|consumer| TopicConsumer::new(consumer, is_push(&consumer.name))).collect(),
+        consumers: consumers.iter().map(|consumer| TopicConsumer::new(consumer, is_output(&consumer.name))).collect(),
     }
 }
 
@@ -237,12 +237,12 @@ pub struct TopicConsumer {
     /// largest message, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_bytes: Option<u64>,
-    /// Whether this is a push consumer. See `/tidegate/v1/consumers`.
+    /// Whether this is an output. See `/tidegate/v1/consumers`.
     pub push: bool,
 }
 
 impl TopicConsumer {
-    fn new(consumer: &ConsumerStatistics, is_push: bool) -> Self {
+    fn new(consumer: &ConsumerStatistics, is_output: bool) -> Self {
         Self {
             name: consumer.name.to_string(),
             clients: consumer.clients,
@@ -257,7 +257,7 @@ impl TopicConsumer {
             last_acknowledged: consumer.last_ack_ms.map(timestamps::format_ms),
             parked: consumer.parked,
             refused_bytes: consumer.oversized_bytes,
-            push: is_push,
+            push: is_output,
         }
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn collect_status(
     stalled.extend(endpoints.paused_consumers());
     sections.push(StatusSection::new("consumers", check_consumers(topic_stats, &stalled, &names)));
     sections.push(StatusSection::new("endpoints", check_endpoints(endpoints, principal, &names)));
-    let mut withdrawals = app.push_manager.gateway_ids().withdrawals();
+    let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
     sections.push(StatusSection::new("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));

@@ -56,8 +56,8 @@ pub(super) struct Librdkafka {
     consumer: Arc<BaseConsumer<LastErrors>>,
     partitions: PartitionConsumer,
     spool_producer: RecordProducer,
-    push_producer: RecordProducer,
-    stream_push_producer: RecordProducer,
+    output_producer: RecordProducer,
+    stream_output_producer: RecordProducer,
     admin_config: ClientConfig,
     replication_factor: i32,
     query_permits: Semaphore,
@@ -86,8 +86,8 @@ impl Librdkafka {
             partitions: PartitionConsumer::spawn(consumer.clone())?,
             consumer,
             spool_producer,
-            push_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, true)),
-            stream_push_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, false)),
+            output_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, true)),
+            stream_output_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, false)),
             admin_config: client_config(&[], &properties),
             replication_factor: Some(config.kafka.replication_factor.into()).filter(|count| *count > 0).unwrap_or(-1),
             query_permits: Semaphore::new(MAX_QUERIES),
@@ -196,8 +196,8 @@ impl KafkaClient for Librdkafka {
     ) -> BoxFuture<'static, Vec<(usize, ClientError)>> {
         match producer {
             ProducerKind::Spool => self.spool_producer.send(topic, records),
-            ProducerKind::Push if topic.starts_with(TOPIC_PREFIX) => self.stream_push_producer.send(topic, records),
-            ProducerKind::Push => self.push_producer.send(topic, records),
+            ProducerKind::Output if topic.starts_with(TOPIC_PREFIX) => self.stream_output_producer.send(topic, records),
+            ProducerKind::Output => self.output_producer.send(topic, records),
         }
     }
 

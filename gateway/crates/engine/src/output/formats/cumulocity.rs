@@ -121,7 +121,7 @@ impl Format for CumulocityFormat {
     fn batch_transport(&self, context: &HttpContext<'_>) -> Option<Arc<dyn BatchTransport>> {
         let factory = context.uplinks.expect("invariant: the factory is set at startup");
         Some(factory.create(UplinkSpec {
-            push_id: context.push_id,
+            output_id: context.output_id,
             tenant: context.tenant.clone(),
             base_url: self.base_url.clone(),
             options: self.options.clone(),
@@ -146,7 +146,7 @@ pub struct UplinkOptions {
 /// Everything that one uplink needs.
 pub struct UplinkSpec {
     /// The id of the consumer's row in the table `push`.
-    pub push_id: u64,
+    pub output_id: u64,
     /// The local tenant.
     pub tenant: Tenant,
     /// The URL of the cloud tenant, without a final slash.

@@ -136,7 +136,7 @@ pub trait TransportFactory<Spec>: Send + Sync {
 
 /// What a format needs to make its own HTTP requests.
 pub(super) struct HttpContext<'a> {
-    pub(crate) push_id: u64,
+    pub(crate) output_id: u64,
     pub(crate) tenant: &'a Tenant,
     pub(crate) client: &'a EndpointClient,
     pub(crate) uplinks: Option<&'a Arc<dyn TransportFactory<UplinkSpec>>>,

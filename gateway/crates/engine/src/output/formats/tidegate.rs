@@ -88,7 +88,7 @@ impl Format for LinkOptions {
     fn batch_transport(&self, context: &HttpContext<'_>) -> Option<Arc<dyn BatchTransport>> {
         let factory = context.links.expect("invariant: the factory is set at startup");
         Some(factory.create(LinkSpec {
-            push_id: context.push_id,
+            output_id: context.output_id,
             tenant: context.tenant.clone(),
             options: self.clone(),
             client: context.client.clone(),
@@ -99,7 +99,7 @@ impl Format for LinkOptions {
 /// Everything that one link needs.
 pub struct LinkSpec {
     /// The id of the output.
-    pub push_id: u64,
+    pub output_id: u64,
     /// The local tenant.
     pub tenant: Tenant,
     /// What the user has set.

@@ -22,7 +22,7 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::join_with_or;
 use tidegate_base::{json, spec};
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::{MAX_URI_BYTES, check_bytes};
 
 use self::home_assistant::HomeAssistantConfig;
@@ -56,7 +56,7 @@ trait KindConfig: DeserializeOwned + JsonSchema + 'static {
 pub(super) trait Destination: Send + Sync {
     fn shared(&self) -> &SharedFields;
 
-    fn endpoint(&self) -> PushEndpoint;
+    fn endpoint(&self) -> RemoteEndpoint;
 
     /// Rejects a new or edited destination that does not exist, or that the tenant may not use.
     fn check(&self, services: &OutputServices, tenant: &Tenant) -> Result<(), InvalidInput>;
@@ -70,7 +70,7 @@ pub(super) trait Destination: Send + Sync {
     /// Gives the stored JSON its canonical form, and adds the defaults that responses show.
     fn normalize(&self, stored: &mut Value);
 
-    /// The part of the URI with placeholders, if it has any. See `PushTarget::expands_placeholders`.
+    /// The part of the URI with placeholders, if it has any. See `OutputTarget::expands_placeholders`.
     fn template(&self, _expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
         Ok(None)
     }

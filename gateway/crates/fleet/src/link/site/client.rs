@@ -7,7 +7,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::http::{EndpointClient, LongPoll, SplittableRequest};
 use tidegate_engine::output::compress;
 use tidegate_engine::writer::DEFERRED_INTERVAL;
@@ -55,7 +55,7 @@ impl LinkClient {
     }
 
     /// Sends a request whose content does not age, and returns the body of the response.
-    pub(super) async fn send(&self, request: &LinkRequest) -> Result<Bytes, PushFailure> {
+    pub(super) async fn send(&self, request: &LinkRequest) -> Result<Bytes, ClientFailure> {
         for _ in 0..MAX_ATTEMPTS {
             if let Some(body) = self.try_send(request).await? {
                 return Ok(body);
@@ -65,7 +65,7 @@ impl LinkClient {
     }
 
     /// Returns `None` if the centre has ignored the request because of its stamp. The next one has a better stamp.
-    pub(super) async fn try_send(&self, request: &LinkRequest) -> Result<Option<Bytes>, PushFailure> {
+    pub(super) async fn try_send(&self, request: &LinkRequest) -> Result<Option<Bytes>, ClientFailure> {
         let mut builder = Request::post(&self.url).header(CONTENT_TYPE, "application/json");
         if let Some(stamp) = self.stamp() {
             builder = builder.header(STAMP_HEADER, stamp.to_string());
@@ -95,7 +95,7 @@ impl LinkClient {
         Ok((!is_ignored).then(|| response.into_body()))
     }
 
-    fn failure(&self, mut response: Response<Bytes>) -> PushFailure {
+    fn failure(&self, mut response: Response<Bytes>) -> ClientFailure {
         let error: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if let Some(message) = error["message"].as_str() {
             *response.body_mut() = message.trim_end_matches('.').to_owned().into();
@@ -108,21 +108,21 @@ impl LinkClient {
     }
 }
 
-pub(super) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T, PushFailure> {
+pub(super) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientFailure> {
     serde_json::from_slice(body).map_err(|_| not_a_centre())
 }
 
-fn not_a_centre() -> PushFailure {
-    PushFailure::new(PushFailureKind::Refused, NOT_A_CENTRE)
+fn not_a_centre() -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Refused, NOT_A_CENTRE)
 }
 
-pub(super) fn unstable_epoch() -> PushFailure {
+pub(super) fn unstable_epoch() -> ClientFailure {
     let reason = "the central gateway keeps starting over; the URI must lead to one gateway, and a proxy must pass the \
                   header Tidegate-Link";
-    PushFailure::new(PushFailureKind::Unavailable, reason)
+    ClientFailure::new(ClientFailureKind::Unavailable, reason)
 }
 
 /// For an error of the site's own store.
-pub(super) fn local_failure(error: impl std::fmt::Display) -> PushFailure {
-    PushFailure::new(PushFailureKind::Unavailable, format!("cannot use the gateway's database: {error}"))
+pub(super) fn local_failure(error: impl std::fmt::Display) -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unavailable, format!("cannot use the gateway's database: {error}"))
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidegate_base::net::backoff::{ExponentialBackoff, equal_jitter};
 use tidegate_base::random::{random, random_fraction};
 use tidegate_base::text::shorten;
-use tidegate_client::failure::{PushFailure, PushFailureKind, without_response_body};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, without_response_body};
 use tidegate_core::devices::address::candidates;
 use tidegate_engine::audit::Actor;
 use tidegate_input::command::link::{LinkCommand, MAX_OPEN_COMMANDS, RelayedCommand, SiteOffer, SiteResult};
@@ -89,7 +89,7 @@ impl SiteLink {
                 tracing::warn!(id = self.output, reason, "cannot fetch commands from the central gateway");
             }
             let mut delay = backoff.delay();
-            if failure.kind == PushFailureKind::Refused {
+            if failure.kind == ClientFailureKind::Refused {
                 // The centre can no longer withdraw its commands, for example because it has revoked the key.
                 open.by_id.lock().clear();
                 session = u64::from_be_bytes(random());
@@ -101,7 +101,7 @@ impl SiteLink {
         }
     }
 
-    async fn poll(&self, session: u64, open: &Arc<OpenCommands>, is_connected: bool) -> Result<(), PushFailure> {
+    async fn poll(&self, session: u64, open: &Arc<OpenCommands>, is_connected: bool) -> Result<(), ClientFailure> {
         for attempt in 0..MAX_ATTEMPTS {
             let ids = open.by_id.lock().keys().copied().collect();
             // The other tasks must learn at once that the centre is back, or has a new epoch.
@@ -153,7 +153,7 @@ impl SiteLink {
             [device] if self.includes(device, &command.device) => device,
             _ => return Err("there is no such device".to_owned()),
         };
-        let output = self.app.push_manager.get(&self.tenant, self.output).ok_or("its output was deleted")?;
+        let output = self.app.outputs.get(&self.tenant, self.output).ok_or("its output was deleted")?;
         let by = shorten(&command.by, MAX_AUTHOR_CHARS);
         let kind = if command.is_from_rule { "rule " } else { "" };
         let author = format!("{}, for {kind}{by}", output.consumer);

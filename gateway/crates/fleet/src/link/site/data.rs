@@ -6,7 +6,7 @@ use std::collections::hash_map::Entry;
 use serde_json::value::RawValue;
 use tidegate_base::json::{self, JsonFields, JsonLimits};
 use tidegate_base::reading::for_each_value;
-use tidegate_client::failure::{PushFailure, Suspicion};
+use tidegate_client::failure::{ClientFailure, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
 use tidegate_core::devices::settings::DeviceSettings;
@@ -46,10 +46,10 @@ pub(super) fn select_batch(waiting: &[OutgoingMessage]) -> Vec<usize> {
 }
 
 impl SiteLink {
-    pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), PushFailure> {
+    pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), ClientFailure> {
         // A test only logs in.
         batch.retain(|message| !message.is_test());
-        let output = self.app.push_manager.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
+        let output = self.app.outputs.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
         let is_relaxed = output.can_wait_after(batch.len());
         let output = output.created_ms.cast_unsigned().rotate_left(u32::BITS) ^ output.id;
         for _ in 0..MAX_ATTEMPTS {
@@ -76,8 +76,8 @@ impl SiteLink {
         self.delivered.receiver_count() > 0 || self.queue().is_none_or(|queue| queue.newest_id() != id)
     }
 
-    async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, PushFailure> {
-        let invalid = || PushFailure::message_refused("the message is not a JSON object of a device");
+    async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, ClientFailure> {
+        let invalid = || ClientFailure::message_refused("the message is not a JSON object of a device");
         let mut addresses = HashMap::new();
         let mut items = Vec::with_capacity(batch.len());
         for message in batch {

@@ -11,7 +11,7 @@ mod state;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_engine::output::formats::TransportFactory;
 use tidegate_engine::output::formats::tidegate::LinkSpec;
 use tidegate_engine::output::transport::{BatchTransport, OutgoingMessage};
@@ -54,7 +54,7 @@ impl BatchTransport for SiteLink {
         data::select_batch(waiting)
     }
 
-    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>> {
+    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), ClientFailure>> {
         Box::pin(self.send_data(batch))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidegate_base::reading::{DiscreteValue, Quality};
 use tidegate_base::text::shorten;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::ClientFailure;
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::listing::{self, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
@@ -86,7 +86,7 @@ impl SiteLink {
     }
 
     /// Returns the number of devices and values.
-    async fn scan(&self, sent: &mut SentDevices) -> Result<u32, PushFailure> {
+    async fn scan(&self, sent: &mut SentDevices) -> Result<u32, ClientFailure> {
         let filter = DeviceFilter { search: "", ids: None, excluded: &[], announced_areas: &BTreeMap::new() };
         let page = PageRequest { current: 1, size: MAX_DEVICES, with_total_pages: false, with_total_elements: false };
         let mut entries = listing::list(&self.app, &self.tenant, &filter, page).await.map_err(local_failure)?.objects;
@@ -113,7 +113,7 @@ impl SiteLink {
         Ok(items.try_into().unwrap_or(u32::MAX))
     }
 
-    async fn send_changes(&self, devices: &[DeviceStatus], sent: &mut SentDevices) -> Result<(), PushFailure> {
+    async fn send_changes(&self, devices: &[DeviceStatus], sent: &mut SentDevices) -> Result<(), ClientFailure> {
         let mut changed = Vec::new();
         let mut profiles = Vec::new();
         for device in devices {
@@ -143,7 +143,7 @@ impl SiteLink {
     }
 
     /// If the centre refuses the whole request, as for its size, each device gets its own.
-    async fn send_profiles(&self, profiles: Vec<DeviceProfile>) -> Result<Refusals, PushFailure> {
+    async fn send_profiles(&self, profiles: Vec<DeviceProfile>) -> Result<Refusals, ClientFailure> {
         let mut refusals = Refusals::new();
         let mut waiting = vec![profiles];
         while let Some(mut profiles) = waiting.pop() {
@@ -159,7 +159,7 @@ impl SiteLink {
         Ok(refusals)
     }
 
-    async fn profile_of(&self, device: &DeviceStatus) -> Result<DeviceProfile, PushFailure> {
+    async fn profile_of(&self, device: &DeviceStatus) -> Result<DeviceProfile, ClientFailure> {
         let mut settable = None;
         if self.options.sets_values {
             let routes = self.inputs.settables(&self.tenant, device.id).await.map_err(local_failure)?;

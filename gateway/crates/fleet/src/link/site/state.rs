@@ -45,7 +45,7 @@ impl SiteLink {
             inputs,
             commands,
             tenant: spec.tenant,
-            output: spec.push_id,
+            output: spec.output_id,
             instance: u32::from_be_bytes(random()),
             client: LinkClient::new(spec.client, &spec.options.base_url),
             options: spec.options,

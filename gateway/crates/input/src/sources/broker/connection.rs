@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
 use tidegate_client::mqtt::{
     ClientOptions, MqttClient, PublishProperties, RemoteFilter, RemoteMessage, RetainForwardRule,
@@ -43,10 +43,10 @@ impl RemoteConnection {
         filter: &str,
         outbox: &Arc<RemoteOutbox>,
         session: &mut RemoteSession<'_>,
-    ) -> Result<Self, PushFailure> {
+    ) -> Result<Self, ClientFailure> {
         let limit = Duration::from_secs(app.config.push.timeout_seconds);
         let endpoint =
-            spec.endpoint().map_err(|error| PushFailure::new(PushFailureKind::Refused, error.to_string()))?;
+            spec.endpoint().map_err(|error| ClientFailure::new(ClientFailureKind::Refused, error.to_string()))?;
         let login = BrokerLogin::new(endpoint, spec.version, spec.user.clone(), spec.password.clone());
         let options = ClientOptions {
             client_id: spec.client_id().to_owned(),
@@ -56,7 +56,7 @@ impl RemoteConnection {
             timeout: limit,
         };
         let opened = async {
-            let client = MqttClient::open(app.push_manager.connector(), &login, &options).await;
+            let client = MqttClient::open(app.outputs.connector(), &login, &options).await;
             let mut connection = Self {
                 client: client.map_err(|refusal| refusal.failure)?,
                 is_subscribed: false,
@@ -68,10 +68,10 @@ impl RemoteConnection {
             connection.log_in(spec, session).await?;
             Ok(connection)
         };
-        timeout(limit, opened).await.unwrap_or_else(|_| Err(PushFailure::timed_out(limit)))
+        timeout(limit, opened).await.unwrap_or_else(|_| Err(ClientFailure::timed_out(limit)))
     }
 
-    async fn log_in(&mut self, spec: &RemoteBrokerSpec, session: &mut RemoteSession<'_>) -> Result<(), PushFailure> {
+    async fn log_in(&mut self, spec: &RemoteBrokerSpec, session: &mut RemoteSession<'_>) -> Result<(), ClientFailure> {
         let has_subscription = session.begin_login().await;
         let has_session = self.client.log_in().await.map_err(|refusal| with_advice(refusal.failure, spec))?;
         session.backlog.resume(has_session);
@@ -91,9 +91,9 @@ impl RemoteConnection {
     }
 
     /// Queues the SUBSCRIBE. Fails if it has been sent in vain already.
-    fn subscribe(&mut self) -> Result<(), PushFailure> {
+    fn subscribe(&mut self) -> Result<(), ClientFailure> {
         let Some(filter) = &self.deferred_filter.take() else {
-            let mut failure = PushFailure::timed_out(self.suback_timeout);
+            let mut failure = ClientFailure::timed_out(self.suback_timeout);
             failure.reason.push_str("; the broker has not confirmed the subscription");
             return Err(failure);
         };
@@ -102,7 +102,7 @@ impl RemoteConnection {
     }
 
     /// Like [`MqttClient::exchange`], but also sends commands and the deferred SUBSCRIBE.
-    pub(super) async fn exchange(&mut self, may_read: bool) -> Result<(), PushFailure> {
+    pub(super) async fn exchange(&mut self, may_read: bool) -> Result<(), ClientFailure> {
         // One command at a time, so that the others can still expire or be withdrawn if the socket stalls.
         if self.client.is_flushed() {
             self.queue_command()?;
@@ -116,7 +116,7 @@ impl RemoteConnection {
     }
 
     /// Sends pings and commands without reading from the broker. Resolves when the connection has broken.
-    pub(super) async fn keep_alive(&mut self) -> PushFailure {
+    pub(super) async fn keep_alive(&mut self) -> ClientFailure {
         loop {
             if let Err(failure) = self.exchange(false).await {
                 return failure;
@@ -124,7 +124,7 @@ impl RemoteConnection {
         }
     }
 
-    fn queue_command(&mut self) -> Result<(), PushFailure> {
+    fn queue_command(&mut self) -> Result<(), ClientFailure> {
         let Some((Outbound { topic, payload, .. }, ticket)) = self.outbox.take() else { return Ok(()) };
         let message_expiry_interval = Some(ticket.expiry_seconds());
         let properties = Some(Box::new(PublishProperties { message_expiry_interval, ..Default::default() }));
@@ -133,8 +133,8 @@ impl RemoteConnection {
 }
 
 /// Adds the likely causes to a login that ended without a valid CONNACK.
-fn with_advice(mut failure: PushFailure, spec: &RemoteBrokerSpec) -> PushFailure {
-    if failure.kind == PushFailureKind::Unreachable {
+fn with_advice(mut failure: ClientFailure, spec: &RemoteBrokerSpec) -> ClientFailure {
+    if failure.kind == ClientFailureKind::Unreachable {
         failure.reason.push_str("; check the port, and whether it needs mqtts://");
         if spec.version == BrokerProtocolVersion::V5 {
             failure.reason.push_str(" or the version mqtt3.1.1");

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
 use tidegate_client::mqtt::random_client_id;
 use tidegate_core::App;
@@ -88,7 +88,7 @@ impl InputSource for RemoteBrokerSpec {
     }
 
     fn check_allowed(&self, app: &App) -> Result<(), InvalidInput> {
-        let checked = self.endpoint().and_then(|endpoint| app.push_manager.check(&endpoint));
+        let checked = self.endpoint().and_then(|endpoint| app.outputs.check(&endpoint));
         checked.map_err(|error| InvalidInput { field: "broker.url".into(), ..error })
     }
 
@@ -97,7 +97,7 @@ impl InputSource for RemoteBrokerSpec {
         Some(Box::pin(BrokerReader { context, queue, spec: self.clone(), filter, outbox, stop }.run()))
     }
 
-    fn remote_broker(&self) -> Option<PushEndpoint> {
+    fn remote_broker(&self) -> Option<RemoteEndpoint> {
         self.endpoint().ok()
     }
 
@@ -130,7 +130,7 @@ impl RemoteBrokerSpec {
         self.filters.truncate(MAX_REMEMBERED_FILTERS);
     }
 
-    fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {
+    fn endpoint(&self) -> Result<RemoteEndpoint, InvalidInput> {
         let parsed = parse_broker_url(&self.url, "use the fields 'user', 'password' and 'topic'");
         parsed.map_err(|reason| InvalidInput::new("url", reason))
     }

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use tidegate_base::raw_message::{RawMessage, RawProperty};
 use tidegate_broker::Reception;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::{
     AckKind, BacklogDetector, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket,
 };
@@ -130,12 +130,12 @@ impl BrokerReader {
         &self,
         connection: &mut RemoteConnection,
         session: &mut RemoteSession<'_>,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         let mut read_ahead = None;
         loop {
             let mut batch: ReceivedBatch = read_ahead.take().unwrap_or_default();
             let decoded = if batch.is_truncated {
-                Err(PushFailure::new(PushFailureKind::Unavailable, TRUNCATED))
+                Err(ClientFailure::new(ClientFailureKind::Unavailable, TRUNCATED))
             } else {
                 self.fill_batch(&mut batch, connection, &mut session.backlog)
             };
@@ -174,7 +174,7 @@ impl BrokerReader {
         batch: &mut ReceivedBatch,
         connection: &mut RemoteConnection,
         backlog: &mut BacklogDetector,
-    ) -> Result<(), PushFailure> {
+    ) -> Result<(), ClientFailure> {
         while let Some(packet) = connection.client.decoder.next_packet()? {
             let max_delay_ms = backlog.record(&packet);
             match packet {
@@ -240,7 +240,7 @@ impl BrokerReader {
         backlog: &mut BacklogDetector,
         batch: &mut ReceivedBatch,
         read_ahead: &mut Option<ReceivedBatch>,
-    ) -> Result<bool, PushFailure> {
+    ) -> Result<bool, ClientFailure> {
         if batch.messages.is_empty() {
             return Ok(true);
         }
@@ -281,7 +281,7 @@ impl BrokerReader {
         connection: &mut RemoteConnection,
         backlog: &mut BacklogDetector,
         kept: &mut ReceivedBatch,
-    ) -> PushFailure {
+    ) -> ClientFailure {
         while self.queue.is_store_failing() {
             let mut arrived = ReceivedBatch::default();
             let decoded = self.fill_batch(&mut arrived, connection, backlog);
@@ -318,7 +318,7 @@ impl BrokerReader {
 }
 
 /// Waits for packets, or until the backlog must be checked.
-async fn receive(connection: &mut RemoteConnection, backlog: &mut BacklogDetector) -> Result<(), PushFailure> {
+async fn receive(connection: &mut RemoteConnection, backlog: &mut BacklogDetector) -> Result<(), ClientFailure> {
     match backlog.update(&mut connection.client, 0) {
         Some(check_at) => timeout_at(check_at, connection.exchange(true)).await.unwrap_or(Ok(())),
         None => connection.exchange(true).await,

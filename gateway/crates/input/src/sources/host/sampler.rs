@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::statvfs::statvfs;
 use nix::sys::sysinfo::sysinfo;
 use serde_json::{Value, json};
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tokio::task::spawn_blocking;
 
 use super::system_files::{CpuTime, SystemFiles};
@@ -25,7 +25,7 @@ pub(super) struct HostSampler {
 }
 
 impl PeriodicSource for HostSampler {
-    async fn fetch(&mut self, ReaderContext { context, queue, .. }: &ReaderContext) -> Result<Vec<u8>, PushFailure> {
+    async fn fetch(&mut self, ReaderContext { context, queue, .. }: &ReaderContext) -> Result<Vec<u8>, ClientFailure> {
         let database = context.app.store.connect_options().get_filename().to_owned();
         let mut sampler = *self;
         // A sensor on a slow bus, or a busy disk, can block a read.
@@ -33,7 +33,8 @@ impl PeriodicSource for HostSampler {
             let records = sampler.sample(&SystemFiles(Path::new("/")), &database);
             (sampler, records)
         });
-        let sampled = sampled.await.map_err(|error| PushFailure::new(PushFailureKind::Unavailable, error.to_string()));
+        let sampled =
+            sampled.await.map_err(|error| ClientFailure::new(ClientFailureKind::Unavailable, error.to_string()));
         let (sampler, SenmlRecords(records)) = sampled?;
         *self = sampler;
         for name in ["cpu", "memory"] {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_client::connection_options::{ConnectionOptions, TlsOptions};
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::parse_headers;
 use tidegate_client::http::RequestOptions;
 use tidegate_client::http::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
@@ -108,7 +108,7 @@ impl InputSource for PollSpec {
     }
 
     fn check_allowed(&self, app: &App) -> Result<(), InvalidInput> {
-        let checked = self.uri().and_then(|uri| app.push_manager.check(&PushEndpoint::from_uri(&uri)));
+        let checked = self.uri().and_then(|uri| app.outputs.check(&RemoteEndpoint::from_uri(&uri)));
         checked.map_err(|error| InvalidInput { field: "poll.url".into(), ..error })
     }
 
@@ -116,7 +116,7 @@ impl InputSource for PollSpec {
         // A later version may refuse what an earlier one has stored, such as a weak key.
         let show_error = |error: &InvalidInput| reader.queue.set_connection_error(Some(error.to_string()));
         let (uri, options) = self.request().inspect_err(show_error).ok()?;
-        let client = reader.context.app.push_manager.http_client(PushEndpoint::from_uri(&uri), options);
+        let client = reader.context.app.outputs.http_client(RemoteEndpoint::from_uri(&uri), options);
         let poller = HttpPoller { client, uri, timeout: Duration::from_secs(self.timeout_seconds.into()) };
         Some(Box::pin(periodic::run(poller, &KIND, self.seconds, reader)))
     }
@@ -178,7 +178,7 @@ impl PollSpec {
         fields["uri"] = self.url.as_str().into();
         let options = RequestOptions {
             headers: headers.chain(login.map(|value| (AUTHORIZATION, value))).collect(),
-            connection: ConnectionOptions::direct(self.tls.as_ref(), &PushEndpoint::from_uri(&uri))?,
+            connection: ConnectionOptions::direct(self.tls.as_ref(), &RemoteEndpoint::from_uri(&uri))?,
             secrets: sent_secrets(&fields, &KIND.schema),
             timeout: None,
         };

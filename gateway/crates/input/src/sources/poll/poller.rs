@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, WWW_AUTHENTICATE};
 use hyper::{Request, Response, StatusCode, Uri};
 use tidegate_base::net::connection_errors::root_cause;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::http::{EndpointClient, drain_response};
 use tidegate_server::http::body_budget::BodyReservation;
 use tidegate_server::http::shared_state::SharedState;
@@ -27,10 +27,10 @@ pub(super) struct HttpPoller {
 }
 
 impl PeriodicSource for HttpPoller {
-    async fn fetch(&mut self, reader: &ReaderContext) -> Result<Vec<u8>, PushFailure> {
+    async fn fetch(&mut self, reader: &ReaderContext) -> Result<Vec<u8>, ClientFailure> {
         let deadline = Instant::now() + self.timeout;
         let sent = timeout_at(deadline, self.client.send(self.request())).await;
-        let (response, _permit) = sent.map_err(|_| PushFailure::timed_out(self.timeout))??;
+        let (response, _permit) = sent.map_err(|_| ClientFailure::timed_out(self.timeout))??;
         if !response.status().is_success() || response.status() == StatusCode::PARTIAL_CONTENT {
             return Err(self.describe_refusal(&drain_response(response).await));
         }
@@ -52,7 +52,7 @@ impl HttpPoller {
         request.body(Bytes::new()).expect("invariant: the URI is already parsed")
     }
 
-    fn describe_refusal(&self, response: &Response<Bytes>) -> PushFailure {
+    fn describe_refusal(&self, response: &Response<Bytes>) -> ClientFailure {
         let challenges = response.headers().get_all(WWW_AUTHENTICATE);
         let offers = |scheme: &[u8]| challenges.iter().any(|challenge| challenge.as_bytes().starts_with(scheme));
         // The usual advice to check the credentials would mislead.
@@ -66,7 +66,7 @@ fn is_compression(encoding: &[u8]) -> bool {
 }
 
 /// A response has the limits of a webhook's request, both by itself and together with all others.
-async fn read_body(app: &SharedState, mut body: Incoming) -> Result<Vec<u8>, PushFailure> {
+async fn read_body(app: &SharedState, mut body: Incoming) -> Result<Vec<u8>, ClientFailure> {
     let max_bytes = app.config.limits.body_bytes;
     let mut reservation = BodyReservation::default();
     let mut payload = Vec::new();
@@ -87,6 +87,6 @@ async fn read_body(app: &SharedState, mut body: Incoming) -> Result<Vec<u8>, Pus
     Ok(payload)
 }
 
-fn unusable(reason: impl Into<String>) -> PushFailure {
-    PushFailure::new(PushFailureKind::Unavailable, reason)
+fn unusable(reason: impl Into<String>) -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unavailable, reason)
 }

@@ -13,8 +13,8 @@ use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_changes::SubscriptionError;
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
-use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::access::AuthError;
 
@@ -25,7 +25,7 @@ use crate::api::topics::store_settings;
 
 /// The desired state of an output. The caller has checked the user's roles.
 pub(crate) struct OutputDefinition {
-    pub(crate) target: PushTarget,
+    pub(crate) target: OutputTarget,
     pub(crate) paused: bool,
     /// Present if the output owns its queue.
     pub(crate) own_queue: Option<OwnQueue>,
@@ -42,9 +42,9 @@ pub(crate) async fn create(
     topic: Arc<TopicKey>,
     name: &str,
     OutputDefinition { target, paused, own_queue }: OutputDefinition,
-) -> Result<Arc<PushConsumer>, ApiError> {
+) -> Result<Arc<Output>, ApiError> {
     let tenant = &topic.tenant;
-    app.push_manager.check_target(tenant, &target)?;
+    app.outputs.check_target(tenant, &target)?;
     check_site_link(&target, &topic)?;
     // An output to Home Assistant reads current values, so no subscription feeds its queue.
     let takes_messages = target.home_assistant().is_none();
@@ -52,7 +52,7 @@ pub(crate) async fn create(
         return Err(InvalidInput::new("subscription", NOT_FOR_HOME_ASSISTANT).into());
     }
     if own_queue.is_some() {
-        if app.push_manager.list(tenant).iter().any(|output| output.topic == topic) {
+        if app.outputs.list(tenant).iter().any(|output| output.topic == topic) {
             let message = format!("The output '{name}' already exists. Change it, or choose another name.");
             return Err(ApiError::new(StatusCode::CONFLICT, "output/Duplicate", message));
         }
@@ -75,7 +75,7 @@ pub(crate) async fn create(
             return Err(ApiError::from(AuthError::BadCredentials));
         }
         audit::change("output", name, || (None, Some(audit_view(app, id, &topic, target.audit_view(paused)))));
-        Ok(app.push_manager.create(id, topic.clone(), name.into(), target, paused).await?)
+        Ok(app.outputs.create(id, topic.clone(), name.into(), target, paused).await?)
     };
     let created = create_parts.await;
     if created.is_err() {
@@ -86,7 +86,7 @@ pub(crate) async fn create(
     created
 }
 
-fn check_site_link(target: &PushTarget, topic: &TopicKey) -> Result<(), InvalidInput> {
+fn check_site_link(target: &OutputTarget, topic: &TopicKey) -> Result<(), InvalidInput> {
     if target.is_site_link() && topic.owning_output().is_none() {
         return Err(InvalidInput::new("subscription", NOT_FOR_SITE_LINK));
     }
@@ -97,15 +97,15 @@ fn check_site_link(target: &PushTarget, topic: &TopicKey) -> Result<(), InvalidI
 /// Unchanged parts are not written, so that the target can still be corrected while the store is full.
 pub(crate) async fn update(
     app: &AdminState,
-    output: &Arc<PushConsumer>,
+    output: &Arc<Output>,
     OutputDefinition { target, paused, own_queue }: OutputDefinition,
     orphaned_state: OrphanedState,
 ) -> Result<(), ApiError> {
-    let PushConsumer { id, topic, .. } = &**output;
+    let Output { id, topic, .. } = &**output;
     check_site_link(&target, topic)?;
     if let Some(OwnQueue { spec, settings }) = own_queue {
         if target.to_stored_json() != output.settings().target.to_stored_json() {
-            app.push_manager.check_target(&topic.tenant, &target)?;
+            app.outputs.check_target(&topic.tenant, &target)?;
         }
         let active = OutputQueueSpec::of(app, output).unwrap_or_default();
         if active.to_subscription(*id, topic) != spec.to_subscription(*id, topic) {
@@ -119,12 +119,12 @@ pub(crate) async fn update(
         }
     }
     let _subscription_guard = app.subscription_lock.lock().await;
-    Ok(app.push_manager.update(output, target, paused).await?)
+    Ok(app.outputs.update(output, target, paused).await?)
 }
 
 /// Removes a consumer of any kind, and the queue if the consumer owns it. Returns whether the consumer existed.
 pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
-    let outputs = app.push_manager.list(&topic.tenant);
+    let outputs = app.outputs.list(&topic.tenant);
     if let Some(output) = outputs.iter().find(|output| output.topic == *topic && *output.consumer == *consumer) {
         let target = output.settings().target.audit_view(output.settings().paused);
         audit::change("output", consumer, || (Some(audit_view(app, output.id, topic, target)), None));

@@ -1,6 +1,6 @@
 //! Outputs that select their messages themselves, and own their queue. The API and the site file share this code.
 //!
-//! Such an output consists of a push consumer, the settings of the topic `output.NAME`, and a tenant-wide subscription
+//! Such an output consists of an output, the settings of the topic `output.NAME`, and a tenant-wide subscription
 //! that feeds the topic and has the consumer's id. User-chosen topic names cannot contain a dot, so the name alone
 //! marks the ownership, and no other subscription or consumer can use the topic.
 //!

@@ -15,8 +15,8 @@ use tidegate_core::subscriptions::device_selector::DeviceSelector;
 use tidegate_core::subscriptions::subscription::{Subscription, SubscriptionContext, check_quotes};
 use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
-use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
 use tidegate_plugin::BuiltInPlugin;
 use tidegate_server::access::{AuthError, Principal, Role};
@@ -50,7 +50,7 @@ pub struct OutputQueueSpec {
     /// filters let them pass. Default: `false`. Always `true` for the format `tidegate`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) include_states: bool,
-    /// Follows from the format; see [`PushTarget::joins_states`].
+    /// Follows from the format; see [`OutputTarget::joins_states`].
     #[serde(skip)]
     pub(crate) joins_states: bool,
     /// Sends only data of this type, or of several, as in `'climate' or 'power'`. Default: all types.
@@ -126,7 +126,7 @@ impl OutputQueueSpec {
     }
 
     /// The active fields of an output, if it owns its queue.
-    pub(crate) fn of(app: &App, output: &PushConsumer) -> Option<Self> {
+    pub(crate) fn of(app: &App, output: &Output) -> Option<Self> {
         output.topic.owning_output()?;
         let tenant = &output.topic.tenant;
         let policy = app.topics.policy(&output.topic);
@@ -156,7 +156,7 @@ impl OutputQueueSpec {
     }
 
     /// Fills in what depends on the target, such as the default of `apis`.
-    pub(crate) fn for_target(mut self, target: &PushTarget) -> Result<Self, InvalidInput> {
+    pub(crate) fn for_target(mut self, target: &OutputTarget) -> Result<Self, InvalidInput> {
         if target.home_assistant().is_some() {
             let selection = serde_json::json!(Self { quota_bytes: None, ttl_seconds: None, ..self.clone() });
             let field = selection.as_object().and_then(|fields| fields.keys().next());
@@ -183,12 +183,7 @@ impl OutputQueueSpec {
     }
 
     /// Checks that a user may create an output with these fields, or give them to `current`.
-    pub(crate) fn check_access(
-        &self,
-        app: &App,
-        user: &Principal,
-        current: Option<&PushConsumer>,
-    ) -> Result<(), AuthError> {
+    pub(crate) fn check_access(&self, app: &App, user: &Principal, current: Option<&Output>) -> Result<(), AuthError> {
         if self.sends_audit_log() {
             user.require(Role::TidegateAuditRead)?;
         }

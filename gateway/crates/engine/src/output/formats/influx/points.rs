@@ -66,25 +66,25 @@ impl PointIndex {
 
 /// The points of one output, in the table `influx_point`.
 pub(crate) struct InfluxPoints {
-    push_id: u64,
+    output_id: u64,
     index: Mutex<PointIndex>,
 }
 
 impl InfluxPoints {
-    pub(crate) fn new(push_id: u64) -> Self {
-        Self { push_id, index: Mutex::default() }
+    pub(crate) fn new(output_id: u64) -> Self {
+        Self { output_id, index: Mutex::default() }
     }
 
-    pub(crate) async fn load(readers: &SqlitePool, push_id: u64) -> Result<Self, StoreError> {
+    pub(crate) async fn load(readers: &SqlitePool, output_id: u64) -> Result<Self, StoreError> {
         let sql = "SELECT seq, series, time, owner, part, message FROM influx_point WHERE push = ? ORDER BY seq";
         let rows: Vec<(i64, i64, i64, i64, i64, i64)> =
-            sqlx::query_as(sql).bind(push_id.cast_signed()).fetch_all(readers).await?;
+            sqlx::query_as(sql).bind(output_id.cast_signed()).fetch_all(readers).await?;
         let mut index = PointIndex::default();
         for (seq, series, time_ms, owner, part, message_id) in rows {
             index.insert(PointKey { series, time_ms, owner }, Point { part, message_id });
             index.added = seq + 1;
         }
-        Ok(Self { push_id, index: Mutex::new(index) })
+        Ok(Self { output_id, index: Mutex::new(index) })
     }
 
     /// Returns the part number of a point, and remembers it. `is_late` says that another point came first.
@@ -145,7 +145,7 @@ impl InfluxPoints {
             sql: "INSERT OR REPLACE INTO influx_point(push, slot, seq, series, time, owner, part, message)
                   SELECT push.id, value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6
                   FROM push, json_each(?2) WHERE push.id = ?1",
-            values: vec![Value::Int(self.push_id.cast_signed()), Value::Text(rows.to_string())],
+            values: vec![Value::Int(self.output_id.cast_signed()), Value::Text(rows.to_string())],
         })
     }
 }

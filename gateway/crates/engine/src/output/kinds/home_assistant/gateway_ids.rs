@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::RwLock;
 use tidegate_base::message::Tenant;
 
-use crate::output::status::PushStatus;
+use crate::output::status::OutputStatus;
 
 /// Precedes the id in the topics of states and commands.
 pub const STATE_PREFIX: &str = "tidegate/";
@@ -20,7 +20,7 @@ pub struct PendingWithdrawal {
     /// The broker's address, without secrets.
     pub broker: String,
     /// Why the broker has not taken the withdrawal.
-    pub status: PushStatus,
+    pub status: OutputStatus,
 }
 
 /// The ids of all tenants.
@@ -51,7 +51,7 @@ impl GatewayIds {
 
     /// Lists a withdrawal until the result is dropped.
     pub fn start_withdrawal(&self, tenant: Tenant, broker: String) -> Arc<PendingWithdrawal> {
-        let withdrawal = Arc::new(PendingWithdrawal { tenant, broker, status: PushStatus::default() });
+        let withdrawal = Arc::new(PendingWithdrawal { tenant, broker, status: OutputStatus::default() });
         let mut withdrawals = self.withdrawals.write();
         withdrawals.retain(|other| other.strong_count() > 0);
         withdrawals.push(Arc::downgrade(&withdrawal));

@@ -15,9 +15,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::connector::PushConnector;
-use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::PushFailure;
+use tidegate_client::connector::ClientConnector;
+use tidegate_client::endpoint::RemoteEndpoint;
+use tidegate_client::failure::ClientFailure;
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
 use tidegate_client::mqtt::login_options::{LoginFields, WillOptions};
 use tidegate_client::mqtt::{ClientOptions, MqttClient, random_client_id};
@@ -27,7 +27,7 @@ use super::{Destination, KindConfig};
 use crate::output::formats::{Format, HOME_ASSISTANT};
 use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::SharedFields;
-use crate::output::transport::{OutgoingMessage, PushTransport, Transport};
+use crate::output::transport::{OutgoingMessage, OutputTransport, Transport};
 
 const MAX_LISTED_DEVICES: usize = 1000;
 const MAX_NAME_BYTES: usize = 64;
@@ -178,8 +178,8 @@ impl Destination for HomeAssistantConfig {
         &self.shared
     }
 
-    fn endpoint(&self) -> PushEndpoint {
-        let own_broker = || PushEndpoint { scheme: "broker", host: "gateway".to_owned(), port: 0 };
+    fn endpoint(&self) -> RemoteEndpoint {
+        let own_broker = || RemoteEndpoint { scheme: "broker", host: "gateway".to_owned(), port: 0 };
         self.login(None).map_or_else(own_broker, |login| login.endpoint)
     }
 
@@ -208,15 +208,15 @@ impl Destination for HomeAssistantConfig {
 /// Answers a test message by logging in.
 struct LoginTest {
     login: Option<BrokerLogin>,
-    connector: PushConnector,
+    connector: ClientConnector,
 }
 
-impl PushTransport for LoginTest {
+impl OutputTransport for LoginTest {
     fn window(&self) -> usize {
         1
     }
 
-    fn send(&self, _message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, _message: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let Some(login) = self.login.clone() else { return Box::pin(ready(Ok(()))) };
         let connector = self.connector.clone();
         Box::pin(async move {

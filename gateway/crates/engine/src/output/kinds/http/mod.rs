@@ -13,7 +13,7 @@ use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_client::connection_options::{ConnectionFields, ConnectionOptions};
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::http::RequestOptions;
 use tidegate_client::http::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
 use tidegate_client::http::uri::parse_uri;
@@ -66,7 +66,7 @@ impl KindConfig for HttpConfig {
     fn build(self, format: &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput> {
         let uri = parse_uri(&self.uri)?;
         Ok(Arc::new(HttpDestination {
-            connection: self.connection.to_options(&PushEndpoint::from_uri(&uri))?,
+            connection: self.connection.to_options(&RemoteEndpoint::from_uri(&uri))?,
             basic_auth: basic_auth(self.user.as_deref(), self.password.as_deref(), &self.shared.headers)?,
             batch: self.batch_for(&**format)?,
             request_uri: format.request_uri(&self.uri_with_token(&**format)?),
@@ -116,8 +116,8 @@ impl Destination for HttpDestination {
         &self.config.shared
     }
 
-    fn endpoint(&self) -> PushEndpoint {
-        PushEndpoint::from_uri(&self.uri)
+    fn endpoint(&self) -> RemoteEndpoint {
+        RemoteEndpoint::from_uri(&self.uri)
     }
 
     fn check(&self, services: &OutputServices, _tenant: &Tenant) -> Result<(), InvalidInput> {
@@ -141,7 +141,7 @@ impl Destination for HttpDestination {
         };
         let Some((limits, encoding)) = self.batch else { return Transport::Single(Arc::new(http)) };
         let context = HttpContext {
-            push_id: context.push_id,
+            output_id: context.output_id,
             tenant: context.tenant,
             client: &http.client,
             uplinks: context.services.uplinks.get(),

@@ -1,4 +1,4 @@
-//! Push over HTTP. Each message or batch is a POST, and a 2xx status confirms its delivery.
+//! Outputs over HTTP. Each message or batch is a POST, and a 2xx status confirms its delivery.
 //!
 //! Requests are sent one at a time, to keep the order across retries. An error response does not by itself discard a
 //! message, because even a 4xx can be the endpoint's mistake. The consumer's `RefusalPolicy` decides.
@@ -12,12 +12,12 @@ use flate2::write::GzEncoder;
 use futures_util::future::BoxFuture;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::http::{EndpointClient, SplittableRequest};
 
 use super::batch::BatchEncoding;
 use crate::output::kinds::mqtt::payload::write_json_body;
-use crate::output::transport::{ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushTransport};
+use crate::output::transport::{ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, OutputTransport};
 
 const LAST_MESSAGE_ID_HEADER: &str = "Tidegate-Last-Message-Id";
 /// Larger bodies are compressed on a blocking thread, so that other connections are not delayed.
@@ -34,7 +34,7 @@ pub(crate) struct HttpTransport {
 }
 
 impl HttpTransport {
-    async fn post(&self, message: OutgoingMessage, is_splittable: bool) -> Result<(), PushFailure> {
+    async fn post(&self, message: OutgoingMessage, is_splittable: bool) -> Result<(), ClientFailure> {
         let OutgoingMessage { headers, media_type, body, destination, trace, .. } = message;
         let mut request = Request::post(self.uri_for(destination.as_deref())?);
         if is_splittable {
@@ -64,25 +64,25 @@ impl HttpTransport {
         let url_errors = [StatusCode::NOT_FOUND, StatusCode::URI_TOO_LONG];
         failure.is_message_specific |= destination.is_some() && url_errors.contains(&status);
         failure.is_message_specific |= self.blames_message_for_client_errors
-            && failure.kind == PushFailureKind::Refused
+            && failure.kind == ClientFailureKind::Refused
             && status.is_client_error();
         Err(failure)
     }
 
-    fn uri_for(&self, path_and_query: Option<&str>) -> Result<Uri, PushFailure> {
+    fn uri_for(&self, path_and_query: Option<&str>) -> Result<Uri, ClientFailure> {
         let Some(path_and_query) = path_and_query else { return Ok(self.uri.clone()) };
         let uri = hyper::http::uri::Builder::from(self.uri.clone()).path_and_query(path_and_query).build();
-        uri.map_err(|error| PushFailure::message_refused(format!("the URL for this message is invalid: {error}")))
+        uri.map_err(|error| ClientFailure::message_refused(format!("the URL for this message is invalid: {error}")))
     }
 }
 
-impl PushTransport for HttpTransport {
+impl OutputTransport for HttpTransport {
     /// One message at a time, to keep the order across retries.
     fn window(&self) -> usize {
         1
     }
 
-    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let transport = self.clone();
         Box::pin(async move { transport.post(message, false).await })
     }
@@ -120,7 +120,7 @@ impl BatchTransport for HttpBatchTransport {
         (0..waiting.len()).take_while(|index| waiting[*index].destination == waiting[0].destination).collect()
     }
 
-    fn send(&self, mut batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>> {
+    fn send(&self, mut batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), ClientFailure>> {
         let body = join_bodies(&batch, self.encoding).into();
         let last_id = batch.last().map_or("", OutgoingMessage::message_id).to_owned();
         let is_splittable = batch.len() > 1;

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 
 use self::transport::{KafkaAddress, KafkaTransport, SCHEME};
 use super::{Destination, KindConfig};
@@ -61,8 +61,8 @@ impl Destination for KafkaDestination {
         &self.config.shared
     }
 
-    fn endpoint(&self) -> PushEndpoint {
-        PushEndpoint { scheme: "kafka", host: self.address.topic.to_string(), port: 0 }
+    fn endpoint(&self) -> RemoteEndpoint {
+        RemoteEndpoint { scheme: "kafka", host: self.address.topic.to_string(), port: 0 }
     }
 
     fn check(&self, services: &OutputServices, tenant: &Tenant) -> Result<(), InvalidInput> {

@@ -1,4 +1,4 @@
-//! Push to a topic of the Kafka cluster that backs the streams. The URI has the form `kafka:TOPIC`.
+//! Outputs to a topic of the Kafka cluster that backs the streams. The URI has the form `kafka:TOPIC`.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 
-use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
+use crate::output::transport::{OutgoingMessage, OutputTransport, text_headers};
 
 pub(super) const SCHEME: &str = "kafka:";
 /// Kafka's limit on the length of a topic name.
@@ -17,7 +17,7 @@ const MAX_TOPIC_CHARS: usize = 249;
 /// Limit on messages that wait for the cluster's acknowledgement.
 const MAX_IN_FLIGHT: usize = 256;
 
-/// Gives push consumers access to the Kafka cluster.
+/// Gives outputs access to the Kafka cluster.
 pub trait KafkaSink: Send + Sync {
     /// Checks that `tenant` may write to `topic` and that Kafka is configured.
     ///
@@ -26,7 +26,7 @@ pub trait KafkaSink: Send + Sync {
     fn check(&self, tenant: &Tenant, topic: &str) -> Result<(), String>;
 
     /// Queues the record at once, in call order. The future resolves when all in-sync replicas have it.
-    fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaPushError>>;
+    fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaOutputError>>;
 }
 
 /// A message to write to a Kafka topic.
@@ -36,7 +36,7 @@ pub struct KafkaMessage {
     pub topic: Arc<str>,
     /// The tenant that writes the message.
     pub tenant: Tenant,
-    /// The push consumer's name, recorded as the publisher in a stream's topic.
+    /// The output's name, recorded as the publisher in a stream's topic.
     pub publisher: Box<str>,
     /// The id of the message's source, unescaped.
     pub key: String,
@@ -50,7 +50,7 @@ pub struct KafkaMessage {
 
 /// Why a message could not be written to Kafka. Each variant has a description for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KafkaPushError {
+pub enum KafkaOutputError {
     /// The error persists until somebody changes a configuration.
     Refused(String),
     /// The record, or the batch that it was in, is too large.
@@ -61,23 +61,23 @@ pub enum KafkaPushError {
     Unreachable(String),
 }
 
-impl From<KafkaPushError> for PushFailure {
-    fn from(error: KafkaPushError) -> Self {
+impl From<KafkaOutputError> for ClientFailure {
+    fn from(error: KafkaOutputError) -> Self {
         match error {
-            KafkaPushError::Refused(reason) => Self::new(PushFailureKind::Refused, reason),
-            KafkaPushError::TooLarge(reason) => {
-                Self::new(PushFailureKind::Refused, reason).with_suspicion(Suspicion::Strong)
+            KafkaOutputError::Refused(reason) => Self::new(ClientFailureKind::Refused, reason),
+            KafkaOutputError::TooLarge(reason) => {
+                Self::new(ClientFailureKind::Refused, reason).with_suspicion(Suspicion::Strong)
             }
             // This includes a record that the cluster finds invalid.
-            KafkaPushError::Unavailable(reason) => {
-                Self::new(PushFailureKind::Unavailable, reason).with_suspicion(Suspicion::Weak)
+            KafkaOutputError::Unavailable(reason) => {
+                Self::new(ClientFailureKind::Unavailable, reason).with_suspicion(Suspicion::Weak)
             }
-            KafkaPushError::Unreachable(reason) => Self::new(PushFailureKind::Unreachable, reason),
+            KafkaOutputError::Unreachable(reason) => Self::new(ClientFailureKind::Unreachable, reason),
         }
     }
 }
 
-/// The destination of a Kafka push consumer.
+/// The destination of a Kafkan output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KafkaAddress {
     pub(super) topic: Arc<str>,
@@ -121,12 +121,12 @@ pub(super) struct KafkaTransport {
     pub(super) consumer: Box<str>,
 }
 
-impl PushTransport for KafkaTransport {
+impl OutputTransport for KafkaTransport {
     fn window(&self) -> usize {
         MAX_IN_FLIGHT
     }
 
-    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         outgoing.trace.record(&outgoing.body);
         let headers = outgoing.metadata(text_headers(&self.headers));
         let receipt = self.kafka.produce(KafkaMessage {
@@ -162,10 +162,10 @@ mod tests {
             Ok(())
         }
 
-        fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaPushError>> {
+        fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaOutputError>> {
             let mut messages = self.0.lock();
             messages.push(message);
-            Box::pin(ready(if messages.len() == 1 { Ok(()) } else { Err(KafkaPushError::Refused("no".into())) }))
+            Box::pin(ready(if messages.len() == 1 { Ok(()) } else { Err(KafkaOutputError::Refused("no".into())) }))
         }
     }
 
@@ -220,6 +220,6 @@ mod tests {
         let headers: Vec<_> = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
         assert_eq!(headers, ["Content-Type: text/plain", "Tidegate-Notification: /edge/events/2", "X-Site: north"]);
         assert_eq!(first.now_or_never(), Some(Ok(())));
-        assert_eq!(second.now_or_never(), Some(Err(PushFailure::new(PushFailureKind::Refused, "no"))));
+        assert_eq!(second.now_or_never(), Some(Err(ClientFailure::new(ClientFailureKind::Refused, "no"))));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::mqtt::broker_uri::BrokerLogin;
 
 /// Held while a connection with the id is open.
@@ -15,12 +15,12 @@ pub(super) type ClientIdLock = tokio::sync::Mutex<()>;
 
 /// The locks that are in use, by broker and client id.
 #[derive(Default)]
-pub(super) struct ClientIdLocks(Mutex<HashMap<(PushEndpoint, String), Weak<ClientIdLock>>>);
+pub(super) struct ClientIdLocks(Mutex<HashMap<(RemoteEndpoint, String), Weak<ClientIdLock>>>);
 
 impl ClientIdLocks {
     /// The lock for the login's client id, if it has a fixed one.
     pub(super) fn get(&self, login: &BrokerLogin) -> Option<Arc<ClientIdLock>> {
-        let endpoint = PushEndpoint { host: login.endpoint.host.to_ascii_lowercase(), ..login.endpoint };
+        let endpoint = RemoteEndpoint { host: login.endpoint.host.to_ascii_lowercase(), ..login.endpoint };
         let key = (endpoint, login.options.client_id.clone()?);
         let mut locks = self.0.lock();
         Some(locks.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {

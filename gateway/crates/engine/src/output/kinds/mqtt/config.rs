@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::default_qos;
 use tidegate_client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
 use tidegate_client::mqtt::login_options::LoginFields;
@@ -91,7 +91,7 @@ impl Destination for MqttDestination {
         &self.config.shared
     }
 
-    fn endpoint(&self) -> PushEndpoint {
+    fn endpoint(&self) -> RemoteEndpoint {
         self.address.login.endpoint.clone()
     }
 

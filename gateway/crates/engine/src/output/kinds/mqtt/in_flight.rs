@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use tidegate_base::telemetry::LogThrottle;
-use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
+use tidegate_client::endpoint::RemoteEndpoint;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion, transfer_allowance};
 use tidegate_client::mqtt::{
     AckKind, BrokerLimits, BrokerRefusal, MqttClient, RefusalAdvice, RemoteAck, RemoteMessage, RemotePacket,
 };
@@ -37,12 +37,12 @@ pub(super) enum PublishOutcome {
     /// The broker has acknowledged the message or, with QoS 0, it has been written to the socket.
     Delivered,
     /// The message must be sent again.
-    Failed(PushFailure),
+    Failed(ClientFailure),
     /// The message must be sent again, and its consumer needs a dedicated connection.
-    Isolate(PushFailure),
+    Isolate(ClientFailure),
     /// The connection ended before the acknowledgement, so the message must be sent again.
     Interrupted {
-        failure: PushFailure,
+        failure: ClientFailure,
         /// The message may be the cause, so its consumer needs a dedicated connection.
         is_suspect: bool,
         /// No other message was unacknowledged.
@@ -127,7 +127,7 @@ impl InFlightPublications {
     }
 
     /// Reports the outcomes that follow from what the client has written and read.
-    pub(super) fn update(&mut self, client: &mut MqttClient) -> Result<(), PushFailure> {
+    pub(super) fn update(&mut self, client: &mut MqttClient) -> Result<(), ClientFailure> {
         if client.is_flushed() && std::mem::take(&mut self.has_unwritten_qos_0) {
             while let Some(index) = self.sent.iter().position(|sent| sent.qos == 0) {
                 self.complete(index, Ok(()));
@@ -161,7 +161,7 @@ impl InFlightPublications {
     }
 
     /// Reports the end of the connection.
-    pub(super) fn interrupt(self, failure: &PushFailure, endpoint: &PushEndpoint) {
+    pub(super) fn interrupt(self, failure: &ClientFailure, endpoint: &RemoteEndpoint) {
         // With QoS 0 no attempt fails, so this is the only sign of a forbidden topic or an oversized message.
         if let Some(topic) = self.qos_0_topic.as_deref()
             && let Some(suppressed) = QOS_0_WARNINGS.try_pass(Instant::now().into_std())
@@ -187,12 +187,15 @@ impl InFlightPublications {
 fn check_limits(publication: &BrokerPublication, limits: BrokerLimits) -> Option<PublishOutcome> {
     let RemoteMessage { qos, retain, .. } = publication.message;
     if qos > limits.max_qos && publication.is_qos_raised {
-        Some(PublishOutcome::Isolate(PushFailure::new(PushFailureKind::Unavailable, "the broker supports only QoS 0")))
+        Some(PublishOutcome::Isolate(ClientFailure::new(
+            ClientFailureKind::Unavailable,
+            "the broker supports only QoS 0",
+        )))
     } else if qos > limits.max_qos {
         let reason = format!("the broker supports a qos of at most {}", limits.max_qos);
-        Some(PublishOutcome::Failed(PushFailure::new(PushFailureKind::Refused, reason)))
+        Some(PublishOutcome::Failed(ClientFailure::new(ClientFailureKind::Refused, reason)))
     } else if retain && !limits.can_retain {
-        let failure = PushFailure::new(PushFailureKind::Refused, "the broker does not retain messages");
+        let failure = ClientFailure::new(ClientFailureKind::Refused, "the broker does not retain messages");
         Some(PublishOutcome::Isolate(BrokerRefusal { failure, advice: Some(RefusalAdvice::Retained) }.with_advice()))
     } else {
         None

@@ -1,4 +1,4 @@
-//! Push over MQTT. Each message is a publication, and the broker's acknowledgement confirms its delivery.
+//! Outputs over MQTT. Each message is a publication, and the broker's acknowledgement confirms its delivery.
 //!
 //! ```text
 //! consumers ─▶ MqttTransport (one each) ─▶ BrokerPublisher (one task per connection) ─▶ MqttClient ─▶ broker
@@ -26,11 +26,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
-use tidegate_base::config::PushConfig;
+use tidegate_base::config::OutgoingConfig;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::random::random_fraction;
-use tidegate_client::connector::PushConnector;
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::connector::ClientConnector;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
 use tidegate_client::mqtt::{PublishProperties, RemoteMessage};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -41,7 +41,7 @@ use tokio_util::task::TaskTracker;
 use self::client_id_locks::ClientIdLocks;
 use self::in_flight::{BrokerPublication, PublishOutcome};
 use self::publish_loop::{BrokerPublisher, BrokerRequest};
-use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
+use crate::output::transport::{OutgoingMessage, OutputTransport, text_headers};
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
 /// which some brokers delay by 40 ms (Nagle's algorithm).
@@ -58,7 +58,7 @@ const LONE_MESSAGES_AFTER_CLOSE: u32 = 20;
 pub(crate) struct BrokerPool(Arc<BrokerPoolState>);
 
 struct BrokerPoolState {
-    connector: PushConnector,
+    connector: ClientConnector,
     timeout: Duration,
     max_backoff: Duration,
     tasks: TaskTracker,
@@ -90,7 +90,7 @@ struct MqttTransport {
 impl BrokerPool {
     /// Creates a pool from the `push` settings. Its tasks are spawned on `tasks`, and end when their transports are
     /// dropped.
-    pub(crate) fn new(settings: &PushConfig, connector: PushConnector, tasks: TaskTracker) -> Self {
+    pub(crate) fn new(settings: &OutgoingConfig, connector: ClientConnector, tasks: TaskTracker) -> Self {
         Self(Arc::new(BrokerPoolState {
             connector,
             timeout: Duration::from_secs(settings.timeout_seconds),
@@ -106,7 +106,7 @@ impl BrokerPool {
         &self,
         address: MqttAddress,
         headers: Vec<(Box<str>, HeaderValue)>,
-    ) -> Arc<dyn PushTransport> {
+    ) -> Arc<dyn OutputTransport> {
         let mut logins = self.0.logins.lock();
         let connections = logins.get(&address.login).and_then(Weak::upgrade).unwrap_or_else(|| {
             logins.retain(|_, connections| connections.strong_count() > 0);
@@ -198,12 +198,12 @@ impl MqttTransport {
     }
 }
 
-impl PushTransport for MqttTransport {
+impl OutputTransport for MqttTransport {
     fn window(&self) -> usize {
         MAX_IN_FLIGHT_PER_CONSUMER
     }
 
-    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let (queue, qos) = self.next_connection();
         let message = self.to_broker_message(&outgoing, qos);
         let expanded_topic = outgoing.destination;
@@ -235,14 +235,14 @@ impl PushTransport for MqttTransport {
                 Ok(PublishOutcome::Interrupted { failure, is_suspect, was_alone }) => {
                     is_isolated.fetch_or(is_suspect, Ordering::Relaxed);
                     // A broker that is busy or shutting down says so.
-                    if !blames_closes || failure.kind == PushFailureKind::Unavailable {
+                    if !blames_closes || failure.kind == ClientFailureKind::Unavailable {
                         return Err(failure);
                     }
                     lone_messages_left.store(LONE_MESSAGES_AFTER_CLOSE, Ordering::Relaxed);
                     // Even if the broker blames a message, it may be that of another consumer.
                     Err(if was_alone { failure.with_suspicion(Suspicion::Strong) } else { failure.for_all_messages() })
                 }
-                Err(_) => Err(PushFailure::new(PushFailureKind::Unreachable, "the connection was closed")),
+                Err(_) => Err(ClientFailure::new(ClientFailureKind::Unreachable, "the connection was closed")),
             }
         })
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::random::random_fraction;
-use tidegate_client::connector::PushConnector;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::connector::ClientConnector;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
 use tidegate_client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, RefusalAdvice, random_client_id};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -27,7 +27,7 @@ const CLIENT_ID_TIMEOUT: Duration = DISCONNECT_TIMEOUT.saturating_mul(3);
 const VERSION_ADVICE: &str =
     "; if the broker supports only MQTT 3.1.1, set mqttVersion (in NGSI-LD: MQTT-Version) to mqtt3.1.1";
 
-type KeepOpenReply = oneshot::Sender<Result<(), PushFailure>>;
+type KeepOpenReply = oneshot::Sender<Result<(), ClientFailure>>;
 
 /// What a consumer asks of a connection.
 pub(super) enum BrokerRequest {
@@ -38,7 +38,7 @@ pub(super) enum BrokerRequest {
 }
 
 impl BrokerRequest {
-    fn fail(self, failure: PushFailure) {
+    fn fail(self, failure: ClientFailure) {
         match self {
             Self::Publish(publication) => drop(publication.reply.send(PublishOutcome::Failed(failure))),
             Self::KeepOpen(reply) => drop(reply.send(Err(failure))),
@@ -49,7 +49,7 @@ impl BrokerRequest {
 /// Publishes to one broker with one login.
 pub(super) struct BrokerPublisher {
     login: Arc<BrokerLogin>,
-    connector: PushConnector,
+    connector: ClientConnector,
     timeout: Duration,
     max_backoff: Duration,
     client_id: String,
@@ -93,7 +93,7 @@ impl RequestQueue {
         }
     }
 
-    fn fail_all(&mut self, failure: &PushFailure) {
+    fn fail_all(&mut self, failure: &ClientFailure) {
         while let Some(request) = self.waiting.pop_front().or_else(|| self.channel.try_recv().ok()) {
             request.fail(failure.clone());
         }
@@ -103,21 +103,21 @@ impl RequestQueue {
 /// After a failed connection attempt, the next attempt waits until `until`.
 struct BrokerBackoff {
     until: Instant,
-    failure: PushFailure,
+    failure: ClientFailure,
 }
 
 impl BrokerBackoff {
     /// The failure that publications get during the backoff. It tells their consumers to retry when the backoff ends.
-    fn pending_failure(&self) -> Option<PushFailure> {
+    fn pending_failure(&self) -> Option<ClientFailure> {
         let remaining = self.until.saturating_duration_since(Instant::now());
-        (!remaining.is_zero()).then(|| PushFailure { retry_after: Some(remaining), ..self.failure.clone() })
+        (!remaining.is_zero()).then(|| ClientFailure { retry_after: Some(remaining), ..self.failure.clone() })
     }
 }
 
 impl BrokerPublisher {
     pub(super) fn new(
         login: Arc<BrokerLogin>,
-        connector: PushConnector,
+        connector: ClientConnector,
         timeout: Duration,
         max_backoff: Duration,
         client_id_lock: Option<Arc<ClientIdLock>>,
@@ -150,11 +150,11 @@ impl BrokerPublisher {
     }
 
     /// Fails if the connection cannot be opened. Breaks if no consumer needs it any more.
-    async fn connect_and_serve(&self, queue: &mut RequestQueue) -> Result<ControlFlow<()>, PushFailure> {
+    async fn connect_and_serve(&self, queue: &mut RequestQueue) -> Result<ControlFlow<()>, ClientFailure> {
         let connect = async {
             let client_id_guard = self.lock_client_id().await?;
             let renew_at = self.login.options.sas.as_ref().map(|sas| Instant::now() + sas.renewal_interval());
-            Ok::<_, PushFailure>((client_id_guard, renew_at, self.connect().await?))
+            Ok::<_, ClientFailure>((client_id_guard, renew_at, self.connect().await?))
         };
         // An endpoint that does not answer must not delay the shutdown, or block the client id of a deleted consumer.
         let all_senders_dropped = async { while queue.receive().await {} };
@@ -165,16 +165,16 @@ impl BrokerPublisher {
         Ok(self.serve(connection, renew_at, queue).await)
     }
 
-    async fn lock_client_id(&self) -> Result<Option<MutexGuard<'_, ()>>, PushFailure> {
+    async fn lock_client_id(&self) -> Result<Option<MutexGuard<'_, ()>>, ClientFailure> {
         let Some(lock) = &self.client_id_lock else { return Ok(None) };
         timeout(CLIENT_ID_TIMEOUT, lock.lock()).await.map(Some).map_err(|_| {
             let reason = "another push consumer is connected with this clientId; give both the same login and \
                           connection options, or different ids";
-            PushFailure::new(PushFailureKind::Unavailable, reason)
+            ClientFailure::new(ClientFailureKind::Unavailable, reason)
         })
     }
 
-    async fn connect(&self) -> Result<MqttClient, PushFailure> {
+    async fn connect(&self) -> Result<MqttClient, ClientFailure> {
         let options = ClientOptions {
             client_id: self.client_id.clone(),
             session_seconds: None,
@@ -186,7 +186,7 @@ impl BrokerPublisher {
         connected.map(|(client, _)| client).map_err(|refusal| self.explain(refusal))
     }
 
-    fn explain(&self, mut refusal: BrokerRefusal) -> PushFailure {
+    fn explain(&self, mut refusal: BrokerRefusal) -> ClientFailure {
         if self.login.version == BrokerProtocolVersion::V3 || !refusal.may_concern_version() {
             return refusal.with_advice();
         }
@@ -228,7 +228,7 @@ impl BrokerPublisher {
                 Some(()) = reach(close_at) => break Ok(()),
                 Some(()) = reach(renew_at), if !is_renewing => is_renewing = true,
                 () = sleep_until(in_flight.last_progress + in_flight.time_limit), if !in_flight.is_empty() => {
-                    break Err(PushFailure::timed_out(in_flight.time_limit));
+                    break Err(ClientFailure::timed_out(in_flight.time_limit));
                 }
             }
         };

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::default_qos;
 
 use self::transport::{SCHEME, StreamAddress, StreamTransport};
@@ -63,8 +63,8 @@ impl Destination for StreamDestination {
         &self.config.shared
     }
 
-    fn endpoint(&self) -> PushEndpoint {
-        PushEndpoint { scheme: "stream", host: self.address.stream.to_string(), port: 0 }
+    fn endpoint(&self) -> RemoteEndpoint {
+        RemoteEndpoint { scheme: "stream", host: self.address.stream.to_string(), port: 0 }
     }
 
     fn check(&self, services: &OutputServices, _tenant: &Tenant) -> Result<(), InvalidInput> {

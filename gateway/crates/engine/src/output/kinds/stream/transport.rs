@@ -1,4 +1,4 @@
-//! Push into a stream of this gateway. The URI has the form `stream:NAME/TOPIC`, where `TOPIC` may contain
+//! Outputs into a stream of this gateway. The URI has the form `stream:NAME/TOPIC`, where `TOPIC` may contain
 //! placeholders.
 
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tokio::sync::oneshot;
 
 use crate::output::kinds::mqtt::payload::encode_payload;
-use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
+use crate::output::transport::{OutgoingMessage, OutputTransport, text_headers};
 
 pub(super) const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 4] = ["{device}", "{source}", "{api}", "{type}"];
 /// Limit on messages that wait for their commit.
 const MAX_IN_FLIGHT: usize = 256;
 
-/// Gives push consumers access to the gateway's streams.
+/// Gives outputs access to the gateway's streams.
 pub trait StreamSink: Send + Sync {
     /// Whether a stream with this name exists.
     fn has_stream(&self, name: &str) -> bool;
@@ -42,12 +42,12 @@ pub enum StreamPublishError {
     Unavailable(String),
 }
 
-impl From<StreamPublishError> for PushFailure {
+impl From<StreamPublishError> for ClientFailure {
     fn from(error: StreamPublishError) -> Self {
         match error {
             StreamPublishError::InvalidMessage(reason) => Self::message_refused(reason),
-            StreamPublishError::Refused(reason) => Self::new(PushFailureKind::Refused, reason),
-            StreamPublishError::Unavailable(reason) => Self::new(PushFailureKind::Unavailable, reason),
+            StreamPublishError::Refused(reason) => Self::new(ClientFailureKind::Refused, reason),
+            StreamPublishError::Unavailable(reason) => Self::new(ClientFailureKind::Unavailable, reason),
         }
     }
 }
@@ -59,7 +59,7 @@ pub struct StreamMessage {
     pub stream: Box<str>,
     /// The tenant that publishes the message.
     pub tenant: Tenant,
-    /// The push consumer's name, recorded as the publisher.
+    /// The output's name, recorded as the publisher.
     pub publisher: Box<str>,
     /// The topic within the stream.
     pub topic: String,
@@ -71,7 +71,7 @@ pub struct StreamMessage {
     pub may_be_dropped: bool,
 }
 
-/// The destination of a stream push consumer.
+/// The destination of a stream output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StreamAddress {
     pub(super) stream: Box<str>,
@@ -120,12 +120,12 @@ pub(super) struct StreamTransport {
     pub(super) previous_queued: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
-impl PushTransport for StreamTransport {
+impl OutputTransport for StreamTransport {
     fn window(&self) -> usize {
         MAX_IN_FLIGHT
     }
 
-    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let message = StreamMessage {
             stream: self.address.stream.clone(),
             tenant: self.tenant.clone(),

@@ -1,11 +1,11 @@
-//! Lets push consumers write to Kafka topics, and decides which topics a tenant may write to.
+//! Lets outputs write to Kafka topics, and decides which topics a tenant may write to.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use tidegate_base::message::Tenant;
-use tidegate_engine::output::kinds::kafka::transport::{KafkaMessage, KafkaPushError, KafkaSink};
+use tidegate_engine::output::kinds::kafka::transport::{KafkaMessage, KafkaOutputError, KafkaSink};
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::{NewPublication, Stream, StreamPublisher, StreamRegistry};
@@ -22,7 +22,7 @@ impl KafkaSink for StreamRegistry {
         Ok(())
     }
 
-    fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaPushError>> {
+    fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaOutputError>> {
         self.try_produce(message).unwrap_or_else(|error| ready(Err(error)).boxed())
     }
 }
@@ -53,14 +53,14 @@ impl StreamRegistry {
     fn try_produce(
         &self,
         message: KafkaMessage,
-    ) -> Result<BoxFuture<'static, Result<(), KafkaPushError>>, KafkaPushError> {
+    ) -> Result<BoxFuture<'static, Result<(), KafkaOutputError>>, KafkaOutputError> {
         let KafkaMessage { topic, tenant, publisher, key, value, headers, retained } = message;
-        let (kafka, stream) = self.authorize(&tenant, &topic).map_err(KafkaPushError::Refused)?;
-        kafka.connection_error().map(KafkaPushError::Unreachable).map_or(Ok(()), Err)?;
+        let (kafka, stream) = self.authorize(&tenant, &topic).map_err(KafkaOutputError::Refused)?;
+        kafka.connection_error().map(KafkaOutputError::Unreachable).map_or(Ok(()), Err)?;
         let (partition, Envelopes { key, data }) = match stream {
             None => (None, Envelopes { key: key.into(), data: value }),
             Some(stream) => {
-                kafka.prepare_topic(&stream.name, tenant.as_str()).map_err(KafkaPushError::Unavailable)?;
+                kafka.prepare_topic(&stream.name, tenant.as_str()).map_err(KafkaOutputError::Unavailable)?;
                 let partition = stream.partition(&key);
                 let publication = NewPublication {
                     key,
