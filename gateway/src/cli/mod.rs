@@ -14,6 +14,7 @@ mod demo;
 mod destination_commands;
 mod device;
 mod field_assignments;
+mod fleet;
 mod history;
 mod import;
 mod input_commands;
@@ -30,8 +31,7 @@ mod rule;
 mod secrets;
 mod serve;
 mod session_commands;
-mod site;
-mod site_commands;
+mod site_file;
 mod subscription_commands;
 pub(crate) mod terminal;
 mod topic_commands;
@@ -56,6 +56,7 @@ use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::destination_commands::DestinationArgs;
 use self::device::DeviceArgs;
+use self::fleet::SiteArgs;
 use self::history::HistoryArgs;
 use self::import::ImportArgs;
 use self::input_commands::InputArgs;
@@ -70,9 +71,8 @@ use self::retention::RetentionArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
 use self::session_commands::SessionArgs;
-use self::site::apply::ApplyArgs;
-use self::site::export::ExportArgs;
-use self::site_commands::SiteArgs;
+use self::site_file::apply::ApplyArgs;
+use self::site_file::export::ExportArgs;
 use self::subscription_commands::SubscriptionsArgs;
 use self::terminal::{StdoutClosed, eprint};
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
@@ -207,10 +207,12 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Output(args)) => run(output_commands::run(args)),
         Some(Command::Retention(args)) => run(retention::run(args)),
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
-        Some(Command::Apply(args)) => run(site::apply::run(args)),
-        Some(Command::Export(args)) => run(site::export::run(args)),
-        Some(Command::Schema) => terminal::print_text(&format!("{:#}", site::variables::schema::site_schema())),
-        Some(Command::Site(args)) => run(site_commands::run(args)),
+        Some(Command::Apply(args)) => run(site_file::apply::run(args)),
+        Some(Command::Export(args)) => run(site_file::export::run(args)),
+        Some(Command::Schema) => {
+            terminal::print_text(&format!("{:#}", site_file::variables::schema::site_file_schema()))
+        }
+        Some(Command::Site(args)) => run(fleet::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

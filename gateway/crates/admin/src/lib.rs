@@ -17,7 +17,7 @@ pub mod login_sessions;
 pub mod monitoring;
 mod openapi;
 pub mod routes;
-pub mod site;
+pub mod site_file;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub struct AdminState {
     pub account_locks: KeyedLocks<Tenant>,
     /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other
     /// lock.
-    pub site_locks: KeyedLocks<Tenant>,
+    pub setup_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
     /// Requests compactions from the sealing job.

@@ -18,7 +18,7 @@ use tidegate_server::http::{cors, routes};
 
 use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
 use super::monitoring::{health, metrics};
-use super::{AdminRoute, AdminState, api, console, monitoring, openapi, site};
+use super::{AdminRoute, AdminState, api, console, monitoring, openapi, site_file};
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 
@@ -140,7 +140,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::topics::routes(),
         api::webhooks::routes(),
         monitoring::status::routes(),
-        site::handlers::routes(),
+        site_file::handlers::routes(),
     ]
     .into_iter()
     .flatten()

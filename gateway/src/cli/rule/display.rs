@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_admin::api::rules::{RuleResponse, RuleWarnings, spec_fields};
-use tidegate_admin::site::toml_writer::format_site;
+use tidegate_admin::site_file::toml_writer::format_site_file;
 use tidegate_base::time::time_zones;
 use tidegate_rules::runtime::{ActionRecord, FiringRecord, InstanceStatus, RuleSummary, TimerStatus};
 use tidegate_rules::spec::{Branch, SafeState};
@@ -66,7 +66,7 @@ fn describe_state(RuleSummary { state, instance_count, active_count, .. }: &Rule
 /// The rule as a table of the site file, followed by its state and its firings.
 pub(super) fn rule_lines(response: Value, times: &LocalTimes) -> anyhow::Result<Vec<String>> {
     let RuleResponse { name, status, .. } = decode(&response)?;
-    let definition = format_site(&json!({"rules": {name: spec_fields(response)}}))?;
+    let definition = format_site_file(&json!({"rules": {name: spec_fields(response)}}))?;
     let mut lines: Vec<_> = definition.split('\n').map(str::to_owned).collect();
     lines.push(format!("state: {}", describe_state(&status.summary)));
     lines.push(format!("safe: {}", status.safe.as_ref().map_or_else(|| "nothing".to_owned(), describe_safe_state)));

@@ -14,8 +14,8 @@ use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::csv_options::CsvArgs;
-use crate::cli::site::apply::field_errors;
-use crate::cli::site::reader::SiteFile;
+use crate::cli::site_file::apply::field_errors;
+use crate::cli::site_file::reader::SiteFile;
 use crate::cli::terminal::{eprint, print_response, show_progress, text};
 
 /// Keeps a wrong path from filling the memory. The gateway has its own limit.

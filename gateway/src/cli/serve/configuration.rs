@@ -14,16 +14,16 @@ use super::args::ServeArgs;
 use super::errors::StartErrors;
 use super::listener_tls::ListenerTls;
 use super::listeners::{check_addresses, close_plain_http};
-use super::site_file::{self, SitePaths, StartupSite};
+use super::site_file::{self, SiteFilePaths, StartupSiteFile};
 
 /// A configuration without errors, and the files that it names.
 pub(super) struct CheckedConfig {
     pub(super) config: Config,
     pub(super) tls: ListenerTls,
-    pub(super) site: Option<StartupSite>,
+    pub(super) site: Option<StartupSiteFile>,
 }
 
-pub(super) fn load(args: &ServeArgs, site_paths: &SitePaths) -> anyhow::Result<CheckedConfig> {
+pub(super) fn load(args: &ServeArgs, site_file_paths: &SiteFilePaths) -> anyhow::Result<CheckedConfig> {
     // These options change defaults, so they cannot be applied afterwards like the others.
     let lan = args.lan.then(|| ("TIDEGATE_NETWORK__LAN".to_owned(), "true".to_owned()));
     let tls = args.tls.then(|| ("TIDEGATE_NETWORK__TLS".to_owned(), "true".to_owned()));
@@ -50,7 +50,7 @@ pub(super) fn load(args: &ServeArgs, site_paths: &SitePaths) -> anyhow::Result<C
     }
     errors.check(check_directory("plugins.builtin_dir", config.plugins.builtin_dir.as_deref()));
     errors.check(check_directory("ngsi.contexts", config.ngsi.contexts.as_deref()));
-    let site = errors.check(site_file::read(site_paths, config.startup.on_site_error)).flatten();
+    let site = errors.check(site_file::read(site_file_paths, config.startup.on_site_error)).flatten();
     errors.into_result()?;
     Ok(CheckedConfig { config, tls, site })
 }

@@ -70,9 +70,9 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
 }
 
 async fn serve(args: ServeArgs) -> anyhow::Result<()> {
-    let site_paths = site_file::SitePaths::new(&args);
-    let CheckedConfig { config, tls, site } = configuration::load(&args, &site_paths)?;
-    let given_files = [&args.config, &site_paths.site, &site_paths.variables].map(Option::as_deref);
+    let site_file_paths = site_file::SiteFilePaths::new(&args);
+    let CheckedConfig { config, tls, site } = configuration::load(&args, &site_file_paths)?;
+    let given_files = [&args.config, &site_file_paths.site, &site_file_paths.variables].map(Option::as_deref);
     let installation = restore_check::describe(&config, &args.data, given_files);
     telemetry::start_logging(&config.log)?;
     let startup = StartupGuard::begin();

@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use tidegate_admin::AdminState;
-use tidegate_admin::site::{SiteError, apply_at_startup};
+use tidegate_admin::site_file::{SiteFileError, apply_at_startup};
 use tidegate_base::config::OnSiteError;
 use tidegate_base::text::shorten;
 
 use super::args::ServeArgs;
-use crate::cli::site::apply::change_lines;
-use crate::cli::site::reader::{InvalidSite, SiteFile};
+use crate::cli::site_file::apply::change_lines;
+use crate::cli::site_file::reader::{InvalidSiteFile, SiteFile};
 
 /// Keeps the status readable. The log has every error in full.
 const MAX_REASON_CHARS: usize = 400;
 
 /// A site file, or the reason why the gateway runs without it.
-pub(super) type StartupSite = anyhow::Result<SiteFile>;
+pub(super) type StartupSiteFile = anyhow::Result<SiteFile>;
 
-pub(super) struct SitePaths {
+pub(super) struct SiteFilePaths {
     pub(super) site: Option<PathBuf>,
     pub(super) variables: Option<PathBuf>,
 }
 
-impl SitePaths {
+impl SiteFilePaths {
     /// The environment is not left to clap, because it also applies to `tidegate` without arguments, and an empty value
     /// means no file.
     pub(super) fn new(args: &ServeArgs) -> Self {
@@ -37,14 +37,14 @@ impl SitePaths {
 }
 
 /// Fails only if the gateway must not start.
-pub(super) fn read(paths: &SitePaths, on_error: OnSiteError) -> anyhow::Result<Option<StartupSite>> {
+pub(super) fn read(paths: &SiteFilePaths, on_error: OnSiteError) -> anyhow::Result<Option<StartupSiteFile>> {
     match read_valid(paths) {
         Err(error) if on_error == OnSiteError::Stop => Err(error),
         result => Ok(result.transpose()),
     }
 }
 
-fn read_valid(paths: &SitePaths) -> anyhow::Result<Option<SiteFile>> {
+fn read_valid(paths: &SiteFilePaths) -> anyhow::Result<Option<SiteFile>> {
     let Some(path) = &paths.site else {
         ensure!(paths.variables.is_none(), "a variables file needs a site file; add --site, or set TIDEGATE_SITE");
         return Ok(None);
@@ -54,12 +54,12 @@ fn read_valid(paths: &SitePaths) -> anyhow::Result<Option<SiteFile>> {
 }
 
 /// Fails only if the gateway must not start.
-pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<()> {
+pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
     let Err(error) = try_apply(app, site).await else { return Ok(()) };
     if app.config.startup.on_site_error == OnSiteError::Stop {
         return Err(error);
     }
-    let reason = match error.downcast_ref::<InvalidSite>().map(|site| &site.lines[..]) {
+    let reason = match error.downcast_ref::<InvalidSiteFile>().map(|site| &site.lines[..]) {
         Some([only]) => only.clone(),
         Some([first, others @ ..]) => format!("{first} (and {} more in the log)", others.len()),
         _ => format!("{error:#}"),
@@ -71,7 +71,7 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::R
     Ok(())
 }
 
-async fn try_apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<()> {
+async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
     let mut file = site?;
     match apply_at_startup(app, file.site.take(), file.hash).await {
         Ok(report) => {
@@ -85,7 +85,7 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSite) -> anyhow::Result<(
             tracing::info!(changes = changes.len(), "applied the site file");
             Ok(())
         }
-        Err(SiteError::Invalid(errors)) => Err(file.report_errors(errors)),
-        Err(SiteError::Failed(reason)) => bail!("cannot apply the site file: {reason}"),
+        Err(SiteFileError::Invalid(errors)) => Err(file.report_errors(errors)),
+        Err(SiteFileError::Failed(reason)) => bail!("cannot apply the site file: {reason}"),
     }
 }

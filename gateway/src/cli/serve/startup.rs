@@ -333,7 +333,7 @@ pub(super) async fn start_components(
         dsh,
         ngsi,
         account_locks: KeyedLocks::new(),
-        site_locks: KeyedLocks::new(),
+        setup_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
         compactions: Compactions::default(),
         live_streams: Arc::default(),

@@ -23,7 +23,7 @@ use crate::api::support::pagination::paginate;
 use crate::api::topics::{
     authorize_read, list_topics, resolve_tenant, round_to_hundredths, subscriptions_for, topic_key,
 };
-use crate::site::queue_policy::defaults_key;
+use crate::site_file::queue_policy::defaults_key;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The namespace of Notifications 2.0.
@@ -143,7 +143,7 @@ pub(crate) async fn unsubscribe(
             "This consumer is managed by the gateway. Delete its NGSI-LD subscription or disable ngsi.mirror.";
         return Err(ApiError::unprocessable(message));
     }
-    let _site_guard = app.site_locks.lock(tenant).await;
+    let _setup_guard = app.setup_locks.lock(tenant).await;
     if changes::delete(&app, &key, &name).await? {
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {

@@ -16,7 +16,7 @@ use super::status::{SharedChecks, problem_sentence, tenant_problems};
 use super::store_forecast::StoreUsage;
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;
-use crate::site::setup_hash;
+use crate::site_file::setup_hash;
 
 /// A queue counts as a backlog once its oldest message has this age.
 const MIN_BACKLOG_AGE_MS: u64 = 5_000;

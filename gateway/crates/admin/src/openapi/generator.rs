@@ -15,7 +15,7 @@ use crate::routes::families;
 
 /// The generated schemas that the other APIs refer to. No type may replace any other schema of theirs.
 const SHARED_SCHEMAS: [&str; 2] = ["NewPluginUse", "PluginUse"];
-/// The parts of `components.schemas` that `site::schema` reads.
+/// The parts of `components.schemas` that `site_file::schema` reads.
 const SITE_FILE_SCHEMAS: [&str; 7] = [
     "/NewMqttPermissions/properties",
     "/NewSubscriptionExtension/properties",

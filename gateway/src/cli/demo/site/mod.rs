@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::PINS_PATH;
-use tidegate_admin::site::SITE_PATH;
+use tidegate_admin::site_file::SITE_FILE_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
 use tokio::net::TcpListener;
@@ -129,7 +129,7 @@ async fn create_history(client: &GatewayClient, pump: &Pump, now_ms: i64) -> any
 
 /// The request has no timeout, because the gateway first loads the site's plugins, which is slow on a small machine.
 async fn apply_site(client: &GatewayClient, site: &Value) -> anyhow::Result<()> {
-    client.send_unlimited::<Value>(Method::PUT, SITE_PATH, site.to_string().into()).await?;
+    client.send_unlimited::<Value>(Method::PUT, SITE_FILE_PATH, site.to_string().into()).await?;
     Ok(())
 }
 

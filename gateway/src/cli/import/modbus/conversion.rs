@@ -6,7 +6,7 @@ use anyhow::ensure;
 
 use super::map::{Label, UniqueNames, UnitMap};
 use super::register::Register;
-use super::site::Connection;
+use super::site_file::Connection;
 
 /// The limits of an input.
 const MAX_ENTRIES: usize = 12_000;

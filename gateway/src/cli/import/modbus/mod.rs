@@ -8,7 +8,7 @@ mod fields;
 mod formats;
 mod map;
 mod register;
-mod site;
+mod site_file;
 mod yaml;
 
 use std::fs::{self, File};
@@ -47,7 +47,7 @@ pub(super) fn run(options: &ModbusImportOptions) -> anyhow::Result<()> {
             write_files(maps, folder)?;
             eprint("No register is writable until you add a column `writable`.");
             eprint("Add this to a site file in the current folder, and replace any words in capitals:");
-            print(&site::lines(&connections, folder))
+            print(&site_file::lines(&connections, folder))
         }
         ([map], None) => print_text(map.to_csv().trim_end()),
         (maps, None) => bail!("the file describes {} units; add --output FOLDER to get a map for each", maps.len()),

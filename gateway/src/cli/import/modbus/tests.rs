@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use super::{formats, site};
+use super::{formats, site_file};
 
 /// Converts the first file, and returns the maps and the report.
 fn convert_files(files: &[(&str, &str)], variant: Option<u8>) -> Result<(Vec<String>, String), String> {
@@ -199,7 +199,7 @@ fn suggested_site_file_has_the_connection() {
     ] {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, text).unwrap();
-        let lines = site::lines(&formats::convert(file.path(), None).unwrap().finish(), "maps".as_ref());
+        let lines = site_file::lines(&formats::convert(file.path(), None).unwrap().finish(), "maps".as_ref());
         let site: serde_json::Value = toml::from_str(&lines.join("\n")).unwrap();
         let input = &site["inputs"]["modbus"];
         assert_eq!(input["connect"], connect);

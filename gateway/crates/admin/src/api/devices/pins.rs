@@ -206,7 +206,7 @@ async fn pin_chart(
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
     pinned_charts::check_name(&name)?;
     let chart = ChartSpec::parse(&read_object(&app, request, &["name"]).await?)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let pinned = pinned_charts::load(&app, tenant).await?;
     if pinned.len() >= MAX_CHARTS && !pinned.contains_key(&name) {
         return Err(ApiError::unprocessable(format!("At most {MAX_CHARTS} charts can be pinned. Unpin one first.")));
@@ -229,7 +229,7 @@ async fn unpin_chart(
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     if !pinned_charts::load(&app, tenant).await?.contains_key(&name) {
         return Err(ApiError::not_found("chart", "There is no such chart. `tidegate chart list` lists the charts."));
     }

@@ -24,8 +24,8 @@ use super::{DEVICE_SETTINGS_PATH, TAG, device_address};
 use crate::api::rules::range_checks::ValueRanges;
 use crate::api::support::pagination::{page_response, paginate};
 use crate::api::support::request_body::read_object;
-use crate::site::FieldError;
-use crate::site::field_errors::into_fields;
+use crate::site_file::FieldError;
+use crate::site_file::field_errors::into_fields;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// What responses add to the settings. A client may send back what it has read.
@@ -129,7 +129,7 @@ async fn put(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
     let settings = DeviceSettings::parse(&read_object(&app, request, &RESPONSE_FIELDS).await?)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
     let target = SettingsTarget::find(&app, tenant, &address).await?;
 
@@ -156,7 +156,7 @@ async fn delete(
     PathParams(address): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
     app.device_settings.get(tenant, &address).ok_or_else(no_settings)?;
     let target = SettingsTarget::find(&app, tenant, &address).await.ok();
@@ -177,7 +177,7 @@ pub(super) async fn rename(app: &AdminState, caller: &Caller, device: u64, name:
     }
     // Owning the device is not enough to change its settings.
     caller.require(Role::InventoryAdmin)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = app.device_settings.addresses_of(tenant, device).into_iter().next();
     let Some((address, stored)) = address.zip(named_settings()) else { return Ok(false) };
     let renamed = DeviceSettings { name: Some(name.to_owned()), ..DeviceSettings::clone(&stored) };

@@ -10,7 +10,7 @@ use tidegate_server::access::{Principal, Role};
 
 use crate::AdminState;
 use crate::api::rules::range_checks::ValueRanges;
-use crate::site::FieldError;
+use crate::site_file::FieldError;
 
 /// For each check. Looking for a similar name compares the names of all values.
 const MAX_WARNINGS: usize = 20;

@@ -65,7 +65,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
         caller.require(Role::UserManagementAdmin)?.require_password_login()?;
     }
 
-    let _guard = app.site_locks.lock(tenant.clone()).await;
+    let _guard = app.setup_locks.lock(tenant.clone()).await;
     if is_dry_run {
         audit::skip();
     } else {

@@ -125,7 +125,7 @@ async fn put(
     let tenant = &caller.require(ROLE)?.tenant;
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
     let fields = serde_json::from_str(&text).map_err(|error| ApiError::unprocessable(error.to_string()))?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let previous = app.bridges.definition(tenant, &name);
     let definition = BridgeDefinition::parse(&name, fields, previous.as_deref())?;
     if definition.is_enabled
@@ -154,7 +154,7 @@ async fn delete(
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     remove(&app, tenant, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

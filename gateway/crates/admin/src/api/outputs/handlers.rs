@@ -37,7 +37,7 @@ use super::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueS
 use super::{OUTPUTS_PATH, ROLE};
 use crate::api::support::pagination::paginate;
 use crate::api::support::read_only::visible_json;
-use crate::site::queue_policy::protect_backlog;
+use crate::site_file::queue_policy::protect_backlog;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(super) const TAG: &str = "Notifications 2.0";
@@ -95,7 +95,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let ValidatedOutput { topic, consumer, target, paused, queue } =
         ValidatedOutput::parse(&body, tenant, &json_limits(&app.config))?;
     check_access(&app, &caller, &target)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
     let output = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
     let output = OutputResponse::new(&app, &caller, &output);
@@ -178,7 +178,7 @@ async fn update(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let output = find(&app, &caller, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
@@ -293,7 +293,7 @@ async fn delete(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let _site_guard = app.site_locks.lock(caller.require(ROLE)?.tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(caller.require(ROLE)?.tenant.clone()).await;
     let output = find(&app, &caller, &id)?;
     changes::delete(&app, &output.topic, &output.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

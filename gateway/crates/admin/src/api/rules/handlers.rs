@@ -33,7 +33,7 @@ use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_
 use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_rule_json;
 use crate::api::support::request_body::read_object;
-use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
+use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A rule's definition and its status.
@@ -201,10 +201,10 @@ async fn put(
     let dry_run = parse_flag(&query, "dryRun")?;
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
     let (spec, rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
-    let _site_guard = app.site_locks.lock(principal.tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
     let stored = app.rules.get(&principal.tenant, &name);
     let safe = rule.safe_state();
-    let candidate = Candidate { path: SitePath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
+    let candidate = Candidate { path: DocumentPath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
         audit::skip();
@@ -255,7 +255,7 @@ async fn delete(
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
     let principal = caller.require(ROLE)?;
-    let _site_guard = app.site_locks.lock(principal.tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
     app.rules.get(&principal.tenant, &name).ok_or_else(no_such_rule)?;
     app.rules.apply(principal, Vec::new(), vec![name]).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -285,7 +285,7 @@ fn describe_put_settings() -> Operation {
 async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     let settings = settings.replacing(&app.rules.site_settings(tenant));
     app.rules.set_site_settings(tenant, settings.clone()).await?;

@@ -17,7 +17,7 @@ use tidegate_server::access::Role;
 
 pub use self::handlers::{RuleResponse, RuleWarnings, SiteTimeZone};
 pub use self::trials::{NewRuleTrial, RuleTrial, TrialProgress};
-use crate::site::field_errors::with_field_errors;
+use crate::site_file::field_errors::with_field_errors;
 
 /// The path of the list of rules.
 pub const RULES_PATH: &str = "/tidegate/v1/rules";

@@ -39,7 +39,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
 use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
-use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
+use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const FIELDS: [&str; 7] = ["name", "rule", "site", "from", "to", "csv", "csvOptions"];
@@ -187,7 +187,7 @@ async fn run(
     let trial = prepare(app, principal, request, &mut warnings).await?;
     let report = trial.run(progress).await?;
     for message in &report.warnings {
-        warnings.add(&SitePath::default(), message);
+        warnings.add(&DocumentPath::default(), message);
     }
     Ok(RuleTrial { findings: report.into_findings(), warnings: warnings.into_vec() })
 }
@@ -212,7 +212,7 @@ async fn prepare(
     };
     let mut rule = find_rule(app, tenant, &fields)?;
     rule.enabled = true;
-    let candidate = Candidate { path: SitePath::default().join("rule"), rule, is_changed: true };
+    let candidate = Candidate { path: DocumentPath::default().join("rule"), rule, is_changed: true };
     let mut errors = FieldErrors::default();
     let mut validator = RuleValidator { app, principal, calendar: &calendar, errors: &mut errors, warnings };
     validator.check_for_running(std::slice::from_ref(&candidate)).await;

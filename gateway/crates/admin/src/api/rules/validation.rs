@@ -21,11 +21,11 @@ use super::range_checks::ValueRanges;
 use super::rights::check_rights;
 use super::safety_checks::{check_repetition, missing_safe_state};
 use crate::AdminState;
-use crate::site::field_errors::{FieldErrors, SitePath};
+use crate::site_file::field_errors::{DocumentPath, FieldErrors};
 
 /// A rule that is valid in itself.
 pub(crate) struct Candidate {
-    pub(crate) path: SitePath,
+    pub(crate) path: DocumentPath,
     pub(crate) rule: Rule,
     /// See [`is_changed`].
     pub(crate) is_changed: bool,

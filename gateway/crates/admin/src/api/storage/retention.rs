@@ -158,7 +158,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     reject_unknown_parameters(&query, &["dryRun"])?;
     let is_dry_run = parse_flag(&query, "dryRun")?;
     let spec: RetentionSpec = spec::parse(&read_object(&app, request, READ_ONLY_FIELDS).await?)?;
-    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let mut body = Retention::of_period(app.retention.period_with(spec.measurements_days));
     if is_dry_run {
         audit::skip();
@@ -169,7 +169,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     Ok(ok(&body))
 }
 
-/// The caller holds the site lock. Operators exist in only one tenant, so it orders all changes.
+/// The caller holds the setup lock. Operators exist in only one tenant, so it orders all changes.
 pub(crate) async fn apply(app: &AdminState, caller: &Caller, spec: RetentionSpec) -> Result<(), ApiError> {
     app.retention.set(&app.writer, spec.measurements_days).await?;
     tracing::info!(days = app.retention.get().days, user = &*caller.principal.user, "changed how long history is kept");

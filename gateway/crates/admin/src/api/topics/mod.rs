@@ -35,7 +35,7 @@ pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, 
 use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
 use crate::monitoring::status::with_statistics_roles;
-use crate::site::queue_policy::site_defaults;
+use crate::site_file::queue_policy::site_file_defaults;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of topics.
@@ -172,7 +172,7 @@ fn complete_for_output(
     if requested.on_full != active.on_full || requested.gap_messages != active.gap_messages {
         return Err(InvalidInput::new("", "Only quotaBytes and ttlSeconds can be set for an output's own queue."));
     }
-    let defaults = site_defaults(app, &key.tenant, true);
+    let defaults = site_file_defaults(app, &key.tenant, true);
     Ok(TopicSettings {
         quota_bytes: settings.quota_bytes.or(defaults.quota_bytes),
         ttl_seconds: settings.ttl_seconds,

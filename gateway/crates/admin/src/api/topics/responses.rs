@@ -15,7 +15,7 @@ use tidegate_server::http::request::encode_path_segment;
 
 use super::{TOPICS_PATH, round_to_hundredths, subscriptions_for};
 use crate::AdminState;
-use crate::site::queue_policy::defaults_key;
+use crate::site_file::queue_policy::defaults_key;
 
 /// Where a topic keeps its messages.
 #[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]

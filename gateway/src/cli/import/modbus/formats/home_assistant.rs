@@ -9,7 +9,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::{Label, MAX_REGISTERS};
 use crate::cli::import::modbus::register::{Encoding, Register, Table, class_of, parse_type};
-use crate::cli::import::modbus::site::{Connection, serial_address};
+use crate::cli::import::modbus::site_file::{Connection, serial_address};
 use crate::cli::import::modbus::yaml::YamlLoader;
 
 const PLATFORMS: [&str; 7] = ["sensors", "binary_sensors", "switches", "lights", "fans", "climates", "covers"];

@@ -13,7 +13,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::Label;
 use crate::cli::import::modbus::register::{Encoding, Register, Table, bit_mask, class_of, is_consecutive};
-use crate::cli::import::modbus::site::Connection;
+use crate::cli::import::modbus::site_file::Connection;
 
 const CONVERTED_FIELDS: &str = "name rule registers code platform scale offset mask bit divide scale_division lookup \
     value display inverted uint range validation uom unit_of_measurement state_class mod pack name_lookup";

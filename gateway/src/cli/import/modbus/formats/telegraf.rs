@@ -9,7 +9,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::Label;
 use crate::cli::import::modbus::register::{Encoding, Register, Table, bit_mask, is_consecutive, parse_type};
-use crate::cli::import::modbus::site::{Connection, serial_address};
+use crate::cli::import::modbus::site_file::{Connection, serial_address};
 
 /// Each table's list in the style `register`, and its name in the other styles.
 const TABLES: [(&str, &str, Table); 4] = [

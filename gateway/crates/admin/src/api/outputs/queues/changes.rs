@@ -1,6 +1,6 @@
 //! Creates, updates and deletes an output together with its queue.
 //!
-//! The caller must hold the tenant's site lock, and run these futures to completion.
+//! The caller must hold the tenant's setup lock, and run these futures to completion.
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use tidegate_server::http::problem::{Problem, ProblemKind};
 
 use super::spec::OutputQueueSpec;
 use crate::AdminState;
-use crate::site::queue_policy::{defaults_key, site_defaults};
+use crate::site_file::queue_policy::{defaults_key, site_file_defaults};
 
 /// Returns the settings to store for a queue. All tenants share the disk, so only an operator gets more than the
 /// tenant's default. Other users may keep what an operator has granted.
@@ -33,7 +33,7 @@ pub(crate) fn queue_settings(
         }
     }
     let stored = app.topics.topic_settings(queue);
-    let defaults = site_defaults(app, &queue.tenant, true);
+    let defaults = site_file_defaults(app, &queue.tenant, true);
     let default_quota = defaults.quota_bytes.filter(|bytes| is_operator || *bytes <= active.quota_bytes);
     // If a client sends back the effective value, do not pin it, so that later changes of the default still apply.
     let keeps_quota = spec.quota_bytes == Some(active.quota_bytes);

@@ -1,0 +1,51 @@
+//! Describes the current state as a site file.
+
+use serde_json::{Value, json};
+use tidegate_core::devices::pinned_charts;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
+
+use super::document::{ItemKind, build_section};
+use super::plugins::PluginForm;
+use super::{
+    bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
+    subscriptions, topics,
+};
+use crate::AdminState;
+
+/// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be
+/// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.
+pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
+    let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
+    describe(app, caller, PluginForm::Content).await
+}
+
+/// The caller holds the tenant's setup lock.
+pub(super) async fn describe(app: &AdminState, caller: &Caller, plugin_form: PluginForm) -> Result<Value, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let (plugin_items, labels) = plugins::export(app, caller, plugin_form).await?;
+    let sections = [
+        (ItemKind::Destination, destinations::export(app)),
+        (ItemKind::Plugin, plugin_items),
+        (ItemKind::Stream, streams::export(app).await?),
+        (ItemKind::Topic, topics::export(app, tenant)),
+        (ItemKind::Output, outputs::export(app, tenant, &labels)),
+        (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
+        (ItemKind::DeviceSettings, devices::export(app, tenant)),
+        (ItemKind::Input, inputs::export(app, tenant, &labels)),
+        (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
+        (ItemKind::Bridge, bridges::export(app, tenant)),
+        (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),
+        (ItemKind::Site, settings::export(app, tenant)),
+        (ItemKind::Rule, rules::export(app, tenant, &labels)),
+        (ItemKind::Retention, retention::export(app)),
+    ];
+    let mut document = json!({});
+    for (kind, items) in sections {
+        if !items.is_empty() && kind.role().exists_in(tenant) {
+            caller.require(kind.role())?;
+            *kind.section().iter().fold(&mut document, |table, name| &mut table[*name]) = build_section(kind, items);
+        }
+    }
+    Ok(document)
+}

@@ -1,0 +1,208 @@
+//! The handlers for `/tidegate/v1/site`.
+
+use std::borrow::Cow;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use hyper::HeaderMap;
+use hyper::header::{ACCEPT, CONTENT_TYPE};
+use hyper::http::request::Parts;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Value, json};
+use tidegate_base::json;
+use tidegate_base::json::{JsonFields, for_each_field};
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
+use tidegate_plugin::World;
+use tidegate_server::access::{AuthError, Role};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
+use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
+use tidegate_server::http::routes::HttpRoute;
+
+use super::apply::{ApplyOptions, apply};
+use super::document::ItemKind;
+use super::export::export;
+use super::field_errors::with_field_errors;
+use super::hash::ShortHash;
+use super::report::SiteFileReport;
+use super::toml_writer::format_site_file;
+use super::{PLUGIN_CONTENT, SITE_FILE_PATH};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+const TOML: &str = "application/toml";
+
+/// The outline of a site file, for the OpenAPI document. The handlers keep a site file as plain JSON, so that planning can report
+/// all of its errors at once.
+struct SiteFileOutline;
+
+impl JsonSchema for SiteFileOutline {
+    fn schema_name() -> Cow<'static, str> {
+        "Site".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut document = json!({});
+        for kind in ItemKind::ALL {
+            let section = kind.section().iter().fold(&mut document, |table, name| {
+                table["type"] = "object".into();
+                &mut table["properties"][name]
+            });
+            *section = section_schema(kind, generator);
+        }
+        json_schema!({
+            "type": "object",
+            "description": "A site file as JSON. Each section maps names to items, whose fields \
+                            `docs/reference/site-file.md` describes.",
+            "additionalProperties": false,
+            "properties": document["properties"],
+        })
+    }
+}
+
+fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
+    let named_items = |item: Value| json!({"type": "object", "additionalProperties": item});
+    match kind {
+        ItemKind::Site => component("SiteSettings"),
+        ItemKind::Retention => component("RetentionSettings"),
+        ItemKind::DeviceSettings => named_items(component("NewDeviceSettings")),
+        ItemKind::MqttPermissions => named_items(component("NewMqttPermissions")),
+        ItemKind::Plugin => named_items(json!({
+            "type": "object",
+            "required": ["file", PLUGIN_CONTENT],
+            "properties": {
+                "file": {"type": "string", "description": "A name that ends in `.js` or `.wasm`."},
+                PLUGIN_CONTENT: {"type": "string"},
+                "world": generator.subschema_for::<World>(),
+            },
+        })),
+        ItemKind::Destination => {
+            let mut section = named_items(json!({"type": "object", "additionalProperties": false}));
+            section["description"] = "The allowed private destinations, by `HOST:PORT`.".into();
+            section
+        }
+        _ if kind.allows_arrays() => named_items(json!({"type": ["object", "array"]})),
+        _ => named_items(json!({"type": "object"})),
+    }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(SITE_FILE_PATH).get(get, describe_get).put(put, describe_put)]
+}
+
+fn site_operation(summary: &str) -> Operation {
+    let roles = [
+        Role::TidegatePluginAdmin,
+        Role::TidegateInputAdmin,
+        Role::Notification2Admin,
+        Role::TidegateOperator,
+        Role::TidegateStreamAdmin,
+        Role::TidegateMqttAdmin,
+        Role::TidegateRuleAdmin,
+    ];
+    roles.into_iter().fold(Operation::new("Operation of the gateway", summary), Operation::role)
+}
+
+fn describe_get() -> Operation {
+    site_operation("Export the tenant's site")
+        .description(
+            "Needs the role of each section that has items. Each secret is replaced by `{\"env\": NAME}`. With \
+             `Accept: application/toml`, the response is the site file that `tidegate export` prints, which names the \
+             plugins' files but does not contain them.",
+        )
+        .response(200, "The current state, without ids and defaults.", schema::<SiteFileOutline>())
+        .content(TOML, json!({"type": "string"}))
+}
+
+async fn get(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
+    require_any_section_role(&caller)?;
+    let mut document = export(&app, &caller).await?;
+    if !accepts(&headers, &ACCEPT, TOML) {
+        return Ok(ok(&document));
+    }
+    let plugins = document.get_mut("plugins").and_then(Value::as_object_mut).into_iter().flatten();
+    for fields in plugins.filter_map(|(_, plugin)| plugin.as_object_mut()) {
+        fields.remove(PLUGIN_CONTENT);
+    }
+    let toml = format_site_file(&document).expect("invariant: an export has the structure of a site");
+    Ok(([(CONTENT_TYPE, TOML)], toml).into_response())
+}
+
+fn describe_put() -> Operation {
+    let operation = site_operation("Apply a site")
+        .description(
+            "Needs the role of each section in the body. The site is validated before anything is changed. If a change \
+             then fails, the response has its status and lists the changes that were made; repeating the request makes \
+             the rest.",
+        )
+        .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
+        .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
+        .parameter(Parameter::query("fileHash", "12 hexadecimal digits that identify the file to a central gateway."))
+        .body(schema::<SiteFileOutline>())
+        .response(200, "The changes, in the order in which they are made.", schema::<SiteFileReport>())
+        .errors(&[404, 409, 507]);
+    with_field_errors(operation)
+}
+
+async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    require_any_section_role(&caller)?;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["dryRun", "prune", "fileHash"])?;
+    let invalid_hash = || ApiError::unprocessable("fileHash must have 12 hexadecimal digits.");
+    let file_hash = query.iter().find(|(name, _)| name == "fileHash");
+    let file_hash = file_hash.map(|(_, text)| ShortHash::parse(text).ok_or_else(invalid_hash)).transpose()?;
+    let options =
+        ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")?, file_hash };
+    let body = read_body(&app, &headers, body, body_limit(&app, &caller)).await?;
+    check_body(&app, &body)?;
+    let body = app.json_trees.admit(body).await?;
+    let document = json::parse(&body)?;
+    match apply(&app, &caller, document, options).await {
+        Ok(report) => Ok(ok(&report)),
+        Err(error) => Ok(error.into_response_with_prefix("The site is invalid, and nothing was changed: ")),
+    }
+}
+
+/// The roles that a request needs depend on its sections, and are checked later.
+fn require_any_section_role(caller: &Caller) -> Result<(), AuthError> {
+    // Clients that only send data often have the role for charts and devices, so it does not open this route by itself.
+    if ItemKind::ALL.iter().any(|kind| kind.role() != Role::InventoryAdmin && caller.principal.allows(kind.role())) {
+        return Ok(());
+    }
+    Err(AuthError::NotAllowed(Role::Notification2Admin))
+}
+
+/// The limit of a bulk request, plus the size of all plugins in Base64.
+fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
+    if !caller.principal.allows(Role::TidegatePluginAdmin) {
+        return app.bulk_limit();
+    }
+    let plugin_bytes = usize::try_from(app.config.plugins.tenant_bytes / 3 * 4).unwrap_or(usize::MAX);
+    let bytes = app.config.limits.bulk_bytes.saturating_add(plugin_bytes);
+    BodyLimit { bytes, setting: Some("limits.bulk_bytes plus plugins.tenant_bytes") }
+}
+
+fn check_body(app: &AdminState, body: &[u8]) -> Result<(), ApiError> {
+    let sections = JsonFields::parse(body, &json_limits(&app.config))?;
+    // Only the plugins may exceed the usual limit.
+    if body.len() - sections.get("plugins").map_or(0, plugin_content_bytes) > app.config.limits.bulk_bytes {
+        return Err(too_large(app.bulk_limit()).into());
+    }
+    Ok(())
+}
+
+fn plugin_content_bytes(plugins: &str) -> usize {
+    let mut bytes = 0;
+    // Planning reports a section that has another shape.
+    let _ = for_each_field(plugins, |_, plugin| {
+        for_each_field(plugin, |name, raw| {
+            if name == PLUGIN_CONTENT && raw.starts_with('"') {
+                bytes += raw.len();
+            }
+            Ok(())
+        })
+    });
+    bytes
+}

@@ -1,0 +1,95 @@
+//! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
+//! streams, MQTT permissions, bridges, device settings and rules. `docs/reference/site-file.md` describes it.
+//!
+//! ```text
+//! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
+//! ```
+//!
+//! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
+//! Planning changes nothing. A step is not undone if a later one fails, but the next plan contains only what is left.
+//! The gateway does this and not the command, because only the gateway can compare secrets, and validate settings
+//! against a plugin that is not uploaded yet. Receivers are changed before senders, each in its own commit.
+
+mod apply;
+mod bridges;
+mod charts;
+mod destinations;
+mod devices;
+mod document;
+mod export;
+pub(super) mod field_errors;
+pub(super) mod handlers;
+mod hash;
+mod inputs;
+mod mqtt_permissions;
+mod output_queues;
+mod outputs;
+mod plan;
+mod plugin_refs;
+mod plugins;
+pub(crate) mod queue_policy;
+#[cfg(test)]
+mod reference_page;
+mod references;
+mod report;
+mod retention;
+mod rules;
+pub mod schema;
+mod secrets;
+mod settings;
+mod streams;
+mod subscription_source;
+mod subscriptions;
+pub mod toml_writer;
+mod topics;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use tidegate_base::message::Tenant;
+use tidegate_engine::audit::Actor;
+use tidegate_server::access::{DEFAULT_TENANT, Roles};
+use tidegate_server::http::caller::Caller;
+
+use self::apply::ApplyOptions;
+pub use self::document::ItemKind;
+use self::field_errors::DocumentError;
+pub use self::field_errors::{DocumentErrors, FieldError};
+pub use self::hash::ShortHash;
+pub(crate) use self::hash::setup_hash;
+pub use self::references::{can_be_reference, is_in_plugin_settings};
+pub use self::report::{ChangeAction, ReportedChange, SiteFileReport, UndescribedItem};
+use crate::AdminState;
+
+/// The path of the tenant's site file.
+pub const SITE_FILE_PATH: &str = "/tidegate/v1/site";
+/// The field that carries a plugin's file in the JSON form.
+pub const PLUGIN_CONTENT: &str = "contentBase64";
+
+/// Why a site file could not be applied at startup.
+#[derive(Debug)]
+pub enum SiteFileError {
+    /// Nothing was changed.
+    Invalid(Vec<FieldError>),
+    /// The text says what was changed, if anything.
+    Failed(String),
+}
+
+/// Applies a site file to the default tenant, with all roles and without pruning.
+pub fn apply_at_startup(
+    app: &Arc<AdminState>,
+    document: Value,
+    file_hash: Option<ShortHash>,
+) -> BoxFuture<'_, Result<SiteFileReport, SiteFileError>> {
+    Box::pin(async move {
+        let tenant = Tenant::from(DEFAULT_TENANT);
+        let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+        caller.principal.roles = Roles::all_for_tenant(&tenant);
+        let applying = apply::apply(app, &caller, document, ApplyOptions { file_hash, ..ApplyOptions::default() });
+        app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
+            DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
+            DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),
+        })
+    })
+}

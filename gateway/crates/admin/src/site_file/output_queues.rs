@@ -1,0 +1,127 @@
+//! The fields of `[outputs.NAME]` that describe the output's own queue.
+
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
+use tidegate_engine::subscription_extension::PluginRef;
+
+use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::plan::{Planner, SiteFileChange};
+use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::queue_policy::{policy_of, site_file_defaults};
+use super::subscriptions::{
+    PluginLists, add_plugin_lists, check_built_in_plugins, check_plugins, check_update, resolve_plugins,
+    take_plugin_lists,
+};
+use super::topics::postpone_lower_limits;
+use crate::AdminState;
+use crate::api::outputs::queues::changes::OwnQueue;
+use crate::api::outputs::queues::limits::queue_settings;
+use crate::api::outputs::queues::spec::OutputQueueSpec;
+
+/// A queue whose plugins may not be stored yet.
+pub(super) struct PlannedQueue {
+    spec: OutputQueueSpec,
+    settings: TopicSettings,
+    plugins: PluginLists,
+}
+
+/// Removes the fields of the queue from those of an output.
+pub(super) fn take_fields(fields: &mut Fields) -> Fields {
+    OutputQueueSpec::field_names().into_iter().filter_map(|name| fields.remove_entry(name)).collect()
+}
+
+impl PlannedQueue {
+    /// Returns `None` if the fields are invalid, or the target is.
+    pub(super) async fn parse(
+        planner: &mut Planner<'_>,
+        catalog: &PluginCatalog,
+        path: &DocumentPath,
+        mut fields: Fields,
+        queue: &TopicKey,
+        target: Option<&OutputTarget>,
+        current: Option<&Output>,
+    ) -> Result<Option<Self>, ApiError> {
+        let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields);
+        let spec = planner.errors.parse(path, fields, |fields| {
+            let spec = OutputQueueSpec::parse(&to_text(fields))?;
+            target.map_or(Ok(spec.clone()), |target| spec.for_target(target))
+        });
+        let active = current.and_then(|output| planner.app.routes.get(planner.tenant, output.id));
+        check_plugins(planner, catalog, &mut plugins, active.as_deref(), false).await?;
+        let Some(spec) = spec.filter(|_| is_complete && target.is_some()) else { return Ok(None) };
+        if target.is_some_and(|target| target.home_assistant().is_some()) && plugins.iter().any(|list| !list.is_empty())
+        {
+            planner.errors.add(path, "an output to Home Assistant cannot have filters or transforms");
+        }
+        let settings = queue_settings(planner.app, planner.caller, queue, &spec)?;
+        Ok(Some(Self { spec, settings, plugins }))
+    }
+
+    /// The form in which the queue is compared with [`active_fields`].
+    pub(super) fn canonical(&self, app: &AdminState, tenant: &Tenant) -> Fields {
+        let mut fields = render_with_limits(app, tenant, self.spec.clone(), self.settings);
+        add_plugin_lists(&mut fields, self.plugins.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
+        fields
+    }
+
+    /// Checks a change of the output, and notes its effects.
+    pub(super) async fn check(
+        &mut self,
+        planner: &mut Planner<'_>,
+        path: &DocumentPath,
+        queue: &TopicKey,
+        current: Option<&Output>,
+        change: &mut SiteFileChange,
+    ) -> Result<(), ApiError> {
+        self.spec.check_access(planner.app, &planner.caller.principal, current)?;
+        let (subscription, _) = self.spec.to_subscription(0, queue);
+        let [_, transforms] = &self.plugins;
+        check_built_in_plugins(planner, path, &subscription, transforms).await?;
+        match current.and_then(|output| planner.app.routes.get(planner.tenant, output.id)) {
+            Some(active) => check_update(planner, path, &active, &self.plugins, change),
+            None => planner.count_new_subscription(path),
+        }
+        if current.is_none() {
+            planner.count_new_topic(path);
+        }
+        postpone_lower_limits(planner.app, queue, &mut self.settings, change);
+        Ok(())
+    }
+
+    /// Fills in the plugins, which an earlier step may have uploaded.
+    pub(super) async fn resolve(self, app: &AdminState, tenant: &Tenant) -> Result<OwnQueue, ApiError> {
+        let [filters, transforms] = resolve_plugins(app, tenant, self.plugins).await?;
+        Ok(OwnQueue { spec: OutputQueueSpec { filters, transforms, ..self.spec }, settings: self.settings })
+    }
+}
+
+/// The fields of an output's own queue. Empty if it has none.
+pub(super) fn active_fields(app: &AdminState, output: &Output, render_plugin: impl Fn(&PluginRef) -> Value) -> Fields {
+    let Some(spec) = OutputQueueSpec::of(app, output) else { return Fields::new() };
+    let mut fields = render(spec.clone());
+    add_plugin_lists(&mut fields, [&spec.filters, &spec.transforms], render_plugin);
+    fields
+}
+
+/// Omits the limits that equal their defaults.
+pub(super) fn export(app: &AdminState, output: &Output, labels: &PluginLabels) -> Fields {
+    let tenant = &output.topic.tenant;
+    let defaults = render_with_limits(app, tenant, OutputQueueSpec::default(), site_file_defaults(app, tenant, true));
+    let mut fields = active_fields(app, output, |named| labels.render(named));
+    fields.retain(|name, value| defaults.get(name) != Some(value));
+    fields
+}
+
+fn render_with_limits(app: &AdminState, tenant: &Tenant, spec: OutputQueueSpec, settings: TopicSettings) -> Fields {
+    let policy = policy_of(app, tenant, settings);
+    render(OutputQueueSpec { quota_bytes: Some(policy.quota_bytes), ttl_seconds: Some(policy.ttl_seconds), ..spec })
+}
+
+/// The fields that are set, except for the plugins.
+fn render(spec: OutputQueueSpec) -> Fields {
+    into_fields(json!(OutputQueueSpec { filters: Vec::new(), transforms: Vec::new(), ..spec }))
+}

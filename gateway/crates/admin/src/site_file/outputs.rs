@@ -1,0 +1,273 @@
+//! `[outputs.NAME]`. An output is identified by its name and its topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_engine::backlog::{ConsumerStatistics, TopicKey};
+use tidegate_engine::output::Output;
+use tidegate_engine::output::target_options::OutputTarget;
+use tidegate_server::http::request::json_limits;
+
+use super::document::{ItemKind, SiteFileItem};
+use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::output_queues::{self, PlannedQueue};
+use super::plan::{Planner, SiteFileChange};
+use super::plugin_refs::{PluginCatalog, PluginLabels};
+use super::secrets::SecretPath;
+use super::streams::SiteFileStreams;
+use crate::AdminState;
+use crate::api::outputs::handlers::check_access;
+use crate::api::outputs::queues::changes;
+use crate::api::outputs::queues::changes::OutputDefinition;
+use crate::api::outputs::queues::spec::{
+    ALWAYS_PERSISTENT, NOT_FOR_HOME_ASSISTANT, NOT_FOR_SITE_LINK, NOT_WITH_SUBSCRIPTION,
+};
+
+const KIND: ItemKind = ItemKind::Output;
+
+/// `topic_items` are the site file's `[topics]`, which an output can read without a subscription.
+pub(super) async fn plan(
+    planner: &mut Planner<'_>,
+    items: Vec<SiteFileItem>,
+    catalog: &PluginCatalog,
+    streams: &SiteFileStreams,
+    topic_items: &[SiteFileItem],
+) -> Result<(), ApiError> {
+    let (app, tenant) = (planner.app, planner.tenant);
+    let existing: BTreeMap<_, _> =
+        app.outputs.list(tenant).into_iter().map(|push| ((push.consumer.clone(), push.topic.clone()), push)).collect();
+    let repeated: BTreeSet<_> =
+        items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
+    let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
+    let (mut count, mut seen) = (existing.len(), BTreeSet::new());
+    for SiteFileItem { name, path, mut fields } in items {
+        planner.errors.check_name(&path, check_name("", &name));
+        let paused = planner.errors.take_flag(&path, &mut fields, "paused");
+        let topic = take_topic(planner, &path, &name, &mut fields);
+        let queue_fields = output_queues::take_fields(&mut fields);
+        let current = topic.clone().and_then(|topic| existing.get(&(name.as_str().into(), topic))).cloned();
+        // An update keeps the braces in the URI of an earlier release's consumer literal.
+        let target = planner.errors.parse(&path, fields, |fields| match &current {
+            Some(push) => push.settings().target.parse_update(&to_text(fields), &json_limits(&app.config)),
+            None => OutputTarget::parse(&to_text(fields), &json_limits(&app.config)),
+        });
+        let Some(topic) = topic else { continue };
+        let owns_queue = topic.owning_output().is_some();
+        if !seen.insert((name.clone(), topic.clone())) {
+            let identity = if owns_queue { "name" } else { "name and subscription" };
+            planner.errors.add(&path, format!("has the same {identity} as an earlier output"));
+        }
+        let is_known = planner.subscription_topics.contains(&topic) || described_topics.contains(&topic);
+        let mut queue = None;
+        if owns_queue {
+            queue =
+                PlannedQueue::parse(planner, catalog, &path, queue_fields, &topic, target.as_ref(), current.as_deref())
+                    .await?;
+        } else if target.as_ref().is_some_and(|target| target.home_assistant().is_some()) {
+            planner.errors.add(&path.join("subscription"), NOT_FOR_HOME_ASSISTANT);
+        } else if target.as_ref().is_some_and(OutputTarget::is_site_link) {
+            planner.errors.add(&path.join("subscription"), NOT_FOR_SITE_LINK);
+        } else if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
+            let kind = if topic.non_persistent { "non-persistent" } else { "persistent" };
+            let message = format!("there is no {kind} subscription '{0}'; add [subscriptions.{0}]", topic.name);
+            planner.errors.add(&path.join("subscription"), message);
+        }
+        planner.output_topics.insert(topic.clone());
+        planner.described_ids.extend(current.as_ref().map(|push| push.id));
+        let Some(target) = target else { continue };
+        planner.used.extend(target.stream_name().map(|stream| (ItemKind::Stream, stream.to_owned())));
+
+        let current_fields = current.as_ref().map(|push| {
+            let settings = push.settings();
+            let mut fields = canonical(&settings.target, settings.paused);
+            fields.extend(output_queues::active_fields(app, push, |named| catalog.canonical(named)));
+            fields
+        });
+        let mut desired = canonical(&target, paused);
+        desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, tenant)));
+        let label = if repeated.contains(&name) { label_with_topic(&name, &topic) } else { name.clone() };
+        let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
+        let only_pauses = paused && current.is_some() && change.fields == ["paused"];
+        if !only_pauses {
+            check_target(planner, &path, &target, streams)?;
+        }
+        if let Some(queue) = &mut queue {
+            queue.check(planner, &path, &topic, current.as_deref(), &mut change).await?;
+        }
+        if let Some(push) = &current {
+            planner.changing_ids.insert(push.id);
+        } else {
+            planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
+            check_takeover(planner, &path, &topic, &name, &mut change);
+        }
+        let orphaned_state = planner.orphaned_state();
+        planner.add_step(change, async move {
+            let mut definition = OutputDefinition { target, paused, own_queue: None };
+            if let Some(queue) = queue {
+                definition.own_queue = Some(queue.resolve(app, tenant).await?);
+            }
+            match current {
+                Some(push) => changes::update(app, &push, definition, orphaned_state).await,
+                None => changes::create(app, topic, &name, definition).await.map(drop),
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Removes the fields `subscription` and `nonPersistent`. Without them, the topic is the output's own queue.
+fn take_topic(
+    planner: &mut Planner<'_>,
+    path: &DocumentPath,
+    output: &str,
+    fields: &mut Fields,
+) -> Option<Arc<TopicKey>> {
+    let non_persistent = planner.errors.take_flag(path, fields, "nonPersistent");
+    if !fields.contains_key("subscription") {
+        if non_persistent {
+            planner.errors.add(&path.join("nonPersistent"), ALWAYS_PERSISTENT);
+        }
+        return Some(Arc::new(TopicKey::for_output(planner.tenant, output)));
+    }
+    for name in output_queues::take_fields(fields).keys() {
+        planner.errors.add(&path.join(name), NOT_WITH_SUBSCRIPTION);
+    }
+    let name = planner.errors.take_string(path, fields, "subscription")?;
+    check_name("subscription", &name).map_err(|error| planner.errors.add_invalid(path, error)).ok()?;
+    Some(planner.topic_key(&name, non_persistent))
+}
+
+fn check_target(
+    planner: &mut Planner<'_>,
+    path: &DocumentPath,
+    target: &OutputTarget,
+    streams: &SiteFileStreams,
+) -> Result<(), ApiError> {
+    // The stream may not exist yet.
+    if let Some(stream) = target.stream_name() {
+        return streams.check_use(planner, &path.join("uri"), stream);
+    }
+    check_access(planner.app, planner.caller, target)?;
+    if let Err(mut error) = planner.app.outputs.check_target(planner.tenant, target) {
+        error.field = error.field.strip_prefix("push").unwrap_or(&error.field).to_owned();
+        planner.add_connection_error(path, error);
+    }
+    Ok(())
+}
+
+/// A new output continues an existing consumer of its name, unless a client is connected to that.
+fn check_takeover(
+    planner: &mut Planner<'_>,
+    path: &DocumentPath,
+    topic: &TopicKey,
+    name: &str,
+    change: &mut SiteFileChange,
+) {
+    match consumer_statistics(planner.app, topic, name) {
+        Some(consumer) if consumer.clients > 0 => {
+            planner.errors.add(path, "a client is connected to the consumer of this name; choose another name");
+        }
+        Some(_) => change.add_note("takes over the consumer of this name, with its waiting messages"),
+        None => {}
+    }
+}
+
+pub(super) fn prune(planner: &mut Planner<'_>) {
+    let app = planner.app;
+    for push in sorted(app, planner.tenant) {
+        if planner.described_ids.contains(&push.id) {
+            continue;
+        }
+        // The site file may have an output of the same name for another topic.
+        let Some(mut change) = planner.prune(KIND, &label_with_topic(&push.consumer, &push.topic), false) else {
+            continue;
+        };
+        let waiting = consumer_statistics(app, &push.topic, &push.consumer).map_or(0, |stats| stats.backlog_messages);
+        change.note_deletion(waiting, "waiting message");
+        change.note_deletion(app.topics.held_statistics(&push.topic, push.id).messages, "held message");
+        change.note_deletion(push.dead_letters.totals().count, "dead letter");
+        planner.changing_ids.insert(push.id);
+        planner.add_step(change, async move {
+            changes::delete(app, &push.topic, &push.consumer).await?;
+            Ok(())
+        });
+    }
+}
+
+pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
+    let outputs = sorted(app, tenant);
+    let mut items = Vec::new();
+    for push in &outputs {
+        let (name, topic, settings) = (&push.consumer, &push.topic, push.settings());
+        // Topic names have no spaces.
+        let qualifier =
+            if topic.non_persistent { format!("{} non-persistent", topic.name) } else { topic.name.to_string() };
+        let complete = canonical(&settings.target, false);
+        let mut fields = into_fields(settings.target.to_redacted_json());
+        for default in fields_with_defaults(app, &complete) {
+            fields.remove(&default);
+        }
+        let mut rendered = Value::from(fields);
+        SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into());
+        if topic.owning_output().is_none() {
+            rendered["subscription"] = json!(topic.name);
+        }
+        for (name, value) in output_queues::export(app, push, labels) {
+            rendered[name] = value;
+        }
+        for (flag, _) in [("nonPersistent", topic.non_persistent), ("paused", settings.paused)]
+            .into_iter()
+            .filter(|(_, is_set)| *is_set)
+        {
+            rendered[flag] = true.into();
+        }
+        items.push((name.to_string(), into_fields(rendered)));
+    }
+    items
+}
+
+/// The fields of a target that can be omitted without changing it. Their defaults depend on the other fields.
+fn fields_with_defaults(app: &AdminState, complete: &Fields) -> Vec<String> {
+    let (mut remaining, mut omitted) = (complete.clone(), Vec::new());
+    for (name, value) in complete {
+        remaining.remove(name);
+        let parsed = OutputTarget::parse(&to_text(&remaining), &json_limits(&app.config));
+        if parsed.is_ok_and(|target| canonical(&target, false) == *complete) {
+            omitted.push(name.clone());
+        } else {
+            remaining.insert(name.clone(), value.clone());
+        }
+    }
+    omitted
+}
+
+fn sorted(app: &AdminState, tenant: &Tenant) -> Vec<Arc<Output>> {
+    let mut outputs = app.outputs.list(tenant);
+    outputs.sort_by(|a, b| (&a.consumer, &a.topic).cmp(&(&b.consumer, &b.topic)));
+    outputs
+}
+
+/// All fields of a target with its secrets, and `paused` if it is set.
+fn canonical(target: &OutputTarget, paused: bool) -> Fields {
+    let mut fields: Fields = serde_json::from_str(&target.to_stored_json()).expect("invariant: a target is an object");
+    if paused {
+        fields.insert("paused".to_owned(), true.into());
+    }
+    fields
+}
+
+/// For example, `uplink (cloud)`.
+fn label_with_topic(name: &str, topic: &TopicKey) -> String {
+    if topic.owning_output().is_some() {
+        return name.to_owned();
+    }
+    format!("{name} ({}{})", topic.name, if topic.non_persistent { ", non-persistent" } else { "" })
+}
+
+fn consumer_statistics(app: &AdminState, topic: &TopicKey, name: &str) -> Option<ConsumerStatistics> {
+    app.topics.topic_statistics(topic)?.consumers.into_iter().find(|consumer| *consumer.name == *name)
+}

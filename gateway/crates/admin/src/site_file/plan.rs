@@ -1,0 +1,195 @@
+//! The plan for a site file: the changes that it needs, each with the work that makes it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::net::allowed_destinations::Destination;
+use tidegate_core::error::ApiError;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::pipeline::OrphanedState;
+use tidegate_server::http::caller::Caller;
+
+use super::document::ItemKind;
+use super::field_errors::{DocumentPath, FieldErrors, Fields};
+use super::report::{ChangeAction, ReportedChange, UndescribedItem};
+use crate::AdminState;
+use crate::api::rules::validation::PlannedCommands;
+
+/// A planned change to one item.
+pub(super) struct SiteFileChange {
+    pub(super) action: ChangeAction,
+    pub(super) kind: ItemKind,
+    pub(super) name: String,
+    /// The fields that an update changes.
+    pub(super) fields: Vec<String>,
+    note: Option<String>,
+}
+
+impl SiteFileChange {
+    pub(super) fn new(action: ChangeAction, kind: ItemKind, name: &str) -> Self {
+        Self { action, kind, name: name.to_owned(), fields: Vec::new(), note: None }
+    }
+
+    pub(super) fn add_note(&mut self, note: &str) {
+        self.note = Some(self.note.take().map_or_else(|| note.to_owned(), |earlier| format!("{earlier}; {note}")));
+    }
+
+    /// Notes that the change deletes `count` things, unless that is 0. `what` is in the singular.
+    pub(super) fn note_deletion(&mut self, count: u64, what: &str) {
+        if count > 0 {
+            self.add_note(&format!("deletes {count} {what}{}", if count == 1 { "" } else { "s" }));
+        }
+    }
+}
+
+impl From<SiteFileChange> for ReportedChange {
+    fn from(SiteFileChange { action, kind, name, fields, note }: SiteFileChange) -> Self {
+        Self { action: action.into(), kind: kind.into(), name, fields, note }
+    }
+}
+
+pub(super) struct PlannedStep<'a> {
+    pub(super) change: SiteFileChange,
+    /// Does nothing until it is awaited.
+    pub(super) work: BoxFuture<'a, Result<(), ApiError>>,
+}
+
+/// A plan under construction.
+pub(super) struct Planner<'a> {
+    pub(super) app: &'a AdminState,
+    pub(super) caller: &'a Caller,
+    pub(super) tenant: &'a Tenant,
+    pub(super) prune: bool,
+    pub(super) errors: FieldErrors,
+    pub(super) warnings: FieldErrors,
+    pub(super) commands: PlannedCommands,
+    pub(super) steps: Vec<PlannedStep<'a>>,
+    pub(super) unchanged: usize,
+    pub(super) undescribed: Vec<UndescribedItem>,
+    /// The ids of the existing inputs, subscriptions and outputs that the site file describes.
+    pub(super) described_ids: BTreeSet<u64>,
+    /// The ids of those that the plan updates or deletes. What they use now does not have to be kept.
+    pub(super) changing_ids: BTreeSet<u64>,
+    /// The plugins and streams that the site file describes or refers to.
+    pub(super) used: BTreeSet<(ItemKind, String)>,
+    /// The destinations that the plan allows.
+    pub(super) new_destinations: BTreeSet<Destination>,
+    /// The topics of the site file's subscriptions.
+    pub(super) subscription_topics: BTreeSet<Arc<TopicKey>>,
+    /// The topics of the site file's outputs.
+    pub(super) output_topics: BTreeSet<Arc<TopicKey>>,
+    /// The existing and planned subscriptions, including those of outputs.
+    subscription_count: usize,
+    /// The existing and planned topics with settings, including the queues of outputs.
+    topic_count: usize,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(app: &'a AdminState, caller: &'a Caller, prune: bool, errors: FieldErrors) -> Self {
+        Self {
+            app,
+            caller,
+            tenant: &caller.principal.tenant,
+            prune,
+            errors,
+            warnings: FieldErrors::default(),
+            commands: PlannedCommands::default(),
+            steps: Vec::new(),
+            unchanged: 0,
+            undescribed: Vec::new(),
+            described_ids: BTreeSet::new(),
+            changing_ids: BTreeSet::new(),
+            new_destinations: BTreeSet::new(),
+            used: BTreeSet::new(),
+            subscription_topics: BTreeSet::new(),
+            output_topics: BTreeSet::new(),
+            subscription_count: app.subscription_index.count(&caller.principal.tenant),
+            topic_count: app.topics.keys_with_settings(&caller.principal.tenant).len(),
+        }
+    }
+
+    /// Returns the change from `current` to `desired`, or counts the item as unchanged. Both must be in the same
+    /// canonical form, with their secrets.
+    pub(super) fn compare(
+        &mut self,
+        kind: ItemKind,
+        name: &str,
+        current: Option<&Fields>,
+        desired: &Fields,
+    ) -> Option<SiteFileChange> {
+        let Some(current) = current else { return Some(SiteFileChange::new(ChangeAction::Create, kind, name)) };
+        let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
+        let fields: Vec<_> =
+            names.into_iter().filter(|name| current.get(*name) != desired.get(*name)).cloned().collect();
+        if fields.is_empty() {
+            self.unchanged += 1;
+            return None;
+        }
+        Some(SiteFileChange { fields, ..SiteFileChange::new(ChangeAction::Update, kind, name) })
+    }
+
+    /// Returns the deletion of an item that the site file does not describe, or records that the item stays. Items that the
+    /// caller may not manage are ignored.
+    pub(super) fn prune(&mut self, kind: ItemKind, name: &str, must_stay: bool) -> Option<SiteFileChange> {
+        if !self.caller.principal.allows(kind.role()) {
+            return None;
+        }
+        if self.prune && !must_stay {
+            return Some(SiteFileChange::new(ChangeAction::Delete, kind, name));
+        }
+        self.undescribed.push(UndescribedItem { kind: kind.into(), name: name.to_owned() });
+        None
+    }
+
+    /// Adds the error from checking where an item connects to, unless the plan allows that destination first.
+    pub(super) fn add_connection_error(&mut self, path: &DocumentPath, error: InvalidInput) {
+        let refused = error.allowable_destination.as_deref();
+        if !refused.is_some_and(|destination| self.new_destinations.contains(destination)) {
+            self.errors.add_invalid(path, error);
+        }
+    }
+
+    pub(super) fn add_step(
+        &mut self,
+        change: SiteFileChange,
+        work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
+    ) {
+        self.steps.push(PlannedStep { change, work: Box::pin(work) });
+    }
+
+    /// Counts a new item, and adds an error if that exceeds the limit of the configuration setting `setting`.
+    /// Deletions make no space, because they run last.
+    pub(super) fn count_new(&mut self, path: &DocumentPath, count: &mut usize, limit: usize, setting: &str) {
+        *count += 1;
+        self.check_limit(path, *count, limit, setting);
+    }
+
+    pub(super) fn count_new_subscription(&mut self, path: &DocumentPath) {
+        self.subscription_count += 1;
+        let limit = self.app.config.limits.subscriptions_per_tenant;
+        self.check_limit(path, self.subscription_count, limit, "limits.subscriptions_per_tenant");
+    }
+
+    pub(super) fn count_new_topic(&mut self, path: &DocumentPath) {
+        self.topic_count += 1;
+        self.check_limit(path, self.topic_count, self.app.config.limits.topics_per_tenant, "limits.topics_per_tenant");
+    }
+
+    fn check_limit(&mut self, path: &DocumentPath, count: usize, limit: usize, setting: &str) {
+        if count > limit {
+            self.errors.add(path, format!("would exceed the limit of {limit} ({setting})"));
+        }
+    }
+
+    /// Only `--prune` may delete the state of a processor.
+    pub(super) fn orphaned_state(&self) -> OrphanedState {
+        if self.prune { OrphanedState::Discard } else { OrphanedState::Refuse }
+    }
+
+    pub(super) fn topic_key(&self, name: &str, non_persistent: bool) -> Arc<TopicKey> {
+        Arc::new(TopicKey { tenant: self.tenant.clone(), name: name.into(), non_persistent })
+    }
+}

@@ -1,0 +1,176 @@
+//! The JSON Schema of the site file, which `tidegate schema` prints for editors.
+//!
+//! Inputs, rules, outputs and `[site]` come from their structs. The other sections have the fields of their routes, so
+//! they come from the OpenAPI document. The schema does not replace `apply --dry-run`, which also checks how fields fit
+//! together.
+
+use serde_json::{Map, Value, json};
+use tidegate_base::spec;
+use tidegate_broker::bridge::BridgeDefinition;
+use tidegate_core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_engine::output;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::RuleSpec;
+
+use super::document::ItemKind;
+use crate::api::outputs::queues::spec::OutputQueueSpec;
+use crate::api::storage::retention::RetentionSpec;
+use crate::openapi;
+
+/// Returns the schema. It keeps to draft 7, which editors support best.
+pub fn schema() -> Value {
+    let api = openapi::schemas();
+    let mut document = table(json!({}));
+    for kind in ItemKind::ALL {
+        let mut item = item_schema(kind, &api);
+        if kind.allows_arrays() {
+            item = json!({"anyOf": [item, {"type": "array", "items": item}]});
+        }
+        let mut section = &mut document;
+        for name in kind.section() {
+            section["additionalProperties"] = false.into();
+            section = &mut section["properties"][name];
+        }
+        *section = if kind.is_single_table() { item } else { json!({"type": "object", "additionalProperties": item}) };
+    }
+    spec::transform(&mut document, |keywords| {
+        spec::remove_null(keywords);
+        inline_reference(keywords, &api);
+        spec::remove_null(keywords);
+        spec::remove_messages(keywords);
+        adapt_fields(keywords);
+    });
+    allow_text_references(&mut document);
+    document["definitions"]["textReference"] = text_reference();
+    document["$schema"] = "http://json-schema.org/draft-07/schema#".into();
+    document["title"] = "Tidegate site file".into();
+    document
+}
+
+fn item_schema(kind: ItemKind, api: &Value) -> Value {
+    match kind {
+        ItemKind::Destination => table(json!({})),
+        ItemKind::Plugin => {
+            let fields = &api["Site"]["properties"]["plugins"]["additionalProperties"]["properties"];
+            let mut plugin = table(json!({"file": fields["file"], "world": fields["world"]}));
+            plugin["required"] = json!(["file"]);
+            plugin
+        }
+        ItemKind::Stream => api["StreamSettings"].clone(),
+        ItemKind::Topic => api["TopicSettings"].clone(),
+        ItemKind::Output => {
+            let queue = output_queue_schema();
+            let kinds = output::kinds::schemas().into_iter().map(|kind| with_fields_of(kind, &queue));
+            json!({"anyOf": kinds.collect::<Vec<_>>()})
+        }
+        ItemKind::Subscription => {
+            let filter = &api["NewSubscriptionFilter"]["properties"];
+            let selection = table(json!({
+                "apis": filter["apis"],
+                "typeFilter": filter["typeFilter"],
+                "fragmentsToCopy": field("array", "The only custom fragments that messages keep."),
+                "nonPersistent": field("boolean", "Whether the queue is kept in memory only."),
+                "device": field("string", "An external id. Without it, the subscription covers all devices."),
+                "deviceIdType": field("string", "The type of that id. Default: `c8y_Serial`."),
+                "source": field("string", "Instead of `device`, the id of a managed object on this gateway."),
+            }));
+            with_fields_of(selection, &api["NewSubscriptionExtension"])
+        }
+        ItemKind::Bridge => BridgeDefinition::schema().clone(),
+        ItemKind::Chart => spec::schema::<ChartSpec>(),
+        ItemKind::DeviceSettings => spec::schema::<DeviceSettings>(),
+        ItemKind::Input => input_schema(),
+        ItemKind::Retention => spec::schema::<RetentionSpec>(),
+        ItemKind::Site => spec::schema::<SiteSettings>(),
+        ItemKind::Rule => spec::schema::<RuleSpec>(),
+        ItemKind::MqttPermissions => api["NewMqttPermissions"].clone(),
+    }
+}
+
+/// The fields of an output that do not depend on its kind.
+pub(super) fn output_queue_schema() -> Value {
+    let subscription = "Reads the queue of this subscription instead of a queue of its own. The output then has no \
+                        fields that select data or limit the queue.";
+    let other_fields = table(json!({
+        "paused": field("boolean", "Whether messages only wait in the queue. Default: `false`."),
+        "subscription": field("string", subscription),
+        "nonPersistent": field("boolean", "Whether `subscription` names a non-persistent one. Default: `false`."),
+    }));
+    with_fields_of(spec::schema::<OutputQueueSpec>(), &other_fields)
+}
+
+fn table(fields: Value) -> Value {
+    let mut table = json!({"type": "object", "additionalProperties": false});
+    table["properties"] = fields;
+    table
+}
+
+fn field(json_type: &str, description: &str) -> Value {
+    json!({"type": json_type, "description": description})
+}
+
+fn with_fields_of(mut schema: Value, other: &Value) -> Value {
+    for name in spec::field_names(other) {
+        schema["properties"][name] = other["properties"][name].clone();
+    }
+    schema
+}
+
+/// Replaces a `$ref` into the OpenAPI document with its target.
+fn inline_reference(keywords: &mut Map<String, Value>, api: &Value) {
+    let Some(Value::String(reference)) = keywords.remove("$ref") else { return };
+    let target = &api[reference.trim_start_matches("#/components/schemas/")];
+    for (keyword, value) in target.as_object().into_iter().flatten() {
+        keywords.entry(keyword).or_insert_with(|| value.clone());
+    }
+}
+
+fn input_schema() -> Value {
+    let mut schema = tidegate_input::schema();
+    let mut secrets = field("object", "In a site file, the texts of the settings that are given as `***`.");
+    secrets["additionalProperties"] = json!({"type": "string"});
+    schema["properties"]["driver"]["properties"]["secrets"] = secrets;
+    schema
+}
+
+/// Removes the fields that only responses have, and adds the one that only site files have.
+fn adapt_fields(keywords: &mut Map<String, Value>) {
+    let Some(Value::Object(fields)) = keywords.get_mut("properties") else { return };
+    fields.retain(|_, field| field["readOnly"] != true);
+    if fields.contains_key("plugin") && fields.contains_key("settings") {
+        let description = "The settings as JSON text, for values that TOML cannot express.";
+        fields.insert("settingsJson".to_owned(), field("string", description));
+    }
+}
+
+/// Lets `{ env = "NAME" }` and `{ file = "PATH" }` stand for any string.
+fn allow_text_references(schema: &mut Value) {
+    if schema["type"] == "string" || schema["enum"][0].is_string() || schema["oneOf"][0]["const"].is_string() {
+        return add_alternative(schema, "textReference");
+    }
+    match schema {
+        Value::Object(entries) => entries.values_mut().for_each(allow_text_references),
+        Value::Array(alternatives) => alternatives.iter_mut().for_each(allow_text_references),
+        _ => {}
+    }
+}
+
+/// Makes a field also accept one of the `definitions`. Its description stays where editors show it.
+pub fn add_alternative(schema: &mut Value, definition: &str) {
+    let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
+    *schema = json!({"anyOf": [schema.take(), {"$ref": format!("#/definitions/{definition}")}]});
+    if let Some(description) = description {
+        schema["description"] = description;
+    }
+}
+
+fn text_reference() -> Value {
+    let mut reference = table(json!({
+        "env": field("string", "The environment variable that has the text."),
+        "file": field("string", "The file that has the text, relative to the site file."),
+    }));
+    reference["minProperties"] = 1.into();
+    reference["maxProperties"] = 1.into();
+    reference
+}

@@ -1,0 +1,59 @@
+//! `[site]`: the name, the time zone, the location, and whether problems raise alarms.
+
+use serde_json::json;
+use tidegate_base::message::Tenant;
+use tidegate_rules::calendar::{Calendar, SiteSettings};
+use tidegate_rules::spec::Rule;
+
+use super::document::{ItemKind, SETTINGS_NAME, SiteFileItem};
+use super::field_errors::{Fields, into_fields, to_text};
+use super::plan::Planner;
+use crate::AdminState;
+use crate::api::rules::validation::{check_location, parse_settings};
+
+const KIND: ItemKind = ItemKind::Site;
+
+/// Returns the calendar that rules will run with, or `None` if the table is invalid. The settings are not pruned while
+/// there are rules, because that would move their times to UTC.
+pub(super) fn plan_and_prune(
+    planner: &mut Planner<'_>,
+    item: Option<SiteFileItem>,
+    kept_rules: &[&Rule],
+    has_rules: bool,
+) -> Option<Calendar> {
+    let (app, tenant) = (planner.app, planner.tenant);
+    let current = current_fields(app, tenant);
+    let Some(SiteFileItem { path, fields, .. }) = item else {
+        if !current.is_empty()
+            && let Some(change) = planner.prune(KIND, SETTINGS_NAME, has_rules)
+        {
+            planner.add_step(change, app.rules.set_site_settings(tenant, SiteSettings::default()));
+        }
+        return Some(app.rules.calendar(tenant));
+    };
+    let parsed = parse_settings(&to_text(&fields));
+    let (settings, calendar) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)).ok()?;
+    let stored = app.rules.site_settings(tenant);
+    if let Some((old, new)) = stored.name.as_ref().zip(settings.name.as_ref()).filter(|(old, new)| old != new) {
+        let warning = format!("renames this gateway from '{old}' to '{new}'; check that the variables are its own");
+        planner.warnings.add(&path.join("name"), warning);
+    }
+    let settings = settings.replacing(&stored);
+    if let Err(error) = check_location(&calendar, kept_rules.iter().copied()) {
+        planner.errors.add_invalid(&path, error);
+    }
+    if let Some(change) = planner.compare(KIND, SETTINGS_NAME, Some(&current), &into_fields(json!(settings))) {
+        planner.add_step(change, app.rules.set_site_settings(tenant, settings));
+    }
+    Some(calendar)
+}
+
+pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
+    let fields = current_fields(app, tenant);
+    if fields.is_empty() { Vec::new() } else { vec![(SETTINGS_NAME.to_owned(), fields)] }
+}
+
+fn current_fields(app: &AdminState, tenant: &Tenant) -> Fields {
+    let settings = app.rules.site_settings(tenant);
+    into_fields(json!(settings))
+}

@@ -1,0 +1,123 @@
+//! The fields `device`, `deviceIdType` and `source` of a subscription in a site file.
+
+use tidegate_base::message::Tenant;
+use tidegate_core::devices::creation::create_objects;
+use tidegate_core::devices::external_id;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_core::subscriptions::subscription::Subscription;
+use tidegate_input::generated_device;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+
+use super::field_errors::{DocumentPath, Fields};
+use super::plan::{Planner, SiteFileChange};
+use crate::AdminState;
+
+/// Whose messages a subscription forwards.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SubscriptionSource {
+    Tenant,
+    /// A device that is created if it does not exist, because a new gateway has none.
+    Device(ExternalId),
+    /// A managed object without an external id. Its id means nothing to another gateway.
+    Object(u64),
+}
+
+impl SubscriptionSource {
+    /// Removes the source's fields from those of a subscription.
+    pub(super) fn take(planner: &mut Planner<'_>, path: &DocumentPath, fields: &mut Fields) -> Self {
+        let errors = &mut planner.errors;
+        let [device, id_type, source] =
+            ["device", "deviceIdType", "source"].map(|name| errors.take_string(path, fields, name));
+        if id_type.is_some() && device.is_none() {
+            errors.add(&path.join("deviceIdType"), "needs 'device'");
+        }
+        match (device, source) {
+            (None, None) => Self::Tenant,
+            (Some(value), source) => {
+                if source.is_some() {
+                    errors.add(&path.join("source"), "cannot be combined with 'device'");
+                }
+                let kind = id_type.as_deref().unwrap_or(SERIAL_TYPE);
+                if let Err(error) = ExternalId::new(kind, &value) {
+                    errors.add(&path.join(if error.field == "type" { "deviceIdType" } else { "device" }), error.reason);
+                }
+                Self::Device(ExternalId { kind: kind.into(), value: value.into() })
+            }
+            (None, Some(id)) => {
+                let id = parse_id(&id).filter(|id| planner.app.inventory.exists(planner.tenant, *id));
+                if id.is_none() {
+                    let message =
+                        "must be the id of a managed object of this gateway; prefer 'device' with an external id";
+                    errors.add(&path.join("source"), message);
+                }
+                Self::Object(id.unwrap_or_default())
+            }
+        }
+    }
+
+    /// The source of an existing subscription, by its serial number if it has one.
+    pub(super) async fn of(app: &AdminState, subscription: &Subscription) -> Result<Self, ApiError> {
+        let Some(id) = subscription.source else { return Ok(Self::Tenant) };
+        let external_ids = external_id::list_for_object(&app.store, id).await?;
+        Ok(external_ids.into_iter().min_by_key(|id| &*id.kind != SERIAL_TYPE).map_or(Self::Object(id), Self::Device))
+    }
+
+    /// The id of the managed object, unless the source is the tenant or a device that does not exist yet.
+    pub(super) fn find(&self, app: &AdminState, tenant: &Tenant) -> Option<u64> {
+        match self {
+            Self::Tenant => None,
+            Self::Device(id) => app.inventory.find_external_id(tenant, &id.kind, &id.value),
+            Self::Object(id) => Some(*id),
+        }
+    }
+
+    /// Checks that the caller can create the device, and notes it in the subscription's change.
+    pub(super) fn plan_creation(
+        &self,
+        planner: &mut Planner<'_>,
+        path: &DocumentPath,
+        change: &mut SiteFileChange,
+    ) -> Result<(), ApiError> {
+        planner.caller.require(Role::InventoryCreate).or_else(|_| planner.caller.require(Role::InventoryAdmin))?;
+        let (app, limit) = (planner.app, planner.app.config.limits.objects_per_tenant);
+        let mut count = app.inventory.counts(planner.tenant).objects;
+        planner.count_new(&path.join("device"), &mut count, limit, "limits.objects_per_tenant");
+        change.add_note("creates the device");
+        Ok(())
+    }
+
+    pub(super) async fn find_or_create(&self, app: &AdminState, caller: &Caller) -> Result<Option<u64>, ApiError> {
+        let found = self.find(app, &caller.principal.tenant);
+        let (Self::Device(id), None) = (self, found) else { return Ok(found) };
+        let (device, mode) = (generated_device(id, caller, &app.config)?, ProcessingOptions::skipping_full_topics());
+        let (created, _) = create_objects(app, caller, mode, vec![device], |_| Vec::new()).await?;
+        Ok(created.first().map(|device| device.id))
+    }
+
+    pub(super) fn add_to(&self, fields: &mut Fields) {
+        let mut add = |name: &str, value: &str| drop(fields.insert(name.to_owned(), value.into()));
+        match self {
+            Self::Tenant => {}
+            Self::Device(ExternalId { kind, value }) => {
+                add("device", value);
+                if &**kind != SERIAL_TYPE {
+                    add("deviceIdType", kind);
+                }
+            }
+            Self::Object(id) => add("source", &id.to_string()),
+        }
+    }
+
+    pub(super) fn describe(&self) -> Option<String> {
+        match self {
+            Self::Tenant => None,
+            Self::Device(id) => Some(format!("device {}", id.value)),
+            Self::Object(id) => Some(format!("source {id}")),
+        }
+    }
+}

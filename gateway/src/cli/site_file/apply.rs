@@ -1,0 +1,113 @@
+//! `tidegate apply`: sends a site file to a running gateway, and prints the changes.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use hyper::Method;
+use serde_json::Value;
+use tidegate_admin::site_file::{DocumentErrors, FieldError, ItemKind, ReportedChange, SITE_FILE_PATH, SiteFileReport};
+use tidegate_server::http::open_enum::OpenEnum;
+
+use super::reader::SiteFile;
+use crate::cli::client::{self, ClientArgs, decode};
+use crate::cli::input_commands::warn_of_shared_filters;
+use crate::cli::terminal::{eprint, print};
+
+/// `tidegate apply`
+#[derive(Args, Debug)]
+pub(crate) struct ApplyArgs {
+    /// The site file (TOML); docs/reference/site-file.md describes it
+    file: PathBuf,
+    /// File (TOML) with this site's values for the site file's variables
+    #[arg(long, value_name = "FILE")]
+    variables: Option<PathBuf>,
+    /// Only check the file and show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Also delete what is not in the file, with its waiting messages
+    #[arg(long)]
+    prune: bool,
+    /// Print the gateway's response as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    gateway: ClientArgs,
+}
+
+/// Runs `tidegate apply`.
+///
+/// # Errors
+/// Fails if the file has errors, or if the gateway is unreachable or refuses the request.
+pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
+    let file = SiteFile::read(&file, variables.as_deref())?;
+    if file.lacks_variables() {
+        return Err(file.report_errors(Vec::new()));
+    }
+    // A failed `tidegate export > site.toml` leaves such a file.
+    anyhow::ensure!(
+        !prune || file.has_errors() || file.site != serde_json::json!({}),
+        "the file is empty, so --prune would delete everything; if you want that, write an empty table such as [inputs] into it"
+    );
+    // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
+    let hash = file.hash.map(|hash| format!("&fileHash={hash}")).unwrap_or_default();
+    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{hash}", dry_run || file.has_errors());
+    let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };
+    let response: anyhow::Result<Value> = request.await;
+    let gateway_errors = response.as_ref().err().and_then(field_errors).unwrap_or_default();
+    if file.has_errors() || !gateway_errors.is_empty() {
+        return Err(file.report_errors(gateway_errors));
+    }
+    let response = response?;
+    let report: SiteFileReport = decode(&response)?;
+    for line in file.warning_lines(report.warnings.clone()) {
+        eprint(&line);
+    }
+    if let Some(hash) = file.hash {
+        eprint(&format!("the file's hash is {hash}"));
+    }
+    if !dry_run {
+        warn_of_shared_filters(&gateway.client()?).await;
+    }
+    if json { print(&[response]) } else { print(&result_lines(&report, dry_run, prune)) }
+}
+
+/// The `errors` of the gateway's response to an invalid site file.
+pub(in crate::cli) fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
+    let client::Error::Refused { body, .. } = error.downcast_ref()? else { return None };
+    serde_json::from_slice::<DocumentErrors>(body).ok()?.errors
+}
+
+fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<String> {
+    let mut lines = change_lines(report);
+    let mut summary = match lines.len() {
+        0 => "no changes".to_owned(),
+        1 => "1 change".to_owned(),
+        count => format!("{count} changes"),
+    };
+    summary.push_str(&format!(", {} unchanged", report.unchanged));
+    let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(&item.kind, &item.name)).collect();
+    if !kept.is_empty() {
+        let reason = if prune { "because they are in use or shared" } else { "without --prune" };
+        lines.push(format!("not in the file, and kept {reason}: {}", kept.join(", ")));
+    }
+    lines.push(if dry_run { format!("dry run: {summary}; nothing was applied") } else { summary });
+    lines
+}
+
+/// One line for each change, such as `update output uplink: uri, password`.
+pub(in crate::cli) fn change_lines(report: &SiteFileReport) -> Vec<String> {
+    let describe = |ReportedChange { action, kind, name, fields, note }: &ReportedChange| {
+        let fields = if fields.is_empty() { String::new() } else { format!(": {}", fields.join(", ")) };
+        let note = note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
+        format!("{action} {}{fields}{note}", describe_item(kind, name))
+    };
+    report.changes.iter().map(describe).collect()
+}
+
+fn describe_item(kind: &OpenEnum<ItemKind>, name: &str) -> String {
+    match kind {
+        OpenEnum::Known(ItemKind::MqttPermissions) => format!("MQTT permissions of {name}"),
+        OpenEnum::Known(ItemKind::DeviceSettings) => format!("settings of {name}"),
+        _ => format!("{kind} {name}"),
+    }
+}

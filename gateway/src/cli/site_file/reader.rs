@@ -1,0 +1,349 @@
+//! Reads a site file into the JSON that the gateway applies, and maps errors back to the file's lines.
+//!
+//! Errors never quote the file, because any line may contain a secret.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use serde_json::Value;
+use tidegate_admin::site_file::toml_writer::format_key;
+use tidegate_admin::site_file::{FieldError, PLUGIN_CONTENT, ShortHash};
+use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::converter::{ConversionReport, Converter};
+use super::syntax::{LineIndex, TomlFile, to_json};
+use super::toml_terms::{in_toml_terms, variable_hint};
+use super::variables::SECTION;
+use super::variables::declarations::{Declarations, Environment};
+use crate::cli::secrets::read_variable;
+use crate::cli::terminal::eprint;
+
+/// The default of `limits.bulk_bytes`.
+const MAX_SITE_FILE_BYTES: u64 = 16 << 20;
+/// Hiding a shorter value in a message would only garble the words that contain it.
+const MIN_HIDDEN_BYTES: usize = 4;
+
+/// A site file with valid TOML syntax.
+pub(in crate::cli) struct SiteFile {
+    source: TomlFile,
+    /// The site file, with all variables and references resolved.
+    pub(in crate::cli) site: Value,
+    /// For a file with variables: the hash of what all its sites share.
+    pub(in crate::cli) hash: Option<ShortHash>,
+    report: ConversionReport,
+}
+
+/// The errors of a site file, which have been printed.
+#[derive(Debug)]
+pub(in crate::cli) struct InvalidSiteFile {
+    name: String,
+    pub(in crate::cli) lines: Vec<String>,
+}
+
+impl fmt::Display for InvalidSiteFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = self.lines.len();
+        write!(f, "{} has {count} error{}; nothing was changed", self.name, if count == 1 { "" } else { "s" })
+    }
+}
+
+impl std::error::Error for InvalidSiteFile {}
+
+impl SiteFile {
+    /// Reads the file, the file with the `values` of its variables, and everything that it refers to.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or is not TOML, or if `values` has an error, after printing the errors. For the
+    /// other errors, see [`Self::has_errors`].
+    pub(in crate::cli) fn read(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
+        let source = TomlFile::read(file, MAX_SITE_FILE_BYTES)?;
+        let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose()?;
+        let name = values
+            .as_ref()
+            .map_or_else(|| source.name.clone(), |values| format!("{} with {}", source.name, values.name));
+        let directory = file.parent().unwrap_or(Path::new(""));
+        Self::parse(source, values.as_ref(), directory, &read_variable).map_err(|lines| print_errors(name, lines))
+    }
+
+    pub(super) fn parse(
+        source: TomlFile,
+        values: Option<&TomlFile>,
+        directory: &Path,
+        environment: Environment<'_>,
+    ) -> Result<Self, Vec<String>> {
+        let mut document = source.parse()?;
+        let as_written = || to_json(&source.text, &Spanned::new(0..0, DeValue::Table(document.clone()))).ok();
+        let shared = document.contains_key(SECTION).then(as_written).flatten();
+        let mut errors = Vec::new();
+        let mut declarations =
+            document.remove(SECTION).map(|table| Declarations::parse(&source.text, &table, &mut errors));
+        let value_errors = match (&mut declarations, values) {
+            (Some(declarations), Some(values)) => declarations.assign(values, &values.parse()?),
+            (None, Some(values)) => {
+                vec![format!("{}:1: has no [variables] for the values in {}", source.name, values.name)]
+            }
+            (_, None) => Vec::new(),
+        };
+        let variables = declarations.map(|declarations| declarations.into_variables(environment, &mut errors));
+        let (site, mut report) =
+            Converter::new(&source.text, directory, environment, variables).convert_site_file(&document);
+        report.errors.extend(errors);
+        drop(document);
+        let hash = shared.map(|shared| ShortHash::of(&serde_json::json!([shared, report.file_digests])));
+        let file = Self { source, site, hash, report };
+        if value_errors.is_empty() { Ok(file) } else { Err([value_errors, file.error_lines(Vec::new())].concat()) }
+    }
+
+    /// Whether a value could not be read. The site file must then not be applied.
+    pub(in crate::cli) fn has_errors(&self) -> bool {
+        !self.report.errors.is_empty()
+    }
+
+    /// Whether a variable could not be substituted. Checking the rest of the site file would then give false errors.
+    pub(super) fn lacks_variables(&self) -> bool {
+        !self.report.unsubstituted.is_empty()
+    }
+
+    /// Fails, after printing the errors, if a value in the table at `path` could not be read.
+    pub(in crate::cli) fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
+        let mut failed = self.report.errors.iter().map(|error| &error.path).chain(&self.report.unsubstituted);
+        let is_inside = |failed: &Vec<String>| failed.iter().take(path.len()).eq(path);
+        if failed.any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
+    }
+
+    /// Describes the gateway's warnings about a file without errors.
+    pub(in crate::cli) fn warning_lines(&self, warnings: Vec<FieldError>) -> Vec<String> {
+        if warnings.is_empty() {
+            return Vec::new();
+        }
+        self.error_lines(warnings).iter().map(|line| format!("warning: {line}")).collect()
+    }
+
+    /// Prints the file's own errors and those that the gateway found, and returns the error that ends the command.
+    pub(in crate::cli) fn report_errors(&self, gateway_errors: Vec<FieldError>) -> anyhow::Error {
+        print_errors(self.source.name.clone(), self.error_lines(gateway_errors))
+    }
+
+    pub(super) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
+        let ConversionReport { errors, secrets, written_keys, .. } = &self.report;
+        for error in &mut gateway_errors {
+            if let [.., field] = &mut error.path[..]
+                && field == PLUGIN_CONTENT
+            {
+                "file".clone_into(field);
+            }
+            for secret in secrets.iter().filter(|secret| secret.len() >= MIN_HIDDEN_BYTES) {
+                error.message = error.message.replace(secret, "***");
+            }
+        }
+        // What the gateway says about a stand-in value is of no use.
+        gateway_errors.retain(|error| !errors.iter().any(|own| own.path.starts_with(&error.path)));
+        let (document, _) = DeTable::parse_recoverable(&self.source.text);
+        let has_variables = document.get_ref().contains_key(SECTION);
+        let root = Spanned::new(0..0, DeValue::Table(document.into_inner()));
+        let line_index = LineIndex::new(&self.source.text);
+        let describe = |FieldError { path, message }: &FieldError| {
+            let (offset, field, value) = locate(&root, path, written_keys);
+            let message = in_toml_terms(path, value, message) + variable_hint(value, message, has_variables);
+            let (line, separator) = (line_index.line_of(offset), if field.is_empty() { "" } else { ": " });
+            (line, format!("{}:{line}: {field}{separator}{message}", self.source.name))
+        };
+        let mut lines: Vec<_> = errors.iter().chain(&gateway_errors).map(describe).collect();
+        lines.sort_by_key(|(line, _)| *line);
+        lines.into_iter().map(|(_, text)| text).collect()
+    }
+}
+
+fn print_errors(name: String, lines: Vec<String>) -> anyhow::Error {
+    for line in &lines {
+        eprint(line);
+    }
+    InvalidSiteFile { name, lines }.into()
+}
+
+/// Returns the offset of the value at `path`, or else of the nearest value that encloses it, the path as text,
+/// and the value.
+fn locate<'a, 't>(
+    root: &'a Spanned<DeValue<'t>>,
+    path: &[String],
+    written_keys: &BTreeMap<Vec<String>, String>,
+) -> (usize, String, Option<&'a DeValue<'t>>) {
+    let (mut value, mut offset, mut field) = (Some(root), 0, String::new());
+    for (depth, segment) in path.iter().enumerate() {
+        let parent = value.map(Spanned::get_ref);
+        if let (Some(DeValue::Array(items)), Ok(index)) = (parent, segment.parse::<usize>()) {
+            value = items.get(index);
+            field.push_str(&format!("[{index}]"));
+        } else {
+            value = parent.and_then(|parent| parent.get(written_keys.get(&path[..=depth]).unwrap_or(segment)));
+            field.push_str(if field.is_empty() { "" } else { "." });
+            field.push_str(&format_key(segment));
+        }
+        offset = value.map_or(offset, |value| value.span().start);
+    }
+    (offset, field, value.map(Spanned::get_ref))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::fs::{self, File};
+
+    use serde_json::{Map, json};
+    use tidegate_admin::site_file::toml_writer::format_site_file;
+
+    use super::*;
+    use crate::cli::site_file::converter::MAX_INCLUDED_BYTES;
+
+    fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
+        let source = TomlFile { name: "site.toml".to_owned(), text: text.to_owned() };
+        SiteFile::parse(source, None, directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))
+    }
+
+    fn parse(text: &str) -> SiteFile {
+        parse_in(Path::new("/nonexistent"), text).unwrap()
+    }
+
+    fn gateway_error(path: &str, message: &str) -> FieldError {
+        FieldError { path: path.split_terminator('/').map(str::to_owned).collect(), message: message.to_owned() }
+    }
+
+    #[test]
+    fn references_are_resolved_except_in_settings() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("code")).unwrap();
+        fs::write(directory.path().join("code/meter.js"), "a\r\n").unwrap();
+        fs::write(directory.path().join("key.pem"), "\u{feff}one\r\ntwo\r\n\r\n").unwrap();
+        let text = r#"
+            plugins.meter.file = "code/meter.js"
+            inputs.plugs.decoder = { plugin = "json", settings = { env = "A", b = [{ file = "x" }], at = 2026-01-02 } }
+            [outputs.up]
+            tls = { key = { file = "key.pem" }, alpn = [{ env = "SET" }] }
+            headers = { env = { env = "SET" } }
+            limits = [0xff, 1_000, -1, 18446744073709551615, 1_0.5e1]
+        "#;
+        let file = parse_in(directory.path(), text).unwrap();
+        let settings = json!({"env": "A", "b": [{"file": "x"}], "at": "2026-01-02"});
+        let expected = json!({
+            "plugins": {"meter": {"file": "meter.js", "contentBase64": "YQ0K"}},
+            "inputs": {"plugs": {"decoder": {"plugin": "json", "settings": settings}}},
+            "outputs": {"up": {
+                "tls": {"key": "one\ntwo\n", "alpn": ["s3cret"]},
+                "headers": {"env": "s3cret"},
+                "limits": [255, 1000, -1, u64::MAX, 105.0],
+            }},
+        });
+        assert_eq!((file.has_errors(), file.site), (false, expected));
+    }
+
+    #[test]
+    fn encoding_and_line_endings_do_not_change_the_site() {
+        let text = "[outputs.up]\nwill.payload = \"\"\"\nä\nb\"\"\"\nwill.topic = '''\nc\nd'''\n";
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [text.into(), windows.into_bytes(), utf16] {
+            fs::write(&file, bytes).unwrap();
+            let will = SiteFile::read(file.path(), None).unwrap().site["outputs"]["up"]["will"].take();
+            assert_eq!(will, json!({"payload": "ä\nb", "topic": "c\nd"}));
+        }
+    }
+
+    #[test]
+    fn every_error_has_its_line_and_no_secret() {
+        let file = parse(
+            r#"[outputs.up]
+            password = { env = "UNSET" }
+            sasKey = { env = "my secret" }
+            user = { env = "SET" }
+            tls.key = { file = "key.pem" }
+            qos = nan
+            [[subscriptions.cloud]]
+            [[subscriptions.cloud]]
+            transforms = [
+                { plugin = "a", settings = { n = 18446744073709551616 } },
+                { plugin = "b", settingsJson = { env = "UNSET" } },
+            ]
+            [plugins."a.b"]
+            file = "a.js"
+            "#,
+        );
+        let gateway_errors = vec![
+            gateway_error("plugins/a.b/contentBase64", "is about a stand-in"),
+            gateway_error("outputs/up/tls", "is about a stand-in"),
+            gateway_error("outputs/up/uri", "is missing"),
+            gateway_error("outputs/up/user", "'s3cret' is invalid"),
+            gateway_error("subscriptions/cloud/1/apis", "is missing"),
+        ];
+        let not_found = "No such file or directory (os error 2)";
+        assert_eq!(
+            file.error_lines(gateway_errors).join("\n"),
+            format!(
+                "site.toml:1: outputs.up.uri: is missing
+site.toml:2: outputs.up.password: the environment variable UNSET is not set, or is empty
+site.toml:3: outputs.up.sasKey: env must be the name of an environment variable, of letters, digits and _
+site.toml:4: outputs.up.user: '***' is invalid
+site.toml:5: outputs.up.tls.key: cannot read /nonexistent/key.pem: {not_found}
+site.toml:6: outputs.up.qos: must be a finite number
+site.toml:8: subscriptions.cloud[1].apis: is missing
+site.toml:10: subscriptions.cloud[1].transforms[0].settings.n: the number exceeds 64 bits; put it in quotes or in \
+                 settingsJson
+site.toml:11: subscriptions.cloud[1].transforms[1].settingsJson: the environment variable UNSET is not set, or is empty
+site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
+            )
+        );
+        assert_eq!(parse("").error_lines(vec![gateway_error("", "is too large")]), ["site.toml:1: is too large"]);
+    }
+
+    #[test]
+    fn syntax_errors_name_each_line_without_quoting_it() {
+        let text =
+            "[outputs.up]\npassword = hunter2\nuri = \"a\"\nuser = “hunter2”\nuri = 'hunter2'\na = \"C:\\hunter2\"";
+        let lines = parse_in(Path::new(""), text).err().unwrap();
+        let numbers: Vec<_> = lines.iter().map(|line| line.split(':').nth(1).unwrap()).collect();
+        assert_eq!(numbers, ["2", "4", "5", "6"], "{lines:?}");
+        assert!(lines[1].contains("typographic") && lines[3].contains("single quotes"), "{lines:?}");
+        assert!(!lines.concat().contains("hunter"), "{lines:?}");
+        assert!(parse_in(Path::new(""), "```toml\n").err().unwrap()[0].ends_with("remove this Markdown fence"));
+    }
+
+    #[test]
+    fn file_sizes_are_limited() {
+        let directory = tempfile::tempdir().unwrap();
+        let large = directory.path().join("large");
+        File::create(&large).unwrap().set_len(MAX_INCLUDED_BYTES as u64 + 1).unwrap();
+        assert!(format!("{:#}", SiteFile::read(&large, None).err().unwrap()).ends_with("larger than 16 MiB"));
+        let file = parse_in(directory.path(), "plugins.a.file = 'large'\noutputs.a.user.file = 'large'").unwrap();
+        let lines = file.error_lines(Vec::new());
+        assert!(lines[0].ends_with("larger than 64 MiB in total") && lines[1].ends_with("than 1 MiB"), "{lines:?}");
+    }
+
+    #[test]
+    fn an_export_reads_back_as_the_same_site() {
+        let texts = ["", "${a} $${b}", "a\"b", "'\\\"", "\"\"\"\n'''\\\r\n\n \u{7f}\u{1b}\u{202e}\t\"", "\nä😀\\"];
+        let keys: Map<_, _> = texts.iter().map(|text| ((*text).to_owned(), json!(text))).collect();
+        let settings = [
+            json!({"big": i64::MAX, "small": i64::MIN}),
+            json!({"floats": [1.0, -0.5, 1e300, 2.5e-9], "empty": [{}, []]}),
+            json!({"long": vec![texts; 9], "keys": keys}),
+            json!("7"),
+        ];
+        let transforms = settings.map(|settings| json!({"plugin": "p", "settings": settings}));
+        let inputs: Map<_, _> = (0..)
+            .zip(&transforms)
+            .map(|(number, decoder)| (format!("{number}"), json!({"decoder": decoder})))
+            .collect();
+        let site = json!({
+            "inputs": inputs,
+            "subscriptions": {"one": {"transforms": transforms}, "two": [{}, {"apis": ["events"]}]},
+            "streams": {"a.b": keys, "empty": {}},
+            "mqtt": {"permissions": {"user@example.com": {"publish": ["#"]}}},
+        });
+        let text = format_site_file(&site).unwrap();
+        assert_eq!(parse(&text).site, site, "{text}");
+    }
+}

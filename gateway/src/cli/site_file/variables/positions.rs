@@ -1,0 +1,86 @@
+//! What a string means, by its path in the site file. That decides which variables it can have, and how they are escaped.
+
+use std::sync::LazyLock;
+
+use serde_json::Value;
+use tidegate_admin::site_file::is_in_plugin_settings;
+use tidegate_broker::bridge::BridgeDefinition;
+use tidegate_engine::output;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli::site_file) enum TextPosition {
+    /// A section, a whole item or the name of a field, which are the same for all sites.
+    Outline,
+    /// Always a string: a name that the user chooses, or the path of a file.
+    Name,
+    /// A field that the API and exports show.
+    Field,
+    /// A field that they hide.
+    Secret,
+    /// JavaScript in a rule.
+    Expression,
+    /// A plugin's settings as JSON text.
+    SettingsJson,
+}
+
+impl TextPosition {
+    /// For the last key of `path`.
+    pub(in crate::cli::site_file) fn of_key(path: &[String]) -> Self {
+        let path: Vec<_> = path.iter().map(String::as_str).collect();
+        match path[..] {
+            ["site" | "retention" | "mqtt", _] => Self::Outline,
+            [_, _] | ["mqtt", "permissions", _] | [_, _, .., "values" | "headers" | "tags", _] => Self::Name,
+            [ref table @ .., _] if is_in_plugin_settings(table) => Self::Name,
+            _ => Self::Outline,
+        }
+    }
+
+    pub(in crate::cli::site_file) fn of_value(path: &[String]) -> Self {
+        // Only the gateway knows a driver's secrets. It refuses a secret in another setting.
+        if driver_setting(path).is_some() {
+            return Self::Secret;
+        }
+        let path: Vec<_> = path.iter().map(String::as_str).collect();
+        match path[..] {
+            ["site" | "retention", _] => Self::Field,
+            [_] | [_, _] | ["mqtt", _, _] => Self::Outline,
+            ["rules", _, "when" | "until"] | ["rules", _, "then" | "else" | "actions", _, "compute"] => {
+                Self::Expression
+            }
+            _ if is_in_plugin_settings(&path) => Self::Field,
+            [.., "settingsJson"] => Self::SettingsJson,
+            _ if is_secret(&path) => Self::Secret,
+            _ => Self::Field,
+        }
+    }
+}
+
+/// The name of the driver's setting that `path` leads to.
+pub(in crate::cli::site_file) fn driver_setting(path: &[String]) -> Option<&str> {
+    let [section, _, field, settings, name] = path else { return None };
+    ([section, field, settings] == ["inputs", "driver", "settings"]).then_some(name)
+}
+
+fn is_secret(path: &[&str]) -> bool {
+    static INPUT: LazyLock<Value> = LazyLock::new(tidegate_input::schema);
+    static OUTPUTS: LazyLock<Vec<Value>> = LazyLock::new(output::kinds::schemas);
+    match path {
+        ["inputs", _, "driver", "secrets", _] => true,
+        ["inputs", _, field @ ..] => is_write_only(&INPUT, field),
+        ["bridges", _, field @ ..] => is_write_only(BridgeDefinition::schema(), field),
+        ["outputs", _, first, ..] => {
+            // Outputs of the same name form an array.
+            let field = if first.parse::<usize>().is_ok() { &path[3..] } else { &path[2..] };
+            OUTPUTS.iter().any(|kind| is_write_only(kind, field))
+        }
+        _ => false,
+    }
+}
+
+fn is_write_only(schema: &Value, path: &[&str]) -> bool {
+    if schema["writeOnly"] == true {
+        return true;
+    }
+    let Some((name, rest)) = path.split_first() else { return false };
+    is_write_only(schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]), rest)
+}
