@@ -38,8 +38,12 @@ pub(super) async fn plan(
     topic_items: &[SiteFileItem],
 ) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
-    let existing: BTreeMap<_, _> =
-        app.outputs.list(tenant).into_iter().map(|push| ((push.consumer.clone(), push.topic.clone()), push)).collect();
+    let existing: BTreeMap<_, _> = app
+        .outputs
+        .list(tenant)
+        .into_iter()
+        .map(|output| ((output.consumer.clone(), output.topic.clone()), output))
+        .collect();
     let repeated: BTreeSet<_> =
         items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
@@ -52,7 +56,7 @@ pub(super) async fn plan(
         let current = topic.clone().and_then(|topic| existing.get(&(name.as_str().into(), topic))).cloned();
         // An update keeps the braces in the URI of an earlier release's consumer literal.
         let target = planner.errors.parse(&path, fields, |fields| match &current {
-            Some(push) => push.settings().target.parse_update(&to_text(fields), &json_limits(&app.config)),
+            Some(output) => output.settings().target.parse_update(&to_text(fields), &json_limits(&app.config)),
             None => OutputTarget::parse(&to_text(fields), &json_limits(&app.config)),
         });
         let Some(topic) = topic else { continue };
@@ -77,14 +81,14 @@ pub(super) async fn plan(
             planner.errors.add(&path.join("subscription"), message);
         }
         planner.output_topics.insert(topic.clone());
-        planner.described_ids.extend(current.as_ref().map(|push| push.id));
+        planner.described_ids.extend(current.as_ref().map(|output| output.id));
         let Some(target) = target else { continue };
         planner.used.extend(target.stream_name().map(|stream| (ItemKind::Stream, stream.to_owned())));
 
-        let current_fields = current.as_ref().map(|push| {
-            let settings = push.settings();
+        let current_fields = current.as_ref().map(|output| {
+            let settings = output.settings();
             let mut fields = canonical(&settings.target, settings.paused);
-            fields.extend(output_queues::active_fields(app, push, |named| catalog.canonical(named)));
+            fields.extend(output_queues::active_fields(app, output, |named| catalog.canonical(named)));
             fields
         });
         let mut desired = canonical(&target, paused);
@@ -98,8 +102,8 @@ pub(super) async fn plan(
         if let Some(queue) = &mut queue {
             queue.check(planner, &path, &topic, current.as_deref(), &mut change).await?;
         }
-        if let Some(push) = &current {
-            planner.changing_ids.insert(push.id);
+        if let Some(output) = &current {
+            planner.changing_ids.insert(output.id);
         } else {
             planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
             check_takeover(planner, &path, &topic, &name, &mut change);
@@ -111,7 +115,7 @@ pub(super) async fn plan(
                 definition.own_queue = Some(queue.resolve(app, tenant).await?);
             }
             match current {
-                Some(push) => changes::update(app, &push, definition, orphaned_state).await,
+                Some(output) => changes::update(app, &output, definition, orphaned_state).await,
                 None => changes::create(app, topic, &name, definition).await.map(drop),
             }
         });
@@ -178,21 +182,22 @@ fn check_takeover(
 
 pub(super) fn prune(planner: &mut Planner<'_>) {
     let app = planner.app;
-    for push in sorted(app, planner.tenant) {
-        if planner.described_ids.contains(&push.id) {
+    for output in sorted(app, planner.tenant) {
+        if planner.described_ids.contains(&output.id) {
             continue;
         }
         // The site file may have an output of the same name for another topic.
-        let Some(mut change) = planner.prune(KIND, &label_with_topic(&push.consumer, &push.topic), false) else {
+        let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), false) else {
             continue;
         };
-        let waiting = consumer_statistics(app, &push.topic, &push.consumer).map_or(0, |stats| stats.backlog_messages);
+        let waiting =
+            consumer_statistics(app, &output.topic, &output.consumer).map_or(0, |stats| stats.backlog_messages);
         change.note_deletion(waiting, "waiting message");
-        change.note_deletion(app.topics.held_statistics(&push.topic, push.id).messages, "held message");
-        change.note_deletion(push.dead_letters.totals().count, "dead letter");
-        planner.changing_ids.insert(push.id);
+        change.note_deletion(app.topics.held_statistics(&output.topic, output.id).messages, "held message");
+        change.note_deletion(output.dead_letters.totals().count, "dead letter");
+        planner.changing_ids.insert(output.id);
         planner.add_step(change, async move {
-            changes::delete(app, &push.topic, &push.consumer).await?;
+            changes::delete(app, &output.topic, &output.consumer).await?;
             Ok(())
         });
     }
@@ -201,8 +206,8 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
 pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
     let outputs = sorted(app, tenant);
     let mut items = Vec::new();
-    for push in &outputs {
-        let (name, topic, settings) = (&push.consumer, &push.topic, push.settings());
+    for output in &outputs {
+        let (name, topic, settings) = (&output.consumer, &output.topic, output.settings());
         // Topic names have no spaces.
         let qualifier =
             if topic.non_persistent { format!("{} non-persistent", topic.name) } else { topic.name.to_string() };
@@ -216,7 +221,7 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
         if topic.owning_output().is_none() {
             rendered["subscription"] = json!(topic.name);
         }
-        for (name, value) in output_queues::export(app, push, labels) {
+        for (name, value) in output_queues::export(app, output, labels) {
             rendered[name] = value;
         }
         for (flag, _) in [("nonPersistent", topic.non_persistent), ("paused", settings.paused)]

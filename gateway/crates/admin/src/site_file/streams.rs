@@ -75,8 +75,8 @@ pub(super) fn prune(planner: &mut Planner<'_>, described: &SiteFileStreams) {
     for input in app.inputs.list(None).iter().filter(|input| !planner.changing_ids.contains(&input.queue.id)) {
         used.extend(input.active().spec.source.stream_name().map(str::to_owned));
     }
-    for push in app.outputs.list(tenant).iter().filter(|push| !planner.changing_ids.contains(&push.id)) {
-        used.extend(push.settings().target.stream_name().map(str::to_owned));
+    for output in app.outputs.list(tenant).iter().filter(|output| !planner.changing_ids.contains(&output.id)) {
+        used.extend(output.settings().target.stream_name().map(str::to_owned));
     }
     let has_other_tenants = app.auth.has_several_tenants();
     for stream in app.dsh.streams.list().into_iter().filter(|stream| !described.0.contains_key(&*stream.name)) {

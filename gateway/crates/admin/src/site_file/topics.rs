@@ -21,9 +21,10 @@ const KIND: ItemKind = ItemKind::Topic;
 
 pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>) {
     let (app, tenant) = (planner.app, planner.tenant);
-    let staying_outputs = app.outputs.list(tenant).into_iter().filter(|push| !planner.changing_ids.contains(&push.id));
+    let staying_outputs =
+        app.outputs.list(tenant).into_iter().filter(|output| !planner.changing_ids.contains(&output.id));
     let mut with_output = planner.output_topics.clone();
-    with_output.extend(staying_outputs.map(|push| push.topic.clone()));
+    with_output.extend(staying_outputs.map(|output| output.topic.clone()));
     let with_settings: BTreeSet<_> = app.topics.keys_with_settings(tenant).into_iter().filter(is_describable).collect();
 
     let mut described = BTreeSet::new();
@@ -96,7 +97,7 @@ fn prune_unused(planner: &mut Planner<'_>, key: &Arc<TopicKey>, has_output: bool
     let app = planner.app;
     let routes = app.routes.list(planner.tenant);
     let is_fed = routes.iter().any(|route| route.topic == *key && !planner.changing_ids.contains(&route.id));
-    let output_count = app.outputs.list(planner.tenant).iter().filter(|push| push.topic == *key).count();
+    let output_count = app.outputs.list(planner.tenant).iter().filter(|output| output.topic == *key).count();
     let has_other_consumers =
         app.topics.topic_statistics(key).is_some_and(|stats| stats.consumers.len() > output_count);
     let needs_settings = has_other_consumers && !protect_backlog(app, key, &mut TopicSettings::default()).is_empty();
@@ -126,7 +127,7 @@ pub(super) fn postpone_lower_limits(
 /// Exports what differs from the site file's defaults. So a topic that was created through the API shows its policy.
 pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
     let fed: BTreeSet<_> = app.routes.list(tenant).iter().map(|route| route.topic.clone()).collect();
-    let with_output: BTreeSet<_> = app.outputs.list(tenant).iter().map(|push| push.topic.clone()).collect();
+    let with_output: BTreeSet<_> = app.outputs.list(tenant).iter().map(|output| output.topic.clone()).collect();
     let mut keys = &fed | &with_output;
     keys.extend(app.topics.keys_with_settings(tenant));
     let mut items = Vec::new();

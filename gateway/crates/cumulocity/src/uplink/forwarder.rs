@@ -1,4 +1,4 @@
-//! The transport that the push loop calls: forms batches, and passes each message to the code for its API.
+//! The transport that the delivery loop calls: forms batches, and passes each message to the code for its API.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -26,7 +26,7 @@ pub(super) struct Forwarder {
     pub(super) devices: Arc<DeviceDirectory>,
     pub(super) mappings: Arc<MappingStore>,
     pub(super) operations: OperationRelay,
-    /// Keeps the retry of a dead letter from changing a mapping at the same time as the push loop.
+    /// Keeps the retry of a dead letter from changing a mapping at the same time as the delivery loop.
     pub(super) send_lock: tokio::sync::Mutex<()>,
 }
 

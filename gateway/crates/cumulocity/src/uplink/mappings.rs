@@ -115,21 +115,21 @@ pub(super) fn scope(base_url: &str, user: &str, gateway_id: &str) -> i64 {
 pub(super) struct MappingStore {
     store: SqlitePool,
     writer: Writer,
-    push: i64,
+    output_id: i64,
     scope: i64,
     writes: AtomicU32,
 }
 
 impl MappingStore {
     pub(super) fn new(store: SqlitePool, writer: Writer, output_id: u64, scope: i64) -> Self {
-        Self { store, writer, push: output_id.cast_signed(), scope, writes: AtomicU32::new(0) }
+        Self { store, writer, output_id: output_id.cast_signed(), scope, writes: AtomicU32::new(0) }
     }
 
     pub(super) async fn get(&self, kind: MappingKind, local: i64) -> UplinkResult<Option<Mapping>> {
         let query = sqlx::query_as::<_, MappingRow>(
             "SELECT local, cloud, state FROM uplink_mapping WHERE push = ? AND scope = ? AND kind = ? AND local = ?",
         );
-        let query = query.bind(self.push).bind(self.scope).bind(kind.as_str()).bind(local);
+        let query = query.bind(self.output_id).bind(self.scope).bind(kind.as_str()).bind(local);
         Ok(query.fetch_optional(&self.store).await?.map(Mapping::from))
     }
 
@@ -138,7 +138,7 @@ impl MappingStore {
         let query = sqlx::query_as::<_, MappingRow>(
             "SELECT local, cloud, state FROM uplink_mapping WHERE push = ? AND scope = ? AND kind = ? AND cloud = ?",
         );
-        let query = query.bind(self.push).bind(self.scope).bind(kind.as_str()).bind(&cloud.0);
+        let query = query.bind(self.output_id).bind(self.scope).bind(kind.as_str()).bind(&cloud.0);
         Ok(query.fetch_all(&self.store).await?.into_iter().map(Mapping::from).collect())
     }
 
@@ -166,11 +166,12 @@ impl MappingStore {
             "SELECT count(*) FROM uplink_mapping JOIN operation ON operation.id = local
              WHERE push = ? AND scope = ? AND kind = 'operation' AND source = ?",
         );
-        Ok(query.bind(self.push).bind(self.scope).bind(device.cast_signed()).fetch_one(&self.store).await?)
+        Ok(query.bind(self.output_id).bind(self.scope).bind(device.cast_signed()).fetch_one(&self.store).await?)
     }
 
     async fn select(&self, sql: &'static str) -> UplinkResult<Vec<Mapping>> {
-        let rows = sqlx::query_as::<_, MappingRow>(sql).bind(self.push).bind(self.scope).fetch_all(&self.store).await?;
+        let rows =
+            sqlx::query_as::<_, MappingRow>(sql).bind(self.output_id).bind(self.scope).fetch_all(&self.store).await?;
         Ok(rows.into_iter().map(Mapping::from).collect())
     }
 
@@ -181,7 +182,7 @@ impl MappingStore {
     /// Commits also in a full store, because only a working uplink can free it.
     pub(super) async fn commit(&self, mut statements: Vec<Statement>) -> UplinkResult<()> {
         if self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(TRIM_INTERVAL) {
-            let values = [self.push, self.scope, MAX_MAPPINGS].map(Value::Int).into();
+            let values = [self.output_id, self.scope, MAX_MAPPINGS].map(Value::Int).into();
             statements.push(Statement { sql: TRIM_SQL, values });
         }
         Ok(self.writer.commit_bookkeeping(statements).await?)
@@ -190,7 +191,7 @@ impl MappingStore {
     /// Deletes the mappings from before the uplink was edited, and those whose uplink was replaced or lost.
     pub(super) async fn delete_other_scopes(&self) -> UplinkResult<()> {
         let sql = "DELETE FROM uplink_mapping WHERE push = ? AND scope <> ? OR push NOT IN (SELECT id FROM push)";
-        self.commit(vec![Statement { sql, values: vec![Value::Int(self.push), Value::Int(self.scope)] }]).await
+        self.commit(vec![Statement { sql, values: vec![Value::Int(self.output_id), Value::Int(self.scope)] }]).await
     }
 
     /// Inserts or replaces a mapping, unless the uplink was deleted in the meantime.
@@ -205,7 +206,7 @@ impl MappingStore {
                 Value::Int(mapping.local),
                 Value::Text(mapping.cloud.0.clone()),
                 Value::Text(state),
-                Value::Int(self.push),
+                Value::Int(self.output_id),
             ],
         }
     }
@@ -215,7 +216,7 @@ impl MappingStore {
         let delete = Statement {
             sql: "DELETE FROM uplink_mapping
                   WHERE push = ? AND scope = ? AND kind IN ('operation', 'finished-operation') AND local = ?",
-            values: [self.push, self.scope, mapping.local].map(Value::Int).into(),
+            values: [self.output_id, self.scope, mapping.local].map(Value::Int).into(),
         };
         vec![delete, self.save_statement(kind, mapping)]
     }

@@ -1,6 +1,6 @@
 //! The Cumulocity uplink: forwards a topic to a cloud tenant over REST, and relays the tenant's operations.
 //!
-//! The push loop owns retries, dead letters and the position. This module translates messages into requests.
+//! The delivery loop owns retries, dead letters and the position. This module translates messages into requests.
 //!
 //! Invariants:
 //!
@@ -45,7 +45,7 @@ use self::operations::OperationRelay;
 
 /// Creates the transports of outputs with `"format":"cumulocity"`.
 pub struct CumulocityUplinks {
-    /// Weak, because the application owns the push manager, which owns this factory.
+    /// Weak, because the application owns the output manager, which owns this factory.
     app: Weak<App>,
     /// The prefix of `self` links in the notifications about relayed operations.
     base_url: String,

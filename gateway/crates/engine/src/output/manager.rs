@@ -175,7 +175,7 @@ impl OutputManager {
         let influx_points = InfluxPoints::load(&self.0.dead_letters.readers, id).await?;
         let connection = self.attach(&topic, text("consumer")?).await?;
         let output = self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters);
-        self.spawn(Output { influx_points, ..push }, connection);
+        self.spawn(Output { influx_points, ..output }, connection);
         Ok(())
     }
 

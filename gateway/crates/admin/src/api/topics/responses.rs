@@ -168,7 +168,7 @@ pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc
         app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
     let outputs = app.outputs.list(&key.tenant);
     let is_output = |name: &str| {
-        key.is_subscription_owned() || outputs.iter().any(|push| push.topic == *key && *push.consumer == *name)
+        key.is_subscription_owned() || outputs.iter().any(|output| output.topic == *key && *output.consumer == *name)
     };
     TopicWithConsumers {
         topic,
