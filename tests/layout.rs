@@ -6,11 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 20] = [
+const CRATES: [&str; 21] = [
     "base",
     "ca",
     "store",
     "plugin",
+    "csv",
     "client",
     "engine",
     "server",

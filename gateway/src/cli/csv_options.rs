@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use serde::de::DeserializeOwned;
-use tidegate_rules::csv_readings::CsvOptions;
+use tidegate_csv::CsvOptions;
 
 #[derive(Args, Debug)]
 pub(super) struct CsvArgs {

@@ -8,11 +8,9 @@
 //! - [`spec`]: the definition of a rule.
 //! - [`runtime`]: [`Rules`](runtime::Rules), which runs and stores the rules of all tenants.
 //! - [`trial`]: tries a rule on stored history or on a CSV file.
-//! - [`csv_readings`]: reads CSV files, for trials and for imports.
 //! - [`calendar`]: the site's time zone, sunrise and sunset, and schedules.
 
 pub mod calendar;
-pub mod csv_readings;
 mod logic;
 pub mod runtime;
 pub mod spec;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_core::discrete::ONLINE;
+use tidegate_csv::Series;
 use tidegate_plugin::DeviceValue;
 
 use super::fields::{RuleSpec, ValueSpec, parse_duration, refuse_combination};
@@ -48,6 +49,11 @@ impl ValueRef {
     pub fn new(device: &str, value: &str) -> Self {
         let halves = value.split_once('.').filter(|(fragment, series)| fragment == series);
         Self { device: device.into(), value: halves.map_or(value, |(fragment, _)| fragment).into() }
+    }
+
+    /// See [`Series::proposal`].
+    pub fn proposed_for(series: &Series, device: Option<&str>) -> Option<Self> {
+        series.proposal(device).map(|(device, value)| Self::new(&device, &value))
     }
 
     /// Parses `DEVICE/VALUE`, or only the value's name if the device is given separately.

@@ -13,11 +13,11 @@ use tidegate_core::devices::value_names;
 use tidegate_core::history_query::page::EntryData;
 use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::SeriesName;
+use tidegate_csv::Sample;
 use tidegate_plugin::DeviceValue;
 use tidegate_store::{LongReads, Snapshot, StoreError};
 
 use super::sample::{Period, SampleSource};
-use crate::csv_readings::Sample;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// How many devices a `*` can stand for.

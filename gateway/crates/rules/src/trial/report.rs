@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_csv::Sample;
 use tidegate_server::http::json_response::to_json;
 
 use super::chart::ChartSeries;
 use super::sample::{Period, SampleSource};
-use crate::csv_readings::Sample;
 use crate::logic::{Effect, Firing};
 use crate::runtime::FiringRecord;
 use crate::spec::{Branch, Rule, ValueRef};

@@ -1,8 +1,8 @@
 //! The timed values that a trial runs on.
 
+use tidegate_csv::Sample;
 use tidegate_store::StoreError;
 
-use crate::csv_readings::Sample;
 use crate::spec::ValueRef;
 
 /// The simulated time, including both ends.

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::OwnedReading;
+use tidegate_csv::Sample;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::StoreError;
 
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
-use crate::csv_readings::Sample;
 use crate::logic::{Cause, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::spec::{Rule, Trigger};
 

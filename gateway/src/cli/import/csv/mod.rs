@@ -23,8 +23,8 @@ use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_base::units::Conversion;
+use tidegate_csv::{CsvFile, CsvTable, Sample, Selection, Series, SeriesFormat, find_conversion};
 use tidegate_plugin::DeviceValue;
-use tidegate_rules::csv_readings::{CsvFile, CsvTable, Sample, Selection, Series, SeriesFormat, find_conversion};
 use tidegate_rules::spec::ValueRef;
 
 use self::targets::{Target, parse_address};

@@ -1,8 +1,8 @@
 //! Tells the user how each series of a file is understood, and which are left out.
 
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_csv::{CsvFile, CsvTable};
 use tidegate_plugin::DeviceValue;
-use tidegate_rules::csv_readings::{CsvFile, CsvTable};
 
 use super::targets::Target;
 use crate::cli::terminal::{optional_cell, table};

@@ -11,7 +11,7 @@ use tidegate_admin::api::devices::{DEVICES_PATH, Device};
 use tidegate_admin::api::history_query::{HISTORY_PATH, HistoryResponse, ValueKind};
 use tidegate_admin::api::import::readings::check_value_name;
 use tidegate_core::devices::address::split_value_address;
-use tidegate_rules::csv_readings::{CsvFile, Series, match_key};
+use tidegate_csv::{CsvFile, Series, match_key};
 use tidegate_rules::spec::ValueRef;
 
 use crate::cli::client::{self, GatewayClient, decode, decode_all};
@@ -131,7 +131,7 @@ async fn propose(
     series: &Series,
     device: Option<&str>,
 ) -> anyhow::Result<Target> {
-    let proposal = series.proposal(device);
+    let proposal = ValueRef::proposed_for(series, device);
     let mut keys = if device.is_some() { Vec::new() } else { series.match_keys() };
     keys.extend(proposal.iter().map(|value| match_key(&value.device, &value.value)));
     let mut matches = Vec::from_iter(keys.iter().filter_map(|key| known.0.get(key)).flatten());

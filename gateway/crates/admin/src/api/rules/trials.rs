@@ -22,7 +22,7 @@ use tidegate_base::text::suggestion;
 use tidegate_base::{json, spec};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
-use tidegate_rules::csv_readings::CsvOptions;
+use tidegate_csv::CsvOptions;
 use tidegate_rules::spec::{Rule, check_name};
 use tidegate_rules::trial::{RuleTrialRequest, Trial, TrialFindings};
 use tidegate_server::access::{Principal, Role};

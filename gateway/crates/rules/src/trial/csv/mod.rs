@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use tidegate_core::devices::address::split_value_address;
+use tidegate_csv::{CsvFile, CsvOptions, CsvTable, Sample, Selection, Series, match_key};
 use tidegate_plugin::DeviceValue;
 
-use crate::csv_readings::{CsvFile, CsvOptions, CsvTable, Sample, Selection, Series, match_key};
 use crate::spec::{Rule, ValueRef};
 
 /// The device that stands for `*` in a series that names none.
@@ -137,7 +137,7 @@ fn value_named(name: &str, rule: &Rule) -> Option<ValueRef> {
 
 /// Finds `door/battery` for `*/battery` in a series such as `sensor.door_battery`.
 fn wildcard_value(series: &Series, rule: &Rule) -> Option<ValueRef> {
-    let proposed = series.proposal(None)?;
+    let proposed = ValueRef::proposed_for(series, None)?;
     rule.reads().filter(|(_, read)| read.is_wildcard()).find_map(|(_, read)| {
         let name = match_key("", &read.value);
         if match_key("", &proposed.value) == name {
@@ -159,7 +159,7 @@ fn without_wildcard(value: ValueRef, series: &Series) -> ValueRef {
     if !value.is_wildcard() {
         return value;
     }
-    let proposed = series.proposal(None);
+    let proposed = ValueRef::proposed_for(series, None);
     ValueRef::new(proposed.as_ref().map_or(ANY_DEVICE, |proposed| &proposed.device), &value.value)
 }
 

@@ -29,6 +29,7 @@ mod times;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use jiff::tz::TimeZone;
 
@@ -45,7 +46,6 @@ pub use self::series::{Series, match_key};
 use self::timeline::Timeline;
 use self::times::{DateEvidence, WrittenTime};
 pub use self::units::find_conversion;
-use crate::spec::ValueRef;
 
 /// The most entries in each of the options that name series. Each is compared with all series.
 const MAX_OPTION_ENTRIES: usize = 1_000;
@@ -192,7 +192,10 @@ impl<'a> CsvFile<'a> {
     }
 
     /// Refuses to merge two series into one value.
-    pub fn check_distinct<'t>(&self, targets: impl Iterator<Item = (usize, &'t ValueRef)>) -> Result<(), String> {
+    pub fn check_distinct<T: Ord + Display + Copy>(
+        &self,
+        targets: impl Iterator<Item = (usize, T)>,
+    ) -> Result<(), String> {
         let mut series_by_target = BTreeMap::new();
         for (index, target) in targets {
             if let Some(other) = series_by_target.insert(target, index) {

@@ -4,7 +4,6 @@ use super::cells::CellSurvey;
 use super::labels::{self, DEVICE_COLUMNS, ENTITY_COLUMNS, FIELD_COLUMNS, Label, MEASUREMENT_COLUMNS};
 use super::rows::is_one_of;
 use super::units;
-use crate::spec::ValueRef;
 
 /// InfluxDB 2 names the result of a query in this label. It tells series apart, but names no device.
 const RESULT: &str = "result";
@@ -124,8 +123,8 @@ impl Series {
         keys
     }
 
-    /// A name for a new value. `device` replaces the one that the labels suggest.
-    pub fn proposal(&self, device: Option<&str>) -> Option<ValueRef> {
+    /// A device and a name for a new value. `device` replaces the one that the labels suggest.
+    pub fn proposal(&self, device: Option<&str>) -> Option<(String, String)> {
         let tags = Vec::from_iter(self.tags()).join("-");
         let tagged = self.label(DEVICE_COLUMNS).or(Some(tags.as_str()).filter(|tags| !tags.is_empty()));
         let (own_device, value) = match (self.entity(), tagged, self.quantity()) {
@@ -142,7 +141,7 @@ impl Series {
         let is_prose = value.contains(' ') || (value == self.column && !self.unit.is_empty());
         let value = if is_prose { match_key("", value) } else { value.to_owned() };
         let device = device.or(own_device).filter(|device| !device.is_empty() && !value.is_empty())?;
-        Some(ValueRef::new(device, &value))
+        Some((device.to_owned(), value))
     }
 }
 

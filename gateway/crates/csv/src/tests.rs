@@ -56,7 +56,11 @@ fn column(separator: char, cells: &[&str]) -> String {
 fn proposals(text: &str) -> Vec<String> {
     let options = CsvOptions::default();
     let file = CsvFile::open(text, &options, &|_| false).unwrap();
-    file.series().iter().filter_map(|series| series.proposal(None)).map(|value| value.to_string()).collect()
+    file.series()
+        .iter()
+        .filter_map(|series| series.proposal(None))
+        .map(|(device, value)| format!("{device}/{value}"))
+        .collect()
 }
 
 #[test]
