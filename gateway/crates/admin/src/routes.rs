@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
-use tidegate_audit::api::AuditApi;
 use tidegate_audit::audited;
 use tidegate_core::error::ApiError;
 use tidegate_influx::routes as influx;
@@ -54,10 +53,7 @@ pub(super) fn families() -> [RouteFamily; 6] {
     let cumulocity = cumulocity.chain(tidegate_cumulocity::routes::stateful_routes());
     [
         RouteFamily::new(admin.collect(), Arc::clone),
-        RouteFamily::new(tidegate_audit::api::routes(), |app| AuditApi {
-            app: app.core.clone(),
-            rules: app.rules.clone(),
-        }),
+        RouteFamily::new(tidegate_audit::api::routes(), |app| app.core.clone()),
         RouteFamily::new(cumulocity.collect(), |app| app.core.clone()),
         RouteFamily::new(tidegate_dsh::routes::routes(), |app| app.dsh.clone()),
         RouteFamily::new(tidegate_ngsi::routes::stateful_routes().collect(), |app| app.ngsi.clone()),

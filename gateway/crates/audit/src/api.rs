@@ -13,14 +13,13 @@ use tidegate_base::time::time_input::parse_bound;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_rules::runtime::Rules;
+use tidegate_core::site;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{acquire_list_connection, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
-use tidegate_server::http::shared_state::{HandlerState, SharedState};
 
 use crate::entry::{AuditEntry, AuditRow};
 
@@ -46,23 +45,6 @@ const SELECT: &str = "SELECT id, time, body FROM audit WHERE tenant = ?1 AND id 
     AND (?9 = '' OR EXISTS (SELECT 1 FROM json_tree(body) WHERE instr(lower(atom), lower(?9))))
     ORDER BY id DESC LIMIT ?10";
 
-/// The state of the handler.
-#[derive(Clone)]
-pub struct AuditApi {
-    /// Has the store.
-    pub app: Arc<App>,
-    /// Has the site's time zone.
-    pub rules: Arc<Rules>,
-}
-
-impl HandlerState for AuditApi {
-    type Error = ApiError;
-
-    fn shared(&self) -> &SharedState {
-        &self.app.shared
-    }
-}
-
 /// A part of the audit log.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -77,7 +59,7 @@ pub struct AuditPage {
 }
 
 /// The route of the log.
-pub fn routes() -> Vec<HttpRoute<AuditApi>> {
+pub fn routes() -> Vec<HttpRoute<Arc<App>>> {
     vec![HttpRoute::new(AUDIT_PATH).get(list, describe_list)]
 }
 
@@ -93,14 +75,14 @@ fn describe_list() -> Operation {
         .errors(&[422])
 }
 
-async fn list(State(AuditApi { app, rules }): State<AuditApi>, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+async fn list(State(app): State<Arc<App>>, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegateAuditRead)?.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &[&FILTERS.map(|(name, _)| name)[..], &["limit"]].concat())?;
     let text = |name: &str| parameter(&query, name).filter(|text| !text.is_empty());
-    let calendar = rules.calendar(tenant);
+    let zone = site::time_zone(&app, tenant).await?;
     let time = |name: &str| {
-        let parsed = text(name).map(|text| parse_bound(text, calendar.zone(), app.clock.now_ms()));
+        let parsed = text(name).map(|text| parse_bound(text, &zone, app.clock.now_ms()));
         parsed.transpose().map_err(|reason| InvalidInput::new(name, reason))
     };
     let before = text("before").map_or(Ok(i64::MAX), str::parse);

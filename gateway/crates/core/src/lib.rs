@@ -12,6 +12,7 @@
 //!   [`mixed_batch`] stores several kinds in one commit.
 //! - [`history`] and [`history_query`]: the sealing of old measurements, and queries over time.
 //!   [`value_deletion`] deletes readings of one value.
+//! - [`site`]: the site's time zone and location.
 //! - [`reported`]: the hook through which commands and rules see new values.
 
 use std::ops::Deref;
@@ -68,6 +69,7 @@ mod ranges;
 pub mod reported;
 pub mod response;
 pub mod retention_period;
+pub mod site;
 pub mod subscriptions;
 pub mod value_deletion;
 pub mod value_preview;

@@ -8,10 +8,9 @@
 //! - [`spec`]: the definition of a rule.
 //! - [`runtime`]: [`Rules`](runtime::Rules), which runs and stores the rules of all tenants.
 //! - [`trial`]: tries a rule on stored history or on a CSV file.
-//! - [`calendar`]: the site's time zone, sunrise and sunset, and schedules.
 
-pub mod calendar;
 mod logic;
 pub mod runtime;
+mod schedule;
 pub mod spec;
 pub mod trial;

@@ -6,9 +6,9 @@ use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
 use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::site::SiteSettings;
 use tidegate_engine::output;
 use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_rules::calendar::SiteSettings;
 use tidegate_rules::spec::RuleSpec;
 
 use crate::api::outputs::queues::spec::OutputQueueSpec;

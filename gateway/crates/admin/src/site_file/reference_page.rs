@@ -7,8 +7,8 @@ use tidegate_base::spec::markdown::{rows, table};
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
 use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::site::SiteSettings;
 use tidegate_engine::output;
-use tidegate_rules::calendar::SiteSettings;
 use tidegate_rules::spec::RuleSpec;
 
 use super::schema::output_queue_schema;

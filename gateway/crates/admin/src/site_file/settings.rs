@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use tidegate_base::message::Tenant;
-use tidegate_rules::calendar::{Calendar, SiteSettings};
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_rules::spec::Rule;
 
 use super::document::{ItemKind, SETTINGS_NAME, SiteFileItem};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::civil::Time;
 use tidegate_base::fast_hash::FastHashMap;
+use tidegate_core::site::Calendar;
 
 use super::evaluator::Evaluated;
 use super::firing::{Firing, Outcome};
@@ -17,7 +18,6 @@ use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
 use super::totals::DailyTotal;
 use super::values::LatestValues;
-use crate::calendar::Calendar;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// The new state of an instance. Without bytes, the stored one is to be deleted.

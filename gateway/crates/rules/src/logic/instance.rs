@@ -4,11 +4,11 @@
 //! must wait, such as `for` after a restart, therefore cannot make the engine spin.
 
 use bytes::Bytes;
+use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
 use super::state::{DelayedAction, InstanceState};
 use super::values::{LatestValues, MINUTE_MS};
-use crate::calendar::Calendar;
 use crate::spec::{Branch, Name, Rule, Trigger, ValueRef};
 
 /// A backlog has ended if none of its messages has arrived for this long.

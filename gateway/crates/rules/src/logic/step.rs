@@ -1,5 +1,7 @@
 //! One instance at one moment, with everything that it needs to decide.
 
+use tidegate_core::site::Calendar;
+
 use super::evaluator::Evaluated;
 use super::firing::{Cause, Effect, Firing, Outcome};
 use super::index::InstanceKey;
@@ -7,7 +9,6 @@ use super::instance::Instance;
 use super::reconciler::Reconciler;
 use super::state::{InstanceState, count_timers};
 use super::values::{MINUTE_MS, Row};
-use crate::calendar::Calendar;
 use crate::spec::{ActionKind, Branch, Rule};
 
 #[derive(Clone, Copy, Debug)]

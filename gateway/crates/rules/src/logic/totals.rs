@@ -9,9 +9,9 @@
 use serde::{Deserialize, Serialize};
 use tidegate_base::counter::{Counter, CounterDoubt, CounterVerdict};
 use tidegate_base::units::Conversion;
+use tidegate_core::site::Calendar;
 
 use super::firing::is_default;
-use crate::calendar::Calendar;
 use crate::spec::{Derivation, ValueRef, ValueSource};
 
 const HOUR_MS: f64 = 3_600_000.0;

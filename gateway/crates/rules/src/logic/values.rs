@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
+use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
 use super::input::{DeletedReadings, Freshness, Report};
 use super::totals::{DailyTotal, TotalReading};
-use crate::calendar::Calendar;
 use crate::spec::{Derivation, OnUnavailable, Rule, ValueSource};
 
 pub(super) const MINUTE_MS: i64 = 60_000;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_store::WriteEffect;
@@ -13,7 +14,6 @@ use tidegate_store::WriteEffect;
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
 use super::uncommitted::ControlledValues;
-use crate::calendar::{Calendar, SiteSettings};
 use crate::spec::{Name, Rule, RuleSpec};
 
 impl TenantRules {
@@ -106,7 +106,7 @@ impl TenantRules {
         for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {
             self.context.commands.cancel_of_rule(self.tenant(), &rule.name);
         }
-        let mut rows = vec![after.site_statement(self.tenant(), self.site_id)];
+        let mut rows = vec![after.settings.statement(self.tenant(), self.site_id)];
         rows.extend(changed.iter().map(|name| after.rule_statement(self.tenant(), name)));
         let mut request = own_request();
         // A rule can be corrected, disabled and deleted in a full store.

@@ -10,6 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::writer::WriteError;
 use tidegate_input::Inputs;
@@ -24,7 +25,6 @@ use tokio_util::task::TaskTracker;
 use super::context::RuleContext;
 use super::rule_set::RuleSet;
 use super::tenant::{Notification, TenantRules};
-use crate::calendar::{Calendar, SiteSettings};
 use crate::spec::{Name, Rule, RuleSpec};
 
 /// The rules of the gateway. The methods that change them must run to completion.
@@ -238,6 +238,6 @@ impl Rules {
 /// Stores a site with default settings, and returns its id.
 async fn create_site(app: &App, tenant: &Tenant) -> Result<u64, WriteError> {
     let site_id = app.ids.allocate(1, &app.writer).await?;
-    app.writer.commit_bookkeeping(vec![RuleSet::default().site_statement(tenant, site_id)]).await?;
+    app.writer.commit_bookkeeping(vec![SiteSettings::default().statement(tenant, site_id)]).await?;
     Ok(site_id)
 }

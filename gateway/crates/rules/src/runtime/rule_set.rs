@@ -8,12 +8,12 @@ use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::{PluginInstance, World};
 use tidegate_store::{Statement, Value};
 
-use crate::calendar::{Calendar, SiteSettings};
 use crate::spec::{Name, Rule, RuleSpec};
 
 /// One stored rule.
@@ -79,16 +79,6 @@ impl RuleSet {
 
     pub(super) fn bytes(&self) -> usize {
         self.definitions.values().map(|definition| definition.bytes).sum()
-    }
-
-    /// Stores the settings. Like [`RuleSet::rule_statement`], it does nothing if the tenant has just been removed.
-    pub(super) fn site_statement(&self, tenant: &Tenant, site_id: u64) -> Statement {
-        let sql = "INSERT INTO rule_site(id, tenant, settings) SELECT ?1, ?2, ?3
-                   WHERE NOT EXISTS (SELECT 1 FROM tenant WHERE name = ?2 AND removed IS NOT NULL)
-                   ON CONFLICT(id) DO UPDATE SET settings = ?3";
-        let values =
-            vec![Value::Int(site_id.cast_signed()), Value::Text(tenant.to_string()), Value::Text(json(&self.settings))];
-        Statement { sql, values }
     }
 
     /// Stores the rule, or deletes it if it is not in the set.

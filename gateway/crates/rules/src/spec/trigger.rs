@@ -6,7 +6,7 @@ use tidegate_base::text::{shorten, suggestion};
 
 use super::fields::{Aliases, RuleSpec, parse_duration, refuse_combination, refuse_present};
 use super::values::ValueSource;
-use crate::calendar::Schedule;
+use crate::schedule::Schedule;
 
 pub(super) const MIN_INTERVAL_MS: i64 = 100;
 

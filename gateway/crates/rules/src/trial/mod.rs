@@ -27,6 +27,7 @@ use tidegate_base::time::time_input::parse_bound;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_core::site::Calendar;
 use tidegate_csv::CsvOptions;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::{RuleMode, World};
@@ -38,7 +39,6 @@ use self::report::RuleTrialReport;
 pub use self::report::TrialFindings;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
-use super::calendar::Calendar;
 use super::logic::{Limits, RuleEngine, SandboxEvaluator};
 use super::spec::Rule;
 

@@ -23,6 +23,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::history::reading_filter::NumberBounds;
 use tidegate_core::measurements::value_search::ValueData;
 use tidegate_core::parameters::{QueryParameters, parameter, parse_flag, reject_unknown_parameters};
+use tidegate_core::site;
 use tidegate_core::value_deletion::tally::{DeletedReading, DeletionTally};
 use tidegate_core::value_deletion::{DeletionScope, StoredName, ValueDeletion};
 use tidegate_engine::audit::{self, AuditScope};
@@ -126,7 +127,8 @@ async fn delete_readings(
     let query = query(&uri);
     check_parameters(&query, &[&FILTERS[..], &OPTIONS].concat())?;
     let device = listing::resolve(&app, &caller, Role::MeasurementAdmin, &address).await?;
-    let scope = parse_scope(&query, app.rules.calendar(tenant).zone(), app.clock.now_ms())?;
+    let zone = site::time_zone(&app, tenant).await?;
+    let scope = parse_scope(&query, &zone, app.clock.now_ms())?;
     let value = StoredName::find(&app, device, &name, parameter(&query, "fragment")).await?;
     let is_preview = parse_flag(&query, "dryRun")?;
     start(app.clone(), &caller, ValueDeletion { tenant: tenant.clone(), value, scope, is_preview }).await
@@ -192,7 +194,7 @@ fn parse_scope(query: &QueryParameters<'_>, zone: &TimeZone, now_ms: i64) -> Res
 async fn start(app: Arc<AdminState>, caller: &Caller, deletion: ValueDeletion) -> Result<Response, ApiError> {
     let principal = &caller.principal;
     let permit = app.history_queries.acquire_within(principal, &QUERY_LIMITS, app.long_reads.time_limit()).await?;
-    let zone = app.rules.calendar(&principal.tenant).zone().clone();
+    let zone = site::time_zone(&app, &principal.tenant).await?;
     let user = principal.user.to_string();
     let StoredName { device, name, .. } = &deletion.value;
     if deletion.is_preview {

@@ -19,6 +19,7 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::reader::SNAPSHOT_TIME;
 use tidegate_core::history_query::table::{HistoryTable, TableEvent};
+use tidegate_core::site;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::keep_alive::EndlessResponse;
@@ -96,7 +97,8 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resul
         caller.require(Role::MeasurementRead)?;
     }
     let now_ms = app.clock.now_ms();
-    let request = HistoryRequest::parse(&query, app.rules.calendar(&caller.principal.tenant).zone(), now_ms)?;
+    let zone = site::time_zone(&app, &caller.principal.tenant).await?;
+    let request = HistoryRequest::parse(&query, &zone, now_ms)?;
     // Dashboards send the queries of all their panels at once, so those beyond the limit wait.
     let permit =
         app.history_queries.acquire_within(&caller.principal, &QUERY_LIMITS, app.long_reads.time_limit()).await?;

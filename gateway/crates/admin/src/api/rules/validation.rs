@@ -9,7 +9,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
-use tidegate_rules::calendar::{Calendar, SiteSettings};
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_rules::spec::{Name, Rule, RuleSpec, SharedTarget, Write, find_loop, find_shared_targets};
 use tidegate_server::access::Principal;
 use tokio::task::coop::consume_budget;

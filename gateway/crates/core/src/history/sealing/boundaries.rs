@@ -6,10 +6,11 @@
 use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
-use rusqlite::{Connection, OptionalExtension as _};
-use tidegate_base::time::time_zones;
+use rusqlite::Connection;
 use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_store::chunk::{MAX_ROWS, Position};
+
+use crate::site::read_time_zone;
 
 /// A chunk with fewer rows is worth extending beyond its day.
 pub(super) const MIN_ROWS: usize = 1000;
@@ -23,10 +24,7 @@ pub(super) struct Boundaries(pub(super) TimeZone);
 impl Boundaries {
     /// Uses the time zone of the tenant's site, or else UTC.
     pub(super) fn load(connection: &Connection, tenant: &str) -> rusqlite::Result<Self> {
-        let sql = "SELECT settings ->> 'timeZone' FROM rule_site WHERE tenant = ? AND json_valid(settings)";
-        let name = connection.prepare_cached(sql)?.query_row([tenant], |row| row.get::<_, Option<String>>(0));
-        let zone = name.optional()?.flatten().and_then(|name| time_zones::find(&name).ok());
-        Ok(Self(zone.unwrap_or(TimeZone::UTC)))
+        read_time_zone(connection, tenant).map(Self)
     }
 
     pub(super) fn day_start(&self, time_ms: i64) -> i64 {

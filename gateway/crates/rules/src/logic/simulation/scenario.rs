@@ -1,6 +1,7 @@
 //! One night at a site, with the faults that its seed chooses.
 
 use jiff::civil::date;
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_store::PreviousRun;
 
 use super::clock::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS};
@@ -11,7 +12,6 @@ use super::random::Random;
 use super::site::Site;
 use super::store::{Disk, Tables};
 use super::world::{AMPLE_LIMITS, World};
-use crate::calendar::{Calendar, SiteSettings};
 use crate::logic::Limits;
 
 /// For how long the gateway runs.

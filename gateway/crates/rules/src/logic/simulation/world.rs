@@ -1,5 +1,7 @@
 //! Everything that outlasts the gateway's process.
 
+use tidegate_core::site::Calendar;
+
 use super::circuit::Circuit;
 use super::clock::SimulatedClock;
 use super::device::Device;
@@ -7,7 +9,6 @@ use super::journal::{Coverage, Entry, Journal, Observation};
 use super::random::Random;
 use super::sensor::Sensor;
 use super::store::Store;
-use crate::calendar::Calendar;
 use crate::logic::Limits;
 use crate::spec::Name;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
+use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_plugin::{ChosenAction, DeviceValue, PluginFault, RuleDecision, RuleSituation, RuleTrigger};
 
-use crate::calendar::{Calendar, SiteSettings};
 use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::{MINUTE_MS, Row, as_number};
 use crate::logic::{

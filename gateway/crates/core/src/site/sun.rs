@@ -8,9 +8,12 @@ const EPOCH_MS: f64 = 946_728_000_000.0;
 const HORIZON_DEGREES: f64 = -0.833;
 const AXIAL_TILT_DEGREES: f64 = 23.436;
 
+/// A moment at which the sun crosses the horizon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SunEvent {
+pub enum SunEvent {
+    /// The upper edge of the sun appears.
     Sunrise,
+    /// The upper edge of the sun disappears.
     Sunset,
 }
 

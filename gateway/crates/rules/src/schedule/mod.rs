@@ -1,13 +1,14 @@
 //! A time that recurs on some or all days: a local time, or sunrise or sunset with an offset.
 
+#[cfg(test)]
+mod tests;
+
 use jiff::ToSpan as _;
 use jiff::civil::{Date, Time};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::shorten;
 use tidegate_base::time::duration;
-
-use super::site::Calendar;
-use super::sun::SunEvent;
+use tidegate_core::site::{Calendar, SunEvent};
 
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const MAX_SUN_OFFSET_MS: i64 = 12 * 3_600_000;

@@ -3,47 +3,13 @@
 use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::time_zones;
 
+use super::settings::SiteSettings;
 use super::sun::{Location, SunEvent};
 
 const NOON: Time = jiff::civil::time(12, 0, 0, 0);
-
-/// Where the gateway is, which rules need for local times, sunrise and sunset, and whether it raises alarms by itself.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-suggest" = true))]
-pub struct SiteSettings {
-    /// The name of the site, such as `north`. In a site file with `[variables]`, `${site.name}` stands for it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 80))]
-    pub name: Option<String>,
-    /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) time_zone: Option<String>,
-    /// Degrees north, from -90 to 90.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) latitude: Option<f64>,
-    /// Degrees east, from -180 to 180.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) longitude: Option<f64>,
-    /// Whether offline devices, unavailable or stale values and the problems of `tidegate status` raise alarms. At
-    /// first `false`. Without this field, the setting stays as it is.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) problem_alarms: Option<bool>,
-}
-
-impl SiteSettings {
-    /// Takes `problemAlarms` from `current` if it is not set, so that a client or a site file that only knows the time
-    /// zone does not silence a phone.
-    #[must_use]
-    pub fn replacing(self, current: &Self) -> Self {
-        Self { problem_alarms: self.problem_alarms.or(current.problem_alarms), ..self }
-    }
-}
 
 /// Validated [`SiteSettings`].
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -76,7 +42,8 @@ impl Calendar {
         self.zone.as_ref().unwrap_or(&UTC)
     }
 
-    pub(crate) fn zone_name(&self) -> &str {
+    /// The IANA name of the zone.
+    pub fn zone_name(&self) -> &str {
         self.zone().iana_name().unwrap_or("UTC")
     }
 
@@ -91,22 +58,23 @@ impl Calendar {
     }
 
     /// The start of the next local day.
-    pub(crate) fn next_midnight(&self, time_ms: i64) -> i64 {
+    pub fn next_midnight(&self, time_ms: i64) -> i64 {
         let tomorrow = self.date_at(time_ms).and_then(|today| today.tomorrow().ok());
         tomorrow.and_then(|date| self.instant_of(date, Time::midnight())).unwrap_or(i64::MAX)
     }
 
     /// The start of the local day.
-    pub(crate) fn last_midnight(&self, time_ms: i64) -> i64 {
+    pub fn last_midnight(&self, time_ms: i64) -> i64 {
         self.date_at(time_ms).and_then(|today| self.instant_of(today, Time::midnight())).unwrap_or(time_ms)
     }
 
-    pub(super) fn date_at(&self, time_ms: i64) -> Option<Date> {
+    /// The local date.
+    pub fn date_at(&self, time_ms: i64) -> Option<Date> {
         Some(self.zone().to_datetime(Timestamp::from_millisecond(time_ms).ok()?).date())
     }
 
     /// A time that daylight saving repeats means its first occurrence. A skipped time means the end of the gap.
-    pub(super) fn instant_of(&self, date: Date, time: Time) -> Option<i64> {
+    pub fn instant_of(&self, date: Date, time: Time) -> Option<i64> {
         let local = date.to_datetime(time);
         let earlier = self.zone().to_ambiguous_timestamp(local).earlier().ok()?;
         if self.zone().to_datetime(earlier) == local {
@@ -115,7 +83,8 @@ impl Calendar {
         Some(self.zone().following(earlier).next()?.timestamp().as_millisecond())
     }
 
-    pub(super) fn sun_event(&self, date: Date, event: SunEvent) -> Option<i64> {
+    /// `None` without a location, and during the polar day or night.
+    pub fn sun_event(&self, date: Date, event: SunEvent) -> Option<i64> {
         self.location?.time_of(event, self.instant_of(date, NOON)?)
     }
 }

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use tidegate_core::site::SiteSettings;
+
 use super::*;
 
 fn calendar(zone: &str, latitude: f64, longitude: f64) -> Calendar {
