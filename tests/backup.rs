@@ -188,7 +188,9 @@ async fn backup_aborts_when_the_wal_grows_too_large() {
     let stop = Arc::new(AtomicBool::new(false));
     let mut producers = JoinSet::new();
     for _ in 0..4 {
-        let (producer, large, stop) = (gateway.producer(), large.clone(), stop.clone());
+        let producer = gateway.producer();
+        let large = large.clone();
+        let stop = stop.clone();
         producers.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 assert_eq!(producer.post(&large, "PERSISTENT").await.unwrap(), 201);
@@ -249,7 +251,9 @@ async fn offline_backup_works_after_a_kill() {
 async fn tokens_survive_a_restore_only_with_the_keys() {
     let mut gateway = Gateway::start().await;
     let token = gateway.token("Sub1", "subA").await;
-    let (file, keys, saved) = (gateway.path("backup.db"), gateway.data_dir().join("keys"), gateway.path("keys"));
+    let file = gateway.path("backup.db");
+    let keys = gateway.data_dir().join("keys");
+    let saved = gateway.path("keys");
     backup(&gateway, &file).await;
     fs::create_dir(&saved).unwrap();
     for key in fs::read_dir(&keys).unwrap().map(Result::unwrap) {

@@ -36,7 +36,9 @@ async fn children_are_linked_listed_and_unlinked() {
     let base = format!("http://{}{OBJECTS}", gateway.addr);
     for (kind, parents) in KINDS {
         let collection = format!("{OBJECTS}/{parent}/{kind}");
-        let (a, b, c) = (gateway.device("a").await, gateway.device("b").await, gateway.device("c").await);
+        let a = gateway.device("a").await;
+        let b = gateway.device("b").await;
+        let c = gateway.device("c").await;
         // Link by reference.
         let linked = gateway.post(&collection, &json!({"managedObject": {"id": a}})).await.expect(201);
         let reference_url = format!("{base}/{parent}/{kind}/{a}");
@@ -214,7 +216,10 @@ async fn cascading_deletion_notifies_each_object_once() {
     let gateway = Gateway::start().await;
     let device = || create_object(&gateway, json!({"c8y_IsDevice": {}}));
     let plain = || create_object(&gateway, json!({"type": "room"}));
-    let (top, child, grandchild, asset) = (device().await, device().await, device().await, plain().await);
+    let top = device().await;
+    let child = device().await;
+    let grandchild = device().await;
+    let asset = plain().await;
     let outside = device().await;
     link(&gateway, &top, "childDevices", &child).await;
     link(&gateway, &top, "childAdditions", &asset).await;

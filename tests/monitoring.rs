@@ -268,8 +268,9 @@ async fn status_lists_failing_endpoints_topics_and_plugins() {
 async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() {
     let config =
         "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\ndead_letters = 1\n[metrics]\nconsumers = 3";
-    let (gateway, picky, cloud) =
-        (Gateway::with_config(config).await, MockEndpoint::start().await, MockEndpoint::start().await);
+    let gateway = Gateway::with_config(config).await;
+    let picky = MockEndpoint::start().await;
+    let cloud = MockEndpoint::start().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Pumps", &device)).await;
     let create = async |topic: &str, name: &str, paused: bool, push: Value| {

@@ -30,8 +30,9 @@ fn summary(frame: &Frame) -> String {
 #[tokio::test]
 async fn three_subscriptions_feed_two_topics_and_four_clients() {
     let gateway = Gateway::start().await;
-    let (left, middle, outside) =
-        (gateway.device("left").await, gateway.device("middle").await, gateway.device("outside").await);
+    let left = gateway.device("left").await;
+    let middle = gateway.device("middle").await;
+    let outside = gateway.device("outside").await;
     gateway.subscribe(&measurement_subscription("temperature", &left)).await;
     gateway.subscribe(&measurement_subscription("temperature", &middle)).await;
     gateway.subscribe(&tenant_subscription("alarms", &["alarms"])).await;

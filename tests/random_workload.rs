@@ -162,7 +162,9 @@ async fn notifications_and_lists_match_the_model() {
     }
     for topic in &topics {
         let inbox = topic.inbox.lock().unwrap();
-        let (tenant, name, redelivered) = (topic.tenant, topic.name, inbox.redelivered);
+        let tenant = topic.tenant;
+        let name = topic.name;
+        let redelivered = inbox.redelivered;
         eprintln!("history: {tenant}/{name}: {} messages, {redelivered} redelivered", inbox.ids.len());
         assert!(inbox.ids.len() > requests / 20, "{tenant}/{name} received too few messages");
     }

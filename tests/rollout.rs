@@ -219,12 +219,10 @@ async fn canary_share_is_stable_and_nested_in_larger_shares() {
             );
         }
     };
-    let (at_30, at_30_again, at_80, at_100) = (
-        unaffected_sources(0.3).await,
-        unaffected_sources(0.3).await,
-        unaffected_sources(0.8).await,
-        unaffected_sources(1.0).await,
-    );
+    let at_30 = unaffected_sources(0.3).await;
+    let at_30_again = unaffected_sources(0.3).await;
+    let at_80 = unaffected_sources(0.8).await;
+    let at_100 = unaffected_sources(1.0).await;
     assert!((15..DEVICES).contains(&at_30.len()), "{} of {DEVICES} devices are outside the share", at_30.len());
     assert_eq!(at_30, at_30_again);
     assert!(at_80.is_subset(&at_30) && at_80.len() < at_30.len() && at_100.is_empty(), "{at_80:?}");

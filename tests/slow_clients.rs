@@ -292,7 +292,9 @@ async fn trickling_reader_is_disconnected_and_a_steady_one_is_not() {
         "[limits]\nrequest_seconds = 1\nanswer_bytes_per_second = 65536\n[consumer]\ndead_seconds = 1\n";
     let gateway = start_with_large_list(CONFIG).await;
     let read = async |delay: Duration, bytes: usize| {
-        let (mut socket, mut buffer, mut total) = (request_large_list(&gateway).await, vec![0; bytes], 0);
+        let mut socket = request_large_list(&gateway).await;
+        let mut buffer = vec![0; bytes];
+        let mut total = 0;
         while let Ok(read @ 1..) = socket.read(&mut buffer).await {
             total += read;
             tokio::time::sleep(delay).await;

@@ -35,7 +35,9 @@ impl Device {
             self.mqtt.publish(topic, 1, rows).await;
         }
         self.mqtt.publish("s/us", 1, "123").await;
-        let (mut replies, mut acknowledged, mut has_marker_reply) = (Vec::new(), 0, false);
+        let mut replies = Vec::new();
+        let mut acknowledged = 0;
+        let mut has_marker_reply = false;
         while !has_marker_reply || acknowledged < 1 + usize::from(!rows.is_empty()) {
             match self.mqtt.next().await {
                 Some(MqttPacket::PubAck3(_)) => acknowledged += 1,

@@ -238,7 +238,9 @@ async fn printed_commands_use_https_if_the_plain_listener_is_off() {
     let (ca, mut gateway) = start_with_tls().await;
     gateway.stop().await;
     let text = |name: &str| gateway.path(name).to_str().unwrap().to_owned();
-    let (config, data, ready) = (text("config.toml"), text("elsewhere"), text("elsewhere.json"));
+    let config = text("config.toml");
+    let data = text("elsewhere");
+    let ready = text("elsewhere.json");
     let arguments = ["serve", "--config", &config, "--data", &data, "--ready-file", &ready, "--http", "off"];
     let program = ChildProcess::spawn(&arguments, &[], &gateway.path("."), "closed");
     let ready = eventually("the ready file", async || fs::read(&ready).ok()).await;

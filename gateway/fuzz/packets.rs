@@ -35,7 +35,9 @@ struct DecodedStream {
 
 fn decode_in_chunks(stream: &[u8], version: Option<ProtocolVersion>, chunk_size: usize) -> DecodedStream {
     let new_decoder = |version| PacketDecoder::new(version, MAX_PAYLOAD_BYTES);
-    let (mut decoder, mut buffer, mut decoded) = (version.map(new_decoder), BytesMut::new(), DecodedStream::default());
+    let mut decoder = version.map(new_decoder);
+    let mut buffer = BytesMut::new();
+    let mut decoded = DecodedStream::default();
     for chunk in stream.chunks(chunk_size) {
         buffer.extend_from_slice(chunk);
         if decoder.is_none() {

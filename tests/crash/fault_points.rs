@@ -167,7 +167,9 @@ async fn start_with_free_pages(fault: &str) -> Gateway {
     }
     let mut producers = JoinSet::new();
     for producer in 0..4 {
-        let (gateway, large, small) = (gateway.producer(), large.clone(), small.clone());
+        let gateway = gateway.producer();
+        let large = large.clone();
+        let small = small.clone();
         producers.spawn(async move {
             let mut body = measurement(&large, "t", 0);
             body["c8y_Ballast"] = json!("x".repeat(60_000));

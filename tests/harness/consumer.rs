@@ -258,7 +258,9 @@ impl Frame {
         let (header, body) = text.split_once("\n\n").unwrap_or_else(|| panic!("no blank line in {text:?}"));
         let mut lines = header.split('\n').map(str::to_owned);
         let mut line = || lines.next().unwrap_or_else(|| panic!("fewer than three header lines in {text:?}"));
-        let (ack, description, action) = (line(), line(), line());
+        let ack = line();
+        let description = line();
+        let action = line();
         Self { ack, description, action, headers: lines.collect(), body: body.to_owned() }
     }
 

@@ -309,7 +309,9 @@ fn read_properties(reader: &mut PacketReader<'_>) -> HashMap<String, String> {
 fn remaining_lifetime(token: &str) -> Option<Duration> {
     let pairs = token.strip_prefix("SharedAccessSignature ")?.split('&');
     let fields: HashMap<_, _> = pairs.filter_map(|pair| pair.split_once('=')).collect();
-    let (resource, signature, expiry) = (*fields.get("sr")?, *fields.get("sig")?, *fields.get("se")?);
+    let resource = *fields.get("sr")?;
+    let signature = *fields.get("sig")?;
+    let expiry = *fields.get("se")?;
     if resource != format!("{HOST}%2Fdevices%2F{CLOUD_DEVICE}") || signature.contains(['+', '/', '=']) {
         return None;
     }

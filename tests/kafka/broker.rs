@@ -126,7 +126,9 @@ fn free_addresses(ip: IpAddr, count: usize) -> Vec<SocketAddr> {
 
 /// Each listener is a name, a protocol, an address and an advertised address.
 fn listener_properties(listeners: &[(String, &str, SocketAddr, SocketAddr)]) -> [String; 4] {
-    let (mut protocols, mut addresses, mut advertised) = (Vec::new(), Vec::new(), Vec::new());
+    let mut protocols = Vec::new();
+    let mut addresses = Vec::new();
+    let mut advertised = Vec::new();
     for (name, protocol, address, advertised_address) in listeners {
         protocols.push(format!("{name}:{protocol}"));
         addresses.push(format!("{name}://{address}"));

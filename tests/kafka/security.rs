@@ -73,7 +73,9 @@ async fn every_kind_of_login_works_over_tls() {
 async fn status_names_a_wrong_address_certificate_or_password() {
     let mut kafka = KafkaClient::start();
     let mut fixture = StreamFixture::start(LOCAL_CONFIG).await;
-    let (user, ca, other_ca) = (add_scram_user(&mut kafka).await, broker().file("ca.pem"), TestCa::new());
+    let user = add_scram_user(&mut kafka).await;
+    let ca = broker().file("ca.pem");
+    let other_ca = TestCa::new();
     kafka.grant(&user, &fixture.stream, &PERMISSIONS).await;
     let failures = [
         (config(broker().unused, ""), "refused"),

@@ -30,7 +30,9 @@ async fn acknowledged_messages_and_latest_values_survive_a_kill() {
         fixture.gateway.start_process().await;
     }
 
-    let (mut log, mut latest, mut after) = (BTreeSet::new(), BTreeMap::new(), 0);
+    let mut log = BTreeSet::new();
+    let mut latest = BTreeMap::new();
+    let mut after = 0;
     loop {
         let path = format!("/tidegate/v1/streams/s/records?max=1000&after={after}");
         let page = fixture.gateway.get(&path).await.expect(200).json();

@@ -82,7 +82,9 @@ async fn connections_end_with_their_api_client() {
         let token = fixture.gateway.mqtt_token("gone", &key, id).await;
         MqttClient::connect(fixture.gateway.listener_addr("mqtt"), id, "", &token).await.unwrap()
     };
-    let (mut sender, mut receiver, mut late) = (connect("a").await, connect("b").await, connect("c").await);
+    let mut sender = connect("a").await;
+    let mut receiver = connect("b").await;
+    let mut late = connect("c").await;
     receiver.subscribe("/tt/s/#", 0).await;
     fixture.gateway.delete("/tidegate/v1/api-clients/gone").await.expect(204);
     // Recreating an API client with the same name does not revive its connections.
@@ -259,8 +261,9 @@ async fn misbehaving_clients_do_not_affect_others() {
 async fn deleting_a_stream_disconnects_its_subscribers() {
     let fixture = MqttFixture::start().await;
     fixture.gateway.put("/tidegate/v1/streams/other", &json!({})).await.expect(201);
-    let (mut quiet, mut unsubscribed, mut busy) =
-        (fixture.client("quiet").await, fixture.client("gone").await, fixture.client("busy").await);
+    let mut quiet = fixture.client("quiet").await;
+    let mut unsubscribed = fixture.client("gone").await;
+    let mut busy = fixture.client("busy").await;
     quiet.subscribe("/tt/s/a", 0).await;
     unsubscribed.subscribe("/tt/s/a", 0).await;
     unsubscribed.unsubscribe("/tt/s/a").await;

@@ -27,8 +27,9 @@ fn payload(number: usize) -> String {
 async fn slow_client_gets_reliable_messages_and_loses_others() {
     const MESSAGES: usize = 1_000;
     let fixture = MqttFixture::start().await;
-    let (mut slow, mut quick, mut sender) =
-        (slow_client(&fixture).await, fixture.client("quick").await, fixture.client("sender").await);
+    let mut slow = slow_client(&fixture).await;
+    let mut quick = fixture.client("quick").await;
+    let mut sender = fixture.client("sender").await;
     quick.subscribe("/tt/s/#", 0).await;
     for number in 0..MESSAGES {
         if number % 2 == 0 {

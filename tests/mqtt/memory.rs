@@ -67,7 +67,9 @@ impl LoadTest {
         let bytes = Arc::new(bytes);
         let finished = Arc::new(AtomicUsize::new(0));
         for number in 0..connection_count() {
-            let (opening, bytes, finished) = (open(number), bytes.clone(), finished.clone());
+            let opening = open(number);
+            let bytes = bytes.clone();
+            let finished = finished.clone();
             self.load.spawn(async move {
                 let mut stream = opening.await;
                 let send = async {
@@ -97,7 +99,9 @@ impl LoadTest {
     }
 
     fn assert_bounded(&self, load: &str) {
-        let (count, idle, peak) = (connection_count(), self.idle_kib, self.gateway.peak_rss_kib());
+        let count = connection_count();
+        let idle = self.idle_kib;
+        let peak = self.gateway.peak_rss_kib();
         let report = format!("{load}, {count} connections: idle {} MiB, peak {} MiB\n", idle >> 10, peak >> 10);
         std::io::Write::write_all(&mut std::io::stderr(), report.as_bytes()).unwrap();
         let further_connections = count.min(512) as u64 - 50;

@@ -47,7 +47,9 @@ fn assert_message(
 ) {
     let or = |name: &str, default: Value| expected.get(name).cloned().unwrap_or(default);
     let found = json!([topic, qos, retain, login.level, login.user, login.password]);
-    let (topic, qos, level) = (or("topic", json!("gw/room")), or("qos", json!(0)), or("level", json!(5)));
+    let topic = or("topic", json!("gw/room"));
+    let qos = or("qos", json!(0));
+    let level = or("level", json!(5));
     assert_eq!(found, json!([topic, qos, false, level, expected["user"], expected["password"]]), "{label}");
     let metadata = or("metadata", json!({"Content-Type": "application/json", "Link": "L(C)"}));
     let body = json!({

@@ -187,7 +187,9 @@ async fn random_operations_match_a_model() {
     let mut random = |below: usize| usize::try_from(dice.below(below as u64)).unwrap();
     let mut alarms: Vec<ModelAlarm> = Vec::new();
     for step in 0..200 {
-        let (kind, severity, status) = (random(3), SEVERITIES[random(4)], STATUSES[random(3)]);
+        let kind = random(3);
+        let severity = SEVERITIES[random(4)];
+        let status = STATUSES[random(3)];
         match random(10) {
             0..5 => {
                 let created =

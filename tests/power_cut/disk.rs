@@ -159,7 +159,9 @@ impl File {
             _ if damage.survives(rng) => lengths,
             _ => rng.below(lengths as u64 + 1) as usize,
         };
-        let (mut content, mut length, mut pages) = (self.durable.clone(), self.durable.len(), Vec::new());
+        let mut content = self.durable.clone();
+        let mut length = self.durable.len();
+        let mut pages = Vec::new();
         for (_, change) in &self.unflushed {
             match change {
                 FileChange::Length(_) if lengths_left == 0 => {}

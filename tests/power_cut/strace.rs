@@ -146,7 +146,9 @@ impl<'a> Call<'a> {
 /// Decodes `\x41\x42`. A plain loop, because iterators are too slow for megabytes in a debug build.
 fn decode(text: &str) -> Vec<u8> {
     let (text, mut bytes) = (text.as_bytes(), vec![0; text.len() / 4]);
-    let (decoded, count, mut index) = (&mut bytes[..], text.len() / 4, 0);
+    let decoded = &mut bytes[..];
+    let count = text.len() / 4;
+    let mut index = 0;
     while index < count {
         let (high, low) = (text[4 * index + 2], text[4 * index + 3]);
         decoded[index] = ((high & 15) + 9 * (high >> 6)) << 4 | ((low & 15) + 9 * (low >> 6));

@@ -127,8 +127,12 @@ impl RunningBuild {
             publish.to_bytes().map(RequestTemplate::new).map_err(|error| anyhow!("{error:?}"))
         };
         let packets = (1..=u16::try_from(in_flight)?).map(packet).collect::<Result<Vec<_>>>()?;
-        let (mut packet, mut batch, mut replies) = (Vec::new(), Vec::new(), vec![0; in_flight * PUBACK_BYTES]);
-        let (started, mut published, mut reply_bytes) = (Instant::now(), 0, 0);
+        let mut packet = Vec::new();
+        let mut batch = Vec::new();
+        let mut replies = vec![0; in_flight * PUBACK_BYTES];
+        let started = Instant::now();
+        let mut published = 0;
+        let mut reply_bytes = 0;
         loop {
             let (now, acknowledged) = (Instant::now(), reply_bytes / PUBACK_BYTES);
             batch.clear();

@@ -143,7 +143,9 @@ fn replay(data: &Path, broker: &str, stream: &str, keys: usize) -> Result<Replay
     let gateway = start_with_kafka(data, broker)?;
     let mut client = HttpClient::connect(gateway.http)?;
     let path = format!("/tidegate/v1/streams/{stream}");
-    let (began, cpu, mut peak) = (Instant::now(), gateway.process.total_cpu()?, 0.0_f64);
+    let began = Instant::now();
+    let cpu = gateway.process.total_cpu()?;
+    let mut peak = 0.0_f64;
     create_stream(&mut client, stream)?;
     wait_for(&gateway, "the replay", TIMEOUT, || {
         // The kernel records a peak only for all resident memory, which includes the program.

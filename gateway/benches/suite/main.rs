@@ -110,7 +110,9 @@ fn measure_lists(plan: &Plan, report: &mut Report) -> Result<()> {
 
 impl Plan {
     fn from_args(args: &[String]) -> Result<Self> {
-        let (mut quick, mut publish, mut parts) = (false, false, Vec::new());
+        let mut quick = false;
+        let mut publish = false;
+        let mut parts = Vec::new();
         for arg in args {
             match arg.as_str() {
                 "--quick" => quick = true,

@@ -44,7 +44,9 @@ pub(crate) fn read_packet(stream: &mut impl Read) -> Result<(u8, Vec<u8>)> {
         let mut byte = [0];
         stream.read_exact(&mut byte).map(|()| byte[0])
     };
-    let (kind, mut length, mut shift) = (next_byte()?, 0, 0);
+    let kind = next_byte()?;
+    let mut length = 0;
+    let mut shift = 0;
     loop {
         let byte = next_byte()?;
         length |= usize::from(byte & 0x7f) << shift;

@@ -24,7 +24,9 @@ impl MqttSink {
     /// Starts the broker. If `is_silent`, it accepts connections but never responds.
     pub(crate) fn start(sent: &Arc<SendTimes>, is_silent: bool) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (addr, inbox, sent) = (listener.local_addr()?, Inbox::default(), sent.clone());
+        let addr = listener.local_addr()?;
+        let inbox = Inbox::default();
+        let sent = sent.clone();
         let shared = inbox.clone();
         std::thread::Builder::new().name("sink".into()).spawn(move || {
             let mut silent = Vec::new();

@@ -98,7 +98,9 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
 
 fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
     let (gateway, token) = start(data)?;
-    let (began, cpu, disk) = (Instant::now(), gateway.process.cpu(), gateway.process.written_bytes()?);
+    let began = Instant::now();
+    let cpu = gateway.process.cpu();
+    let disk = gateway.process.written_bytes()?;
     publish(&gateway, &token, encode("s", 0..count, false))?;
     let took = began.elapsed();
     // Indexing is part of what a write costs.
@@ -168,7 +170,9 @@ fn start(data: &Path) -> Result<(Gateway, String)> {
 
 /// Reads all pages of a list that has `count` items in `field`. Returns the milliseconds of each request.
 fn read_all_pages(client: &mut HttpClient, path: &str, field: &str, count: usize) -> Result<Vec<f64>> {
-    let (mut request, mut times, mut found) = (get(USER, path), Vec::new(), 0);
+    let mut request = get(USER, path);
+    let mut times = Vec::new();
+    let mut found = 0;
     loop {
         let began = Instant::now();
         let body = send_expecting_success(client, &request)?;

@@ -59,7 +59,9 @@ where
     let schedule = Arc::new(Schedule::new(sent, MAX_SEQUENCE_NUMBERS, None, duration));
     let mut tasks: JoinSet<Result<u64>> = JoinSet::new();
     for _ in 0..IN_FLIGHT {
-        let (schedule, payloads, send) = (schedule.clone(), payloads.clone(), send.clone());
+        let schedule = schedule.clone();
+        let payloads = payloads.clone();
+        let send = send.clone();
         tasks.spawn(async move {
             let mut count = 0;
             while let Some(number) = schedule.next(1).await {

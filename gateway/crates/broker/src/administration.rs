@@ -182,7 +182,9 @@ impl Broker {
         limit: usize,
     ) -> (Vec<RetainedSummary>, Option<String>) {
         let (now_ms, offset_ms) = (self.now_ms(), self.clock.to_wall_ms(0));
-        let (mut page, mut bytes, mut after) = (Vec::<RetainedSummary>::new(), 0, after.map(str::to_owned));
+        let mut page = Vec::<RetainedSummary>::new();
+        let mut bytes = 0;
+        let mut after = after.map(str::to_owned);
         for _ in 0..MAX_PAGE_STEPS {
             let mut found = Vec::new();
             after = self.state.lock().tenants.get(tenant).and_then(|tenant| {

@@ -44,7 +44,9 @@ impl Broker {
     /// Fails if the database cannot be read.
     pub fn start(shared: &SharedState) -> BoxFuture<'_, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
-            let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
+            let store = shared.store.clone();
+            let writer = shared.writer.clone();
+            let clock = shared.topics.clone();
             let config = &shared.config;
             let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
             let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);

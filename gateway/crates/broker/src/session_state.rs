@@ -322,7 +322,9 @@ impl SessionState {
             return;
         }
         if self.dropped == 0 && reason != DropReason::MessageExpired {
-            let (client, user, reason) = (&*self.client_id, &*self.user, reason.description());
+            let client = &*self.client_id;
+            let user = &*self.user;
+            let reason = reason.description();
             tracing::warn!(client, user, reason, "an MQTT session has started to lose messages");
         }
         self.dropped += count as u64;

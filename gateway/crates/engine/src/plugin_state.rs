@@ -143,7 +143,9 @@ impl StateTable {
     /// Creates an empty table for the input or subscription with this id.
     #[must_use]
     pub fn new(owner: u64) -> Self {
-        let (states, timers, segments) = (HashMap::new(), BTreeSet::new(), VecDeque::new());
+        let states = HashMap::new();
+        let timers = BTreeSet::new();
+        let segments = VecDeque::new();
         Self {
             owner,
             states,
@@ -333,7 +335,9 @@ impl StateTable {
             {
                 segment.bytes += state.record_bytes(key);
                 segment.keys.push(key.clone());
-                let (step, source, wake_ms) = (key.0 as u32, key.1.as_str().to_owned(), state.wake_ms);
+                let step = key.0 as u32;
+                let source = key.1.as_str().to_owned();
+                let wake_ms = state.wake_ms;
                 list.records.push(StateRecord { step, source, state: state.bytes.clone(), wake_ms });
             }
             statements.push(Statement {
@@ -353,7 +357,9 @@ impl StateTable {
     /// proportional to the size of the changes.
     fn plan_compaction(&self, states: &mut HashMap<StateKey, SourceState>, current_bytes: usize) -> usize {
         let changed_bytes: usize = states.iter().map(|(key, state)| state.record_bytes(key)).sum();
-        let (mut log_bytes, mut copied_bytes, mut deleted) = (self.log_bytes + changed_bytes, 0, 0);
+        let mut log_bytes = self.log_bytes + changed_bytes;
+        let mut copied_bytes = 0;
+        let mut deleted = 0;
         while log_bytes + copied_bytes > 2 * current_bytes + MIN_OUTDATED_BYTES
             && copied_bytes < 2 * changed_bytes
             && let Some(segment) = self.segments.get(deleted)
@@ -425,10 +431,14 @@ mod tests {
         fn the_log_stays_small_and_replays_to_the_committed_states(
             commits in prop::collection::vec((prop::collection::vec(change(), 0..8), prop::bool::weighted(0.9)), 0..150),
         ) {
-            let (mut table, mut rows, mut expected) = (StateTable::new(1), BTreeMap::new(), HashMap::new());
+            let mut table = StateTable::new(1);
+            let mut rows = BTreeMap::new();
+            let mut expected = HashMap::new();
             let mut peak_bytes = 0;
             for (round, (batch, succeeds)) in commits.into_iter().enumerate() {
-                let (mut changes, mut statements, mut after) = (StateChanges::default(), Vec::new(), expected.clone());
+                let mut changes = StateChanges::default();
+                let mut statements = Vec::new();
+                let mut after = expected.clone();
                 for (source, length, wake_ms) in batch {
                     let key: StateKey = (usize::from(source % 2), (source / 2).to_string().as_str().into());
                     let state = SourceState { bytes: vec![round as u8; length].into(), wake_ms };

@@ -269,7 +269,9 @@ impl RoutingTable {
     /// Sets a topic that gets every message of every tenant, in addition to the subscriptions' topics.
     pub fn set_catch_all_topic(&self, topic: Arc<TopicKey>) {
         self.catch_all.get_or_init(|| {
-            let (extension, filters, transforms) = (SubscriptionExtension::default(), Vec::new(), Vec::new());
+            let extension = SubscriptionExtension::default();
+            let filters = Vec::new();
+            let transforms = Vec::new();
             Arc::new(SubscriptionRoute {
                 id: 0,
                 topic,

@@ -227,7 +227,9 @@ impl Inputs {
         source_position: Option<String>,
     ) -> Result<Arc<ActiveInput>, ApiError> {
         let mut worker = input.lock_idle_worker().await;
-        let (queue, before, after) = (&input.queue, input.active(), Arc::new(after));
+        let queue = &input.queue;
+        let before = input.active();
+        let after = Arc::new(after);
         if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
             return Err(conflict());
         }

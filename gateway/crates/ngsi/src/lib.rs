@@ -67,7 +67,9 @@ impl NgsiApp {
         Box::pin(async move {
             let config = &shared.config.ngsi;
             let fetcher = config.fetch_contexts.then(|| shared.outputs.clone());
-            let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
+            let store = &shared.store;
+            let writer = shared.writer.clone();
+            let clock = shared.clock.clone();
             let app = Self {
                 contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref())
                     .await?,

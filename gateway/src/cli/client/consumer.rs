@@ -215,7 +215,9 @@ impl<'a> ParsedFrame<'a> {
         let (headers, body) = text.split_once("\n\n").unwrap_or((text, ""));
         let mut lines = headers.split('\n');
         let mut next_line = || lines.next().unwrap_or_default();
-        let (ack, description, action) = (next_line(), next_line(), next_line());
+        let ack = next_line();
+        let description = next_line();
+        let action = next_line();
         let (mut base64, mut message_id) = (false, None);
         for line in lines {
             base64 |= line == BASE64_HEADER;

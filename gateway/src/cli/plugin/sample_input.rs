@@ -173,7 +173,9 @@ impl<R: BufRead> JsonSplitter<R> {
     }
 
     fn next_text(&mut self) -> anyhow::Result<Option<(usize, String)>> {
-        let (mut text, mut start_line, mut depth) = (String::new(), 0, 0);
+        let mut text = String::new();
+        let mut start_line = 0;
+        let mut depth = 0;
         loop {
             let line = match self.lookahead.take() {
                 Some(line) => line,

@@ -171,7 +171,9 @@ fn locate<'a, 't>(
     path: &[String],
     written_keys: &BTreeMap<Vec<String>, String>,
 ) -> (usize, String, Option<&'a DeValue<'t>>) {
-    let (mut value, mut offset, mut field) = (Some(root), 0, String::new());
+    let mut value = Some(root);
+    let mut offset = 0;
+    let mut field = String::new();
     for (depth, segment) in path.iter().enumerate() {
         let parent = value.map(Spanned::get_ref);
         if let (Some(DeValue::Array(items)), Ok(index)) = (parent, segment.parse::<usize>()) {

@@ -60,7 +60,9 @@ pub(super) async fn plan_and_prune(
 
 impl DevicePlan {
     async fn add(&mut self, planner: &mut Planner<'_>, item: SiteFileItem) -> Result<(), ApiError> {
-        let (app, caller, tenant) = (planner.app, planner.caller, planner.tenant);
+        let app = planner.app;
+        let caller = planner.caller;
+        let tenant = planner.tenant;
         self.remaining.remove(&item.name);
         let Some(settings) = parse(planner, &item) else { return Ok(()) };
         let Some(target) = self.find_target(planner, &item).await? else { return Ok(()) };

@@ -29,7 +29,9 @@ pub(super) async fn plan(
     catalog: &PluginCatalog,
     streams: &SiteFileStreams,
 ) -> Result<(), ApiError> {
-    let (app, caller, tenant) = (planner.app, planner.caller, planner.tenant);
+    let app = planner.app;
+    let caller = planner.caller;
+    let tenant = planner.tenant;
     let mut count = app.inputs.list(Some(tenant)).len();
     let mut ports = ports_of_other_inputs(planner, &items);
     for SiteFileItem { name, path, mut fields } in items {

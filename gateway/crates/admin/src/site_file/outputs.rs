@@ -207,7 +207,9 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
     let outputs = sorted(app, tenant);
     let mut items = Vec::new();
     for output in &outputs {
-        let (name, topic, settings) = (&output.consumer, &output.topic, output.settings());
+        let name = &output.consumer;
+        let topic = &output.topic;
+        let settings = output.settings();
         // Topic names have no spaces.
         let qualifier =
             if topic.non_persistent { format!("{} non-persistent", topic.name) } else { topic.name.to_string() };

@@ -117,7 +117,9 @@ impl RulePlan {
 
     /// The first step makes all changes. The others follow it directly, because rules are the last kind of item.
     fn add_steps(self, planner: &mut Planner<'_>) {
-        let (app, caller, tenant) = (planner.app, planner.caller, planner.tenant);
+        let app = planner.app;
+        let caller = planner.caller;
+        let tenant = planner.tenant;
         let mut changes = self.changes.into_iter();
         let Some(first) = changes.next() else { return };
         planner.add_step(first, async move {

@@ -33,7 +33,9 @@ pub(super) async fn plan(
     items: Vec<SiteFileItem>,
     catalog: &PluginCatalog,
 ) -> Result<(), ApiError> {
-    let (app, caller, tenant) = (planner.app, planner.caller, planner.tenant);
+    let app = planner.app;
+    let caller = planner.caller;
+    let tenant = planner.tenant;
     let existing: BTreeMap<_, _> = list(app, tenant)
         .into_iter()
         .map(|(subscription, route)| ((route.topic.clone(), subscription.source), (subscription, route)))

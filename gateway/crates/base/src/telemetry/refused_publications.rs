@@ -126,7 +126,9 @@ pub struct RefusalSummary {
 impl RefusedPublication<'_> {
     /// Counts `count` refusals, with this one as their example.
     pub fn record(&self, count: u64) {
-        let (tenant, reason, example) = (self.tenant.cloned(), self.reason, self.example());
+        let tenant = self.tenant.cloned();
+        let reason = self.reason;
+        let example = self.example();
         reason.counter().increment(count);
         let mut summaries = SUMMARIES.lock();
         let key = (tenant.clone(), reason);

@@ -436,8 +436,9 @@ mod tests {
             fs::write(dir.path().join(name), certificate.pem()).unwrap();
             certificate.der().clone()
         };
-        let (valid, expired, foreign) =
-            (create_ca("valid", 4000), create_ca("expired", 2000), create_ca("foreign", 4000));
+        let valid = create_ca("valid", 4000);
+        let expired = create_ca("expired", 2000);
+        let foreign = create_ca("foreign", 4000);
         let verify = |ca: &str, presented: &CertificateDer<'_>, server: &'static str| {
             let verifier = server_verifier("--ca", Some(&dir.path().join(ca))).unwrap();
             let result = verifier.verify_server_cert(presented, &[], &server.try_into().unwrap(), &[], UnixTime::now());

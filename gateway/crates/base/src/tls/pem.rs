@@ -111,7 +111,9 @@ pub fn read_text(file: &Path) -> anyhow::Result<String> {
 
 /// Splits a text into its sections, which may begin anywhere in a line.
 fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
-    let (mut sections, mut rest, mut line) = (Vec::new(), text, 1);
+    let mut sections = Vec::new();
+    let mut rest = text;
+    let mut line = 1;
     while let Some(offset) = rest.find(BEGIN) {
         reject_stray_markers(&rest[..offset], line)?;
         line += count_line_feeds(&rest[..offset]);

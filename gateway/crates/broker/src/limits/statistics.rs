@@ -93,7 +93,9 @@ impl LimitStatistics {
         let key = (tenant.clone(), limit);
         let count = 1 + self.0.get(&key).map_or(0, |previous| previous.count);
         if count == 1 {
-            let (tenant, user, effect) = (tenant.as_str(), &**user, limit.description());
+            let tenant = tenant.as_str();
+            let user = &**user;
+            let effect = limit.description();
             tracing::warn!(tenant, user, limit = limit.as_str(), effect, "an MQTT user has reached a shared limit");
         }
         self.0.insert(key, LimitSummary { limit, count, last_at: Instant::now(), user: user.clone() });

@@ -315,7 +315,9 @@ impl BrokerState {
         }
         let window = session.window(quota, max_in_flight);
         let too_old = session.queue.drop_older_than(cutoff_ms);
-        let (mut expired, mut forbidden, may_resend) = (0, 0, session.is_persistent());
+        let mut expired = 0;
+        let mut forbidden = 0;
+        let may_resend = session.is_persistent();
         let admit = |message: &ApplicationMessage| {
             let (is_expired, is_allowed) = (message.is_expired(now_ms), session.access.may_receive(&message.topic));
             expired += usize::from(is_expired && is_allowed);

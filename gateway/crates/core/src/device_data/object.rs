@@ -82,7 +82,9 @@ pub(crate) fn parse<'a>(
     required: &[&'static str],
     mut check: impl FnMut(&str, &'a str) -> Result<(), InvalidInput>,
 ) -> Result<NewObject, InvalidInput> {
-    let (mut source, mut kind, mut time) = (None, None, None);
+    let mut source = None;
+    let mut kind = None;
+    let mut time = None;
     let mut rest = Vec::with_capacity(fields.iter().map(|field| field.name.len() + field.raw.len() + 4).sum());
     for JsonField { name, raw } in fields.iter().filter(|field| !json::is_null(field.raw)) {
         match &**name {

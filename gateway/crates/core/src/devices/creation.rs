@@ -41,7 +41,9 @@ pub async fn create_objects(
     new: Vec<NewManagedObject>,
     extra_statements: impl FnOnce(u64) -> Vec<Statement> + Send,
 ) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
-    let (tenant, user, count) = (&caller.principal.tenant, &*caller.principal.user, new.len());
+    let tenant = &caller.principal.tenant;
+    let user = &*caller.principal.user;
+    let count = new.len();
     check_object_limit(app, tenant, count)?;
     // The tenant's administrators have no share, because they could add any number of users.
     let has_share = !caller.principal.allows(Role::UserManagementAdmin);
@@ -93,7 +95,9 @@ fn insert_objects<'a>(
         let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;
         let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
         let now_ms = app.clock.now_ms();
-        let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
+        let mut objects = Vec::new();
+        let mut messages = Vec::new();
+        let mut statements = Vec::new();
         let mut bound_ids = Vec::new();
         for (id, mut new) in (first_id..).zip(new) {
             let external_ids = std::mem::take(&mut new.external_ids);

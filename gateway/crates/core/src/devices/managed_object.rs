@@ -78,7 +78,9 @@ pub fn parse_fields(
     limits: &JsonLimits,
 ) -> Result<NewManagedObject, InvalidInput> {
     const EXTERNAL_IDS: &str = "externalIds";
-    let (mut body, mut kind, mut has_owner) = (Vec::new(), None, false);
+    let mut body = Vec::new();
+    let mut kind = None;
+    let mut has_owner = false;
     for (name, raw) in client_fields(fields)? {
         if json::is_null(&raw) || name == EXTERNAL_IDS {
             continue;

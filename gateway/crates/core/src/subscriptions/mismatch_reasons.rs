@@ -71,7 +71,9 @@ mod tests {
     }
 
     fn message(api: Api, action: Action, source: &str) -> Message {
-        let (kind, time, body) = (None, "".into(), bytes::Bytes::new());
+        let kind = None;
+        let time = "".into();
+        let body = bytes::Bytes::new();
         Message { tenant: "t".into(), api: api.into(), action, source: source.into(), kind, time, body }
     }
 

@@ -309,7 +309,9 @@ mod tests {
     use super::*;
 
     fn message(tenant: &str, api: Api, source: u64) -> Message {
-        let (tenant, api, source) = (tenant.into(), api.into(), source_id(source));
+        let tenant = tenant.into();
+        let api = api.into();
+        let source = source_id(source);
         Message { tenant, api, action: Action::Create, source, kind: None, time: "".into(), body: Bytes::new() }
     }
 

@@ -156,7 +156,9 @@ pub(super) async fn read_form(
     let malformed = |error: MultipartError| bad_request(error.to_string());
     let mut parser = MultipartParser::new(boundary).map_err(malformed)?;
     let mut content = create_blob(app).await?;
-    let (mut part, mut object, mut file) = (PartKind::Other, None::<Vec<u8>>, None);
+    let mut part = PartKind::Other;
+    let mut object = None::<Vec<u8>>;
+    let mut file = None;
     loop {
         match parser.next().map_err(malformed)? {
             None => {

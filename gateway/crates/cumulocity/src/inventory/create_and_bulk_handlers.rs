@@ -82,7 +82,10 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         return Err(not_found().at_index(index));
     }
     let now_ms = app.clock.now_ms();
-    let (mut objects, mut messages, mut statements, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut objects = Vec::new();
+    let mut messages = Vec::new();
+    let mut statements = Vec::new();
+    let mut bytes = 0;
     for (index, (id, patch)) in patches.iter().enumerate() {
         let before = load(&app, tenant, Some(*id)).await?;
         let after = before.merge_fields(patch, now_ms, &limits, config.body_bytes);

@@ -61,8 +61,10 @@ struct SeriesColumn {
 impl<'w> Chart<'w> {
     pub(super) fn new(spec: &'w ChartSpec) -> Self {
         let series_positions = spec.series.iter().enumerate().map(|(position, name)| (&**name, position)).collect();
-        let (bucket_starts, columns, columns_by_name, name_buffer) =
-            (Vec::new(), Vec::new(), HashMap::new(), String::new());
+        let bucket_starts = Vec::new();
+        let columns = Vec::new();
+        let columns_by_name = HashMap::new();
+        let name_buffer = String::new();
         Self {
             spec,
             series_positions,

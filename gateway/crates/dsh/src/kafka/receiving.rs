@@ -147,7 +147,9 @@ impl<'a> PartitionImporter<'a> {
 
     async fn import(&mut self, FetchedBatch { records, next_offset }: FetchedBatch) {
         let Partition { stream, id, .. } = self.partition;
-        let (mut position, mut imported, mut dropped) = (self.position.clone(), Vec::new(), BTreeMap::new());
+        let mut position = self.position.clone();
+        let mut imported = Vec::new();
+        let mut dropped = BTreeMap::new();
         for record in records {
             let offset = record.offset;
             match position.advance(&record, &self.partition.id_header, |id| stream.replica.is_local(id)) {
@@ -181,7 +183,9 @@ impl<'a> PartitionImporter<'a> {
         for (reason, (first_offset, count)) in dropped {
             stream.health.count_dropped(reason, count);
             if let Some(suppressed) = DROP_LOG_THROTTLE.try_pass(Instant::now()) {
-                let (topic, partition, reason) = (&*self.partition.topic, id.1, reason.description());
+                let topic = &*self.partition.topic;
+                let partition = id.1;
+                let reason = reason.description();
                 tracing::warn!(topic, partition, first_offset, count, reason, suppressed, "dropped records from Kafka");
             }
         }

@@ -182,7 +182,9 @@ impl KafkaStream {
     }
 
     async fn update_existing(&self, topic: &mut Topic, partitions: u32, is_written: bool, refreshes_limits: bool) {
-        let (client, name, origin) = (&self.kafka.client, &topic.name, &topic.origin);
+        let client = &self.kafka.client;
+        let name = &topic.name;
+        let origin = &topic.origin;
         topic.last_create_attempt = None;
         let expected = (self.settings)().partitions;
         if is_written && partitions != expected {

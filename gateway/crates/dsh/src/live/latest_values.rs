@@ -41,7 +41,9 @@ impl Keyed for LatestValue {
 impl LatestValue {
     fn new(StreamPublication { key, payload, qos, location, time_ms, .. }: StreamPublication, change: u64) -> Self {
         let payload = payload.as_deref().unwrap_or_default().into();
-        let (origin, partition, offset) = (location.origin, location.partition, location.offset);
+        let origin = location.origin;
+        let partition = location.partition;
+        let offset = location.offset;
         Self { key, payload, qos, origin, partition, offset, time_ms, change }
     }
 

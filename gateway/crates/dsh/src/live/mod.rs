@@ -241,7 +241,9 @@ impl LiveStream {
         max: usize,
     ) -> (Vec<TopicValue>, Option<ScanCursor>) {
         let Ok(filter) = TopicFilter::parse(filter) else { return (Vec::new(), None) };
-        let (mut page, mut bytes, mut matches) = (Vec::<TopicValue>::new(), 0, Vec::new());
+        let mut page = Vec::<TopicValue>::new();
+        let mut bytes = 0;
+        let mut matches = Vec::new();
         for _ in 0..MAX_PAGE_KEYS / KEYS_PER_LOCK {
             cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, KEYS_PER_LOCK, &mut matches);
             for entry in matches.drain(..) {

@@ -194,7 +194,9 @@ impl PublishQueue {
                 return Poll::Ready(());
             }
         } else if let Some((stream, publication)) = self.admitted.pop_front() {
-            let (key, payload, qos) = (publication.key.clone(), publication.payload.clone(), publication.qos);
+            let key = publication.key.clone();
+            let payload = publication.payload.clone();
+            let qos = publication.qos;
             let appending = stream.publish(&self.publisher, publication);
             self.appending = Some((InFlightPublication { stream, key, payload, qos }, appending));
             return Poll::Ready(());

@@ -73,7 +73,9 @@ impl RecordSelection {
         let number = |name: &str| text(name).map(str::parse::<u64>).transpose();
         let integer = |name| number(name).map_err(|_| InvalidInput::new(name, "must be a whole number"));
         let origin = text("origin").map(Arc::from);
-        let (partition, offset, after) = (integer("partition")?, integer("offset")?, integer("after")?);
+        let partition = integer("partition")?;
+        let offset = integer("offset")?;
+        let after = integer("after")?;
         let from = match (partition, offset, after) {
             (Some(_), _, Some(_)) => {
                 return Err(InvalidInput::new("after", "applies to all partitions; use offset with partition"));
@@ -111,7 +113,9 @@ impl RecordSelection {
 
     /// Reads the next page and advances the position past it.
     pub(super) async fn next_page(&mut self, stream: &Stream) -> Result<RecordPage, StoreError> {
-        let (mut records, mut scanned, mut bytes) = (Vec::new(), 0, 0);
+        let mut records = Vec::new();
+        let mut scanned = 0;
+        let mut bytes = 0;
         loop {
             // Once the filter has rejected a record, read larger batches, since matches may be sparse.
             let max = if scanned > records.len() { MAX_PAGE_SIZE } else { self.max_records - records.len() };

@@ -45,7 +45,9 @@ pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Syn
 
 impl TopicRegistry {
     pub(super) fn new(settings: SettingsRegistry, clock: Clock) -> Self {
-        let (topics, settings, times) = (RwLock::default(), RwLock::new(settings), Mutex::default());
+        let topics = RwLock::default();
+        let settings = RwLock::new(settings);
+        let times = Mutex::default();
         let backlog_clock =
             Mutex::new(BacklogClock::start(TimeSample::from_clock(&clock), BacklogTimeCheckpoint::default(), 0));
         let idle = Mutex::default();

@@ -485,7 +485,9 @@ impl OutputSender<'_> {
         stored: &[StoredMessage],
         state: &mut DeliveryState,
     ) -> Result<(), FailedAttempt> {
-        let (mut waiting, mut rendered, mut done) = (Vec::new(), Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut rendered = Vec::new();
+        let mut done = Vec::new();
         let mut result = Ok(());
         for message in stored {
             let outgoing = self.render(options, message).await;

@@ -352,7 +352,9 @@ impl OutputManager {
             pacer: target.destination.shared().max_per_second.map(|rate| Arc::new(Pacer::new(rate))),
             ..DeliveryOptions::new(self.transport_for(output, target), target.endpoint())
         };
-        let (transport, replaced, paused) = (options.transport.clone(), options.replaced.clone(), settings.paused);
+        let transport = options.transport.clone();
+        let replaced = options.replaced.clone();
+        let paused = settings.paused;
         output.activate(ActiveSettings { settings, options: Some(options) });
         if !paused {
             let (unsubscribed, stopping) = (output.unsubscribed.clone(), self.0.stopping.clone());

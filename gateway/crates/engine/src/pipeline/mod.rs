@@ -195,7 +195,9 @@ impl Pipeline {
         writer: Writer,
         limits: PipelineLimits,
     ) -> Self {
-        let (queues, tasks, stop_releases) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
+        let queues = Mutex::default();
+        let tasks = TaskTracker::new();
+        let stop_releases = CancellationToken::new();
         Self(Arc::new(PipelineState {
             selector,
             routes,

@@ -255,7 +255,9 @@ impl PluginRegistry {
     ) -> Result<UploadResult, RegistryError> {
         let settings_error = self.validate(tenant, plugin, &upload).await?;
         let PluginUpload { name, language, author, body, .. } = upload;
-        let (world, version, size) = (plugin.world(), plugin.id().version, body.len() as u64);
+        let world = plugin.world();
+        let version = plugin.id().version;
+        let size = body.len() as u64;
         let version = PluginVersion { name, version, world, language, digest, size, author, created_ms: now_ms };
         audit::change("plugin", &version.name, || (None, Some(version.audit_view())));
         self.writer.commit_rows(version.insert_statements(tenant, body)).await?;

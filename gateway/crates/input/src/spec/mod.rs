@@ -258,7 +258,9 @@ impl ActiveInput {
         let by_client = spec.discovery.filter(|format| !format.has_sessions()).map(|_| "{clientId}");
         let template = spec.source_key.as_deref().or(by_client);
         let source_key = template.and_then(|template| SourceKey::parse(template).ok()).map(Arc::new);
-        let (filter, decoder_key, canary) = (spec.topic.as_str().into(), decoder.source_key(), spec.canary.take());
+        let filter = spec.topic.as_str().into();
+        let decoder_key = decoder.source_key();
+        let canary = spec.canary.take();
         let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key };
         let Some(mut canary) = canary else { return Ok(active) };
         let instance = loader.load_canary(id, &mut canary).await?;

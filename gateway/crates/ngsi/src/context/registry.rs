@@ -105,7 +105,9 @@ pub(crate) struct ContextDocument {
 
 impl ContextDocument {
     fn new_shared(url: &str, source: ContextSource, body: Value, created_ms: i64) -> Arc<Self> {
-        let (id, url, body) = (hash_id(url).into(), Some(url.into()), Arc::new(body));
+        let id = hash_id(url).into();
+        let url = Some(url.into());
+        let body = Arc::new(body);
         Arc::new(Self { id, url, kind: ContextKind::Cached, source, body, created_ms, usage_stats: Mutex::default() })
     }
 
@@ -265,7 +267,9 @@ impl ContextRegistry {
             return Err(Error::new(ErrorKind::TooManyResults, reason));
         }
         let text = |text: &str| Column::Text(text.to_owned());
-        let (json, body, created_ms) = (body.to_string(), Arc::new(body), self.clock.now_ms());
+        let json = body.to_string();
+        let body = Arc::new(body);
+        let created_ms = self.clock.now_ms();
         let (mut statements, mut added) = (Vec::new(), Vec::new());
         for (id, url) in ids_and_urls {
             statements.push(Statement {
@@ -280,7 +284,9 @@ impl ContextRegistry {
                     Column::Int(created_ms),
                 ],
             });
-            let (source, body, usage_stats) = (ContextSource::Stored, body.clone(), Mutex::default());
+            let source = ContextSource::Stored;
+            let body = body.clone();
+            let usage_stats = Mutex::default();
             added.push(Arc::new(ContextDocument { id, url, kind, source, body, created_ms, usage_stats }));
         }
         self.writer.commit_rows(statements).await?;

@@ -195,7 +195,9 @@ async fn apply_items(
     outcome: &mut BatchOutcome,
 ) -> Result<(), Error> {
     let now_ms = app.clock.now_ms();
-    let (mut changes, mut succeeded, mut created) = (Vec::new(), Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut succeeded = Vec::new();
+    let mut created = Vec::new();
     for BatchItem { id, fragment } in items {
         let before = app.entities.get(tenant, &id).await?;
         let is_new = before.is_none();

@@ -82,7 +82,9 @@ pub(crate) async fn prepare_changes(
     } else {
         WriteEffect::Grows
     };
-    let (mut statements, mut outgoing, mut cache_updates) = (Vec::new(), Vec::new(), Vec::new());
+    let mut statements = Vec::new();
+    let mut outgoing = Vec::new();
+    let mut cache_updates = Vec::new();
     for EntityChange { before, after } in entity_changes {
         let old = before.as_ref().map(|stored| &*stored.entity);
         let event = EntityEvent { before: old, after: after.as_ref(), now_ms };

@@ -6,7 +6,9 @@ use super::render::ObjectBuilder;
 
 /// Converts a rendered entity to a feature whose geometry is the attribute `property`.
 pub(crate) fn to_feature(entity: &str, property: &str) -> String {
-    let (mut feature, mut properties, mut geometry) = (ObjectBuilder::default(), ObjectBuilder::default(), None);
+    let mut feature = ObjectBuilder::default();
+    let mut properties = ObjectBuilder::default();
+    let mut geometry = None;
     for (name, value) in fields(entity) {
         if name == property {
             geometry = extract_geometry(value);

@@ -175,7 +175,9 @@ impl<'a> EntityRenderer<'a> {
     /// A renderer with default options.
     #[cfg(test)]
     pub(crate) fn new(context: &'a JsonLdContext) -> Self {
-        let (format, with_system_times, datasets) = (EntityFormat::default(), false, &[][..]);
+        let format = EntityFormat::default();
+        let with_system_times = false;
+        let datasets = &[][..];
         Self {
             context,
             format,

@@ -200,7 +200,9 @@ fn time_field(fields: &JsonFields<'_>, name: &str) -> Option<i64> {
 pub(super) fn parse_notification(stored: &Bytes) -> Option<DeviceReport> {
     let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);
     let mut parts = str::from_utf8(&description).ok()?.split('/').skip(1);
-    let (tenant, api, source) = (parts.next()?, parts.next()?, parts.next()?);
+    let tenant = parts.next()?;
+    let api = parts.next()?;
+    let source = parts.next()?;
     let is_deletion = &*action == Action::Delete.as_str().as_bytes();
     let body = str::from_utf8(&body).ok()?;
     match api {

@@ -510,7 +510,9 @@ pub(crate) fn compile_regex(pattern: &str) -> Result<Regex, InvalidInput> {
 /// Rejects a `*` directly after another repetition. POSIX does not allow that, but [`compile_regex`] has to accept it
 /// for stored subscriptions.
 pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), InvalidInput> {
-    let (mut chars, mut in_class, mut after_repetition) = (pattern.chars(), false, false);
+    let mut chars = pattern.chars();
+    let mut in_class = false;
+    let mut after_repetition = false;
     while let Some(char) = chars.next() {
         match char {
             '\\' => drop(chars.next()),

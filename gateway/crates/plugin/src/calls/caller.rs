@@ -222,7 +222,9 @@ impl PluginCaller {
     pub(crate) fn report_fault(&self, instance: &PluginInstance, fault: &PluginFault) {
         instance.0.usage.record_fault(fault, 1);
         if let Some(suppressed) = instance.plugin().0.fault_log_throttle.try_pass(Instant::now()) {
-            let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());
+            let plugin = instance.plugin().id();
+            let tenant = instance.tenant();
+            let kind = fault.kind();
             // Log the text with `?`, which escapes newlines, so that a guest cannot forge log lines.
             let fault = fault.to_string();
             tracing::warn!(%plugin, %tenant, kind, ?fault, suppressed, "plugin fault");

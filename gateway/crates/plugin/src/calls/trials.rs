@@ -239,11 +239,9 @@ impl TrialRunner {
         *difference = match trial_call.results {
             Err(fault) => Some(fault.to_string()),
             Ok(batched) => first_difference(&individual, &batched).map(|index| {
-                let (number, individual, batched) = (
-                    *compared_count + index + 1,
-                    describe_outcome(&individual[index]),
-                    describe_outcome(&batched[index]),
-                );
+                let number = *compared_count + index + 1;
+                let individual = describe_outcome(&individual[index]);
+                let batched = describe_outcome(&batched[index]);
                 format!("message {number} gives {batched} in a batch, but {individual} on its own")
             }),
         };

@@ -165,7 +165,9 @@ impl PluginLoader {
         wasm: &Arc<WasmSource>,
         work: impl FnOnce(&Self, &PluginId, &WasmSource) -> Result<T, String> + Send + 'static,
     ) -> Result<T, PluginError> {
-        let (loader, plugin, wasm) = (Arc::clone(self), id.clone(), Arc::clone(wasm));
+        let loader = Arc::clone(self);
+        let plugin = id.clone();
+        let wasm = Arc::clone(wasm);
         match tokio::task::spawn_blocking(move || work(&loader, &plugin, &wasm)).await {
             Ok(result) => result.map_err(|reason| component_error(id, reason)),
             Err(join_error) if join_error.is_cancelled() => {

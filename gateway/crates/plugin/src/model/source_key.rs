@@ -49,7 +49,9 @@ impl SourceKey {
         if template.is_empty() || template.len() > MAX_KEY_BYTES {
             return Err(format!("must have 1 to {MAX_KEY_BYTES} bytes"));
         }
-        let (mut parts, mut pointers, mut rest) = (Vec::new(), Vec::new(), template);
+        let mut parts = Vec::new();
+        let mut pointers = Vec::new();
+        let mut rest = template;
         while let Some((text, tail)) = rest.split_once('{') {
             let (name, tail) = tail.split_once('}').ok_or("has a '{' without a '}'")?;
             parts.push(KeyPart::Text(text.into()));

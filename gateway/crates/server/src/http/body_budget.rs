@@ -104,8 +104,9 @@ mod tests {
     #[tokio::test]
     async fn exhausted_budget_times_out_with_503() {
         let budget = BodyBudget::new(CHUNK, Duration::from_millis(20));
-        let (mut first, mut second, mut third) =
-            (BodyReservation::default(), BodyReservation::default(), BodyReservation::default());
+        let mut first = BodyReservation::default();
+        let mut second = BodyReservation::default();
+        let mut third = BodyReservation::default();
         budget.reserve(&mut first, 2 * CHUNK).await.unwrap();
         budget.reserve(&mut second, 9 * CHUNK).await.unwrap();
         budget.reserve(&mut third, CHUNK).await.unwrap();

@@ -136,7 +136,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     V: Service<Request<Incoming>, Response = Response, Error = Infallible>,
 {
-    let (phase, upgraded, stop) = (RequestPhase::default(), options.upgraded.clone(), options.stop.clone());
+    let phase = RequestPhase::default();
+    let upgraded = options.upgraded.clone();
+    let stop = options.stop.clone();
     let mut server = http1::Builder::new();
     server.timer(NoopTimer).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     let stream = KeepAliveStream::new(stream, phase.clone(), peer.empty_buffer_charge(), options);

@@ -51,7 +51,9 @@ impl MqttServer {
         session_factories: Vec<Box<dyn SessionFactory>>,
         limits: ServerLimits,
     ) -> Self {
-        let (client_ids, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
+        let client_ids = ClientIds::default();
+        let stopping = CancellationToken::new();
+        let connections = TaskTracker::new();
         Self(Arc::new(Inner { shared, session_factories, client_ids, limits, stopping, connections }))
     }
 

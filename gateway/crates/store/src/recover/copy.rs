@@ -185,7 +185,9 @@ impl TargetTable {
              ORDER BY iif(?2 OR pk = 0, 1000 + cid, pk)",
         )?;
         let columns = columns.query_map((&name, has_rowids), |row| {
-            let (name, kind, default) = (row.get(0)?, row.get(1)?, row.get(3)?);
+            let name = row.get(0)?;
+            let kind = row.get(1)?;
+            let default = row.get(3)?;
             Ok(ColumnInfo { name, kind, not_null: row.get(2)?, default, is_key: row.get(4)? })
         })?;
         let columns = columns.collect::<rusqlite::Result<Vec<_>>>()?;

@@ -104,7 +104,9 @@ impl WalPageMap {
             page_map.has_damaged_header = length > WAL_HEADER_BYTES as u64;
             return page_map;
         };
-        let (mut pending, mut invalid_frames, mut is_complete) = (HashMap::new(), 0, true);
+        let mut pending = HashMap::new();
+        let mut invalid_frames = 0;
+        let mut is_complete = true;
         let mut frame = vec![0; FRAME_HEADER_BYTES + PAGE_SIZE];
         let mut last_commit = Vec::new();
         for offset in (WAL_HEADER_BYTES as u64..length).step_by(frame.len()) {

@@ -164,7 +164,9 @@ async fn promote(
     let _subscription_guard = app.subscription_lock.lock().await;
     let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = store_and_activate(&app, tenant, route).await?;
-    let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
+    let pipeline = app.pipeline.clone();
+    let tenant = tenant.clone();
+    let id = route.id;
     tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -139,7 +139,9 @@ impl<'a> FreshInstance<'a> {
     }
 
     async fn runner(&mut self) -> Result<&mut TrialRunner, PluginError> {
-        let (plugins, tenant, plugin) = (&self.app.plugins, self.instance.tenant(), self.instance.plugin());
+        let plugins = &self.app.plugins;
+        let tenant = self.instance.tenant();
+        let plugin = self.instance.plugin();
         if let Some(quarantined) = plugins.quarantine().get(tenant, plugin.id()) {
             let fault = PluginFault::Quarantined(quarantined.reason);
             return Err(PluginError::Fault { plugin: plugin.id().clone(), fault });

@@ -69,7 +69,9 @@ impl ValueRanges {
                          the threshold or the range",
                         threshold.number, read.value
                     );
-                    let (field, address, value) = (field.clone(), (*address).to_owned(), read.value.to_string());
+                    let field = field.clone();
+                    let address = (*address).to_owned();
+                    let value = read.value.to_string();
                     conflicts.push(RangeConflict { field, address, value, message });
                 }
             }

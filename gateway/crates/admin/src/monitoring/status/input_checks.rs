@@ -23,10 +23,16 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     if inputs.is_empty() {
         return (String::new(), Vec::new());
     }
-    let (mut problems, mut waiting, mut decoded, mut dropped, mut refused) = (Vec::new(), 0, 0, 0, 0);
+    let mut problems = Vec::new();
+    let mut waiting = 0;
+    let mut decoded = 0;
+    let mut dropped = 0;
+    let mut refused = 0;
     let mut set_aside = 0;
     for input in inputs {
-        let (tenant, name, statistics) = (&input.queue.tenant, &input.queue.name, input.queue.statistics());
+        let tenant = &input.queue.tenant;
+        let name = &input.queue.name;
+        let statistics = input.queue.statistics();
         let sees_errors = sees_payloads(input, viewer);
         let suffix = tenant_suffix(tenant, viewer);
         let peer = input.active().spec.source.peer_name();

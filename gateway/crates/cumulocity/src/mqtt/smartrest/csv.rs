@@ -108,7 +108,9 @@ enum Quoting {
 /// Reads up to the closing quote, which is followed by a comma or the end of the row. `None` if the field is not quoted
 /// this way.
 fn take_quoted(quoted: &[u8], quoting: Quoting) -> Option<(Vec<u8>, &[u8])> {
-    let (mut text, mut rest, mut backslashes) = (Vec::new(), quoted, 0_usize);
+    let mut text = Vec::new();
+    let mut rest = quoted;
+    let mut backslashes = 0_usize;
     loop {
         let (byte, after) = rest.split_first()?;
         rest = after;

@@ -45,7 +45,9 @@ pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
         if settings.is_empty() {
             return RowTask::Done;
         }
-        let (mut reported, mut stored, mut device) = (LazyJson::default(), LazyJson::default(), LazyJson::Text(device));
+        let mut reported = LazyJson::default();
+        let mut stored = LazyJson::default();
+        let mut device = LazyJson::Text(device);
         for Setting { path, value } in settings {
             if !later_events.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
                 // A PUT replaces whole fragments, so the rest of this one has to be sent along.

@@ -239,7 +239,9 @@ impl RowLocation<'_> {
 
 impl<'a, A: RowBackend> RowExecutor<'a, A> {
     pub(super) fn new(backend: &'a A, mode: &'a str) -> Self {
-        let (pending, replies, pending_collection) = (Vec::new(), Vec::new(), IngestCollection::Measurements);
+        let pending = Vec::new();
+        let replies = Vec::new();
+        let pending_collection = IngestCollection::Measurements;
         Self {
             backend,
             mode,

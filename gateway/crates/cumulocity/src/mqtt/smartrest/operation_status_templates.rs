@@ -24,7 +24,9 @@ pub(super) enum ReportedStatus {
 
 /// Sends the pending operations of the device and its descendants, oldest first.
 pub(super) fn send_pending(device: &TargetDevice) -> RowTask {
-    let (device_id, device_serial, page_size) = (device.id.clone(), device.serial.clone(), MAX_PAGE_SIZE.to_string());
+    let device_id = device.id.clone();
+    let device_serial = device.serial.clone();
+    let page_size = MAX_PAGE_SIZE.to_string();
     let list = ApiCall::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &page_size)]);
     RowTask::query_one(list, move |response| {
         let rows = operations_in(&response).iter().filter_map(|operation| {

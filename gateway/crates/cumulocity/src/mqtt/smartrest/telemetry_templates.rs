@@ -187,11 +187,9 @@ pub(super) fn with_later_events(
     continuation: impl FnOnce(Vec<Value>) -> RowTask + Send + 'static,
 ) -> RowTask {
     let Some(superseding_range) = superseding_times(row, time) else { return continuation(Vec::new()) };
-    let (from, to, max_events) = (
-        timestamps::format_ms(superseding_range.start),
-        timestamps::format_ms(superseding_range.end),
-        max_events.to_string(),
-    );
+    let from = timestamps::format_ms(superseding_range.start);
+    let to = timestamps::format_ms(superseding_range.end);
+    let max_events = max_events.to_string();
     let parameters =
         [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &max_events)];
     RowTask::query_one(ApiCall::get(IngestCollection::Events.path(), &parameters).optional(), |response| {

@@ -372,7 +372,9 @@ impl StreamLog {
         if self.is_closed() {
             return Err(RecordAppendError::Deleted);
         }
-        let (count, time_ms, mut permit) = (records.len(), self.shared.clock.now_ms(), Some(permit));
+        let count = records.len();
+        let time_ms = self.shared.clock.now_ms();
+        let mut permit = Some(permit);
         let mut receipts = Vec::with_capacity(count);
         let mut queue = self.shared.queue();
         for (position, (number, RecordEntry { envelopes, decoded })) in records.into_iter().enumerate() {

@@ -151,7 +151,9 @@ impl StreamLog {
             return Ok(0);
         }
         let end = partition.order().next_offset;
-        let (mut low, mut high, mut step) = (0, end, 1);
+        let mut low = 0;
+        let mut high = end;
+        let mut step = 1;
         while low < high {
             // Exponential search backwards from the end, then binary search.
             let middle = if step > 0 { high.saturating_sub(step) } else { low + (high - low) / 2 }.max(low);

@@ -137,7 +137,9 @@ impl SharedLogState {
         );
         let rows = rows.bind(OFFSET_BITS).bind(stream).fetch_all(&self.store).await?;
         let parse_row = |row: &SqliteRow| {
-            let (id, origin, next) = (row.try_get(0)?, row.try_get::<&str, _>(1)?, row.try_get::<i64, _>(3)?);
+            let id = row.try_get(0)?;
+            let origin = row.try_get::<&str, _>(1)?;
+            let next = row.try_get::<i64, _>(3)?;
             let partition = Partition::new(id, origin.into(), row.try_get(2)?, next.cast_unsigned(), true);
             partition.newest.store(row.try_get::<Option<i64>, _>(4)?.unwrap_or_default(), Ordering::Relaxed);
             Ok((id, Arc::new(partition)))

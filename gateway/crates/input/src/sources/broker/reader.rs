@@ -115,7 +115,9 @@ impl BrokerReader {
                 is_in_outage = true;
             }
             if reconnection.is_new(&failure) {
-                let (tenant, input, reason) = (&self.queue.tenant, &self.queue.name, &failure.reason);
+                let tenant = &self.queue.tenant;
+                let input = &self.queue.name;
+                let reason = &failure.reason;
                 tracing::warn!(%tenant, %input, reason, "an input cannot read from its broker, and keeps trying");
             }
             let backoff = reconnection.record_failure(&failure);

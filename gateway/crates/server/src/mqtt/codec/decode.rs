@@ -267,7 +267,9 @@ impl PacketDecoder {
         if flags & reserved != 0 {
             return Err(Reason::malformed("a subscription has a reserved flag set"));
         }
-        let (qos, no_local, retain_as_published) = (flags & 0x03, flags & 0x04 != 0, flags & 0x08 != 0);
+        let qos = flags & 0x03;
+        let no_local = flags & 0x04 != 0;
+        let retain_as_published = flags & 0x08 != 0;
         let retain_handling = match flags >> 4 {
             0 => RetainHandling::Always,
             1 => RetainHandling::IfNew,

@@ -109,7 +109,9 @@ fn without_length(bytes: &[u8]) -> &[u8] {
 }
 
 fn publish(topic: &str, packet_id: Option<u16>, payload: &[u8], properties: Vec<Property>) -> MqttPacket {
-    let (topic_name, payload, qos) = (topic.to_owned(), payload.to_vec(), u8::from(packet_id.is_some()));
+    let topic_name = topic.to_owned();
+    let payload = payload.to_vec();
+    let qos = u8::from(packet_id.is_some());
     let (dup, retain) = (false, false);
     MqttPacket::Publish5(v5::publish::MqttPublish { topic_name, qos, dup, retain, packet_id, payload, properties })
 }
@@ -177,7 +179,9 @@ fn expected_packet(packet: &MqttPacket, max_payload_bytes: usize) -> ClientPacke
             let identifier = property!(packet.properties, SubscriptionIdentifier);
             let handlings = [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never];
             let request = |entry: v5::subscribe::TopicSubscription| {
-                let (qos, no_local, retain_as_published) = (entry.qos, entry.no_local, entry.retain_as_published);
+                let qos = entry.qos;
+                let no_local = entry.no_local;
+                let retain_as_published = entry.retain_as_published;
                 SubscribeRequest {
                     filter: entry.topic_filter,
                     options: SubscriptionOptions { qos, no_local, retain_as_published, identifier },

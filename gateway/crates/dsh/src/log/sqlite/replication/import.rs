@@ -33,7 +33,9 @@ impl StreamLog {
     ) -> Result<u64, RecordAppendError> {
         let over_limit = self.over_latest_limit(&records);
         let mut permit = Some(self.shared.reserve(records.iter().map(|record| queue_kib(&record.entry)).sum()).await?);
-        let (partition, count, mut position) = (self.partition(origin, *number), records.len(), Some(position));
+        let partition = self.partition(origin, *number);
+        let count = records.len();
+        let mut position = Some(position);
         // All records are in one commit, so the receipt of the last one stands for all.
         let mut last_receipt = None;
         {
