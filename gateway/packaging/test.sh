@@ -96,7 +96,7 @@ inside() {
   [[ ! -e $root/var/lib/tidegate && ! -e $root/etc/tidegate ]] || fail "purging the package left files behind"
 
   step "run the same commands under systemd, with the service sandboxed"
-  cp tests/contract-1.0.0/threshold.wasm "$root/other.wasm"
+  cp tests/plugins/contract-1.0.0/threshold.wasm "$root/other.wasm"
   {
     printf '%s\n' '#!/bin/bash -ex' "${lines[@]}"
     cat <<'END'

@@ -15,8 +15,8 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::mosquitto::spawn_shell;
-use crate::bridges::{CONFIG, put_bridge, wait_for_bridge};
 use crate::harness::{ChildProcess, Gateway, Mqtt5Client, Mqtt5Login, eventually, loopback, publication};
+use crate::mqtt::bridges::{CONFIG, put_bridge, wait_for_bridge};
 
 /// Each is the name of a bridge, and the first level of its topics.
 const VERSIONS: [&str; 2] = ["mqtt5.0", "mqtt3.1.1"];

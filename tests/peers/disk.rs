@@ -75,7 +75,7 @@ impl Drop for SmallDisk {
 /// The compiled code of uploaded plugins. Excludes the built-in plugins, which are compiled ten seconds after startup
 /// regardless of the test.
 fn compiled_uploads(gateway: &Gateway) -> Vec<String> {
-    let built_in = include_str!("../../gateway/components/DIGESTS");
+    let built_in = include_str!(concat!(repository_root!(), "/gateway/components/DIGESTS"));
     gateway.compiled_files().into_iter().filter(|file| !built_in.contains(file.split('-').next().unwrap())).collect()
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::client_script::{ClientScript, ScriptTarget};
 use crate::harness::{ChildProcess, Gateway, PASSWORD, USER};
-use crate::history::days_ago;
+use crate::storage::history::days_ago;
 
 async fn start_gateway() -> Gateway {
     Gateway::with_config("[influx]\naddr = '127.0.0.1:0'").await

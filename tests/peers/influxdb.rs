@@ -14,10 +14,10 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::devices::inputs::{connect, create_input, json_input, publish};
 use crate::harness::{
     ChildProcess, Gateway, HttpClient, TIME, alarm, event, eventually, loopback, measurement, tenant_subscription,
 };
-use crate::inputs::{connect, create_input, json_input, publish};
 
 struct InfluxDb {
     /// Declared first, so that the process is killed before its directory is deleted.

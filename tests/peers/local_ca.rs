@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::mosquitto::spawn_shell;
+use crate::access::tls::local_ca::{CONFIG, save_ca};
 use crate::harness::{Gateway, PASSWORD, eventually};
-use crate::tls::local_ca::{CONFIG, save_ca};
 
 const PYTHON_CLIENT: &str = "
 import http.client, ssl, sys

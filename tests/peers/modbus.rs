@@ -9,10 +9,10 @@ use std::process::Command;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::commands::expect_result;
-use crate::drivers::{set_value, wait_for_device};
+use crate::devices::commands::expect_result;
+use crate::devices::drivers::{set_value, wait_for_device};
+use crate::devices::inputs::{create_input, input_status, measurements_of};
 use crate::harness::{ChildProcess, Gateway, eventually};
-use crate::inputs::{create_input, input_status, measurements_of};
 
 const SOURCES: &str = concat!(repository_root!(), "/tests/peers");
 const TYPES: [&str; 8] = ["u16", "i16", "u32", "i32", "f32", "u64", "i64", "f64"];

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use crate::devices::inputs::{create_input, reading, wait_for_values};
 use crate::harness::{ChildProcess, Gateway, TestCa, eventually, measurement_subscription, value_of};
-use crate::inputs::{create_input, reading, wait_for_values};
 
 const PATH: &str = "/tidegate/v1/consumers";
 

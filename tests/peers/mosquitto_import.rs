@@ -8,8 +8,8 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 
 use super::mosquitto::spawn_shell;
+use crate::cli::import::import;
 use crate::harness::{ChildProcess, Gateway, Mqtt5Client, Mqtt5Login, SeededRng, eventually, publication};
-use crate::import::import;
 
 const ATTEMPTS: usize = 1_000;
 /// More than one request of an import can hold.

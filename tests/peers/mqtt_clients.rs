@@ -16,8 +16,8 @@ use tokio_rustls::TlsConnector;
 
 use super::client_script::{ClientScript, ScriptTarget};
 use super::mosquitto::spawn_shell;
+use crate::access::tls::local_ca;
 use crate::harness::{Gateway, MqttClient, PASSWORD, TIME, binary, eventually, tenant_subscription};
-use crate::tls::local_ca;
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::mosquitto::{Mosquitto, spawn_shell, start_watcher};
 use super::rumqtt::start_rumqttd;
-use crate::harness::{ChildProcess, Gateway, TestCa, eventually};
-use crate::ngsi::broker_tap::{BrokerTap, StartBroker};
-use crate::ngsi::{
+use crate::compatibility::ngsi::broker_tap::{BrokerTap, StartBroker};
+use crate::compatibility::ngsi::{
     PUSH_CONFIG, SUBSCRIPTION, crash, subscribe, temperatures, upsert, vectors, wait_for_failures, wait_for_queued,
     with_qos,
 };
+use crate::harness::{ChildProcess, Gateway, TestCa, eventually};
 
 const MOSQUITTO: StartBroker = |gateway, addrs| start_mosquitto(gateway, addrs, "");
 const RUMQTTD: StartBroker = |gateway, addrs| start_rumqttd(gateway, addrs, "");

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::compatibility::ngsi::{PUSH_CONFIG, temperatures};
 use crate::harness::{ChildProcess, Gateway, MockEndpoint, PASSWORD};
-use crate::ngsi::{PUSH_CONFIG, temperatures};
 
 /// Runs a script against a gateway with `ngsi.auth` set to `auth`. The environment variable `variable` names the Python
 /// interpreter.

@@ -9,10 +9,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use self::proxy::{ChunkFault, ChunkProxy};
-use crate::commands::expect_result;
-use crate::drivers::{set_value, wait_for_device};
+use crate::devices::commands::expect_result;
+use crate::devices::drivers::{set_value, wait_for_device};
+use crate::devices::inputs::{input_status, measurements_of, put_input};
 use crate::harness::{ChildProcess, Gateway, eventually};
-use crate::inputs::{input_status, measurements_of, put_input};
 
 const SOURCES: &str = concat!(repository_root!(), "/tests/peers/opcua");
 const PASSWORD: &str = "open sesame";

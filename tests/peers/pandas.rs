@@ -5,8 +5,8 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::harness::{Gateway, PASSWORD, USER};
-use crate::history::query::create_device;
-use crate::history::{HOUR_MS, compact, days_ago, post_all, reading};
+use crate::storage::history::query::create_device;
+use crate::storage::history::{HOUR_MS, compact, days_ago, post_all, reading};
 
 const CHECKS: &str = "
 assert frame.to_dict('list') == {'inside/temperature': [20.5] * 3, 'outside/temperature': [-2.5] * 3}, frame

@@ -1,5 +1,5 @@
 //! Builds the projects that `tidegate plugin new` creates with the commands in their READMEs, then uploads and uses the
-//! plugins. `decoder_rollout.rs` covers the decoder and the processor in JavaScript.
+//! plugins. `plugins/decoder_rollout.rs` covers the decoder and the processor in JavaScript.
 
 use std::env;
 use std::fs;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::mosquitto::spawn_shell;
 use crate::harness::{Body, Gateway, HttpClient, PASSWORD, USER, eventually};
-use crate::monitoring::{dashboard, gateway_with_problems, monitoring_dir, queries};
+use crate::operation::monitoring::{dashboard, gateway_with_problems, monitoring_dir, queries};
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]

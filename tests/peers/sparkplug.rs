@@ -4,9 +4,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::drivers::wait_for_device;
+use crate::devices::drivers::wait_for_device;
+use crate::devices::inputs::{connect, create_input, input_status, measurements_of};
 use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, eventually};
-use crate::inputs::{connect, create_input, input_status, measurements_of};
 
 const NODE: &str = "plant%2Fline";
 const PRESS: &str = "plant%2Fline%2Fpress";

@@ -4,10 +4,10 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::commands::expect_result;
-use crate::drivers::{set_value, wait_for_device};
+use crate::devices::commands::expect_result;
+use crate::devices::drivers::{set_value, wait_for_device};
+use crate::devices::inputs::create_input;
 use crate::harness::{ChildProcess, Gateway, eventually};
-use crate::inputs::create_input;
 
 async fn printed_line(server: &ChildProcess, index: usize) -> Value {
     let line = async || serde_json::from_str(server.stdout().lines().nth(index)?).ok();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::cumulocity::uplink::{FAULT, OPERATIONS, Site, create, text, update};
 use crate::harness::{PASSWORD, event, eventually, measurement, operation};
-use crate::uplink::{FAULT, OPERATIONS, Site, create, text, update};
 
 const MESSAGES: u64 = 100_000;
 /// Each round is a bulk request of measurements, followed by one event.

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::plug_site::{PlugSite, publish_to_plug, set_plug, thermostat};
 use super::{MINUTE_MS, RULES, rule_status, wait_for_alarm, wait_for_rule};
-use crate::backup::backup;
-use crate::inputs::with_fields;
+use crate::devices::inputs::with_fields;
+use crate::storage::backup::backup;
 
 const NOON: &str = "2027-07-01T12:00:00Z";
 /// No gateway trusts this time, whatever it knows about the machine's clock.

@@ -2,11 +2,11 @@
 
 use super::failures::large_reading;
 use super::*;
-use crate::crash::switches::FaultSwitches;
+use crate::delivery::live_stream::LiveStream;
+use crate::devices::inputs::{input, measurements_of, register_device, upload_script, wait_for_measurements};
 use crate::harness::{MockEndpoint, USER, measurement_subscription};
-use crate::inputs::{input, measurements_of, register_device, upload_script, wait_for_measurements};
-use crate::live_stream::LiveStream;
-use crate::small_machines::{commit_count, expect_no_wait};
+use crate::operation::small_machines::{commit_count, expect_no_wait};
+use crate::storage::crash::switches::FaultSwitches;
 
 struct Site {
     gateway: Gateway,

@@ -1,7 +1,7 @@
 //! A rule does not act on a reading that a user has deleted.
 
 use super::*;
-use crate::inputs::register_device;
+use crate::devices::inputs::register_device;
 
 #[tokio::test]
 async fn rules_return_to_the_newest_remaining_reading() {

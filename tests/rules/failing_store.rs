@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use super::{
     MINUTE_MS, create_plug_input, post_number, put_rule, wait_for_alarm, wait_for_confirmation, wait_until_settable,
 };
-use crate::bridges::{CONFIG, put_bridge, wait_for_bridge};
-use crate::crash::switches::FaultSwitches;
-use crate::harness::{
-    Gateway, MockEndpoint, MockReply, Mqtt5Client, Mqtt5Login, PASSWORD, USER, eventually, publication,
-};
-use crate::inputs::{
+use crate::devices::inputs::{
     connect, create_input, json_input, measurements_of, publish, register_device, wait_for_measurements,
     wait_for_status, with_fields,
 };
-use crate::storage::fill_store;
+use crate::harness::{
+    Gateway, MockEndpoint, MockReply, Mqtt5Client, Mqtt5Login, PASSWORD, USER, eventually, publication,
+};
+use crate::mqtt::bridges::{CONFIG, put_bridge, wait_for_bridge};
+use crate::storage::crash::switches::FaultSwitches;
+use crate::storage::database::fill_store;
 
 const WEBHOOK_SECRET: &str = "0123456789abcdef";
 

@@ -10,10 +10,10 @@ use super::{
     MINUTE_MS, RULES, StoppedClock, connect_devices, create_plug_input, expect_message, obey, post_number, put_rule,
     rule_status, wait_for_alarm, wait_for_confirmation, wait_for_json, wait_for_rule, wait_until_settable,
 };
-use crate::crash::switches::FaultSwitches;
+use crate::devices::inputs::{publish, register_device};
 use crate::harness::{Gateway, Mqtt5Client, eventually, measurement_subscription};
-use crate::inputs::{publish, register_device};
-use crate::storage::fill_store;
+use crate::storage::crash::switches::FaultSwitches;
+use crate::storage::database::fill_store;
 
 /// Returns the id of the room, and the client of its heater, which a rule has switched on.
 async fn start_heating(gateway: &Gateway, off: Value) -> (String, Mqtt5Client) {

@@ -6,8 +6,8 @@ use super::{
     MINUTE_MS, StoppedClock, expect_message, parse_ms, wait_for_alarm, wait_for_confirmation, wait_for_json,
     wait_for_rule, wait_until_settable,
 };
+use crate::devices::inputs::{connect, publish};
 use crate::harness::{Gateway, MockEndpoint, Mqtt5Client};
-use crate::inputs::{connect, publish};
 
 const TASMOTA: &str = r#"
 [inputs.tasmota]

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 
 use super::MINUTE_MS;
 use super::plug_site::PlugSite;
-use crate::drivers::example;
+use crate::devices::drivers::example;
 
-const GUIDE: &str = include_str!("../../docs/guide/rules.md");
+const GUIDE: &str = include_str!(concat!(repository_root!(), "/docs/guide/rules.md"));
 
 pub(super) fn recipe(rule: &str) -> &'static str {
     example(GUIDE, &format!("[rules.{rule}]"))

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use serde_json::{Map, json};
 
 use super::{post_number, put_rule, rule_status, wait_for_alarm, wait_for_json, wait_for_rule};
+use crate::devices::inputs::{connect, create_input, json_input, publish, register_device};
 use crate::harness::{Gateway, MqttClient, PASSWORD, USER, eventually};
-use crate::inputs::{connect, create_input, json_input, publish, register_device};
 
 #[tokio::test]
 async fn instances_follow_devices_alarms_and_tenants() {

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::guide::recipe;
 use super::plug_site::PlugSite;
 use super::{MINUTE_MS, rule_status, wait_for_rule, wait_until_settable};
+use crate::devices::inputs::{connect, create_input};
 use crate::harness::{Mqtt5Client, eventually};
-use crate::inputs::{connect, create_input};
 
 const LEASE_MS: i64 = 10 * MINUTE_MS;
 /// The relay publishes here to find the end of the commands that it has been sent.

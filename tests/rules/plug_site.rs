@@ -11,8 +11,8 @@ use tempfile::NamedTempFile;
 use super::{
     MINUTE_MS, StoppedClock, administration, parse_ms, put_rule, rule_status, wait_for_rule, wait_until_settable,
 };
+use crate::devices::inputs::{connect, create_input, publish};
 use crate::harness::{Gateway, Mqtt5Client, TEST_TIMEOUT, eventually, restore_plugin_cache};
-use crate::inputs::{connect, create_input, publish};
 
 /// The name of a device with a button, and of a rule that reads it. They show when the gateway has caught up.
 const MARKER: &str = "marker";

@@ -7,10 +7,10 @@ use super::{
     MINUTE_MS, RULES, StoppedClock, connect_devices, create_plug_input, expect_message, obey, put_rule,
     wait_for_confirmation, wait_for_rule, wait_until_settable,
 };
-use crate::decoder_rollout::{self, run_readme};
+use crate::devices::inputs::{publish, upload_script};
 use crate::harness::{Gateway, component};
-use crate::inputs::{publish, upload_script};
-use crate::plugin_registry::upload;
+use crate::plugins::decoder_rollout::{self, run_readme};
+use crate::plugins::registry::upload;
 
 #[tokio::test]
 #[cfg_attr(not(debug_assertions), ignore = "needs the stopped clock of a debug build")]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::administration::run;
 use super::plug_site::{PlugSite, set_plug, thermostat};
 use super::{MINUTE_MS, post_number, rule_status, wait_for_json, wait_for_rule};
-use crate::inputs::with_fields;
+use crate::devices::inputs::with_fields;
 
 const NOON: &str = "2027-07-01T12:00:00Z";
 const ROOM: &str = "/tidegate/v1/devices/room";

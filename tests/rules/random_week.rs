@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::{MINUTE_MS, RULES, StoppedClock, parse_ms, post_number, put_rule, rule_status};
+use crate::devices::inputs::register_device;
 use crate::harness::{Gateway, SeededRng};
-use crate::inputs::register_device;
 
 /// Daylight saving time begins on the fourth day.
 const START: &str = "2027-03-25T00:00:00Z";

@@ -5,9 +5,9 @@ use serde_json::json;
 
 use super::plug_site::{PlugSite, set_plug, thermostat};
 use super::{MINUTE_MS, expect_message, wait_for_alarm, wait_for_confirmation, wait_for_json, wait_for_rule};
-use crate::drivers::wait_for_device;
+use crate::devices::drivers::wait_for_device;
+use crate::devices::inputs::{connect, create_input, with_fields};
 use crate::harness::{Mqtt5Client, eventually};
-use crate::inputs::{connect, create_input, with_fields};
 
 const NOON: &str = "2027-07-01T12:00:00Z";
 

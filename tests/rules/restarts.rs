@@ -6,7 +6,7 @@ use super::{
     MINUTE_MS, RULES, StoppedClock, connect_devices, create_plug_input, obey, parse_ms, put_rule, rule_status,
     wait_for_alarm, wait_for_confirmation, wait_for_rule, wait_until_settable,
 };
-use crate::inputs::publish;
+use crate::devices::inputs::publish;
 
 #[tokio::test]
 #[cfg_attr(not(debug_assertions), ignore = "needs the stopped clock of a debug build")]

@@ -8,9 +8,9 @@ use super::{
     RULES, connect_devices, create_plug_input, expect_message, obey, post_number, put_rule, wait_for_json,
     wait_for_rule, wait_until_settable,
 };
-use crate::crash::switches::FaultSwitches;
+use crate::devices::inputs::{connect, create_input, find_device, publish, register_device};
 use crate::harness::{Gateway, PASSWORD};
-use crate::inputs::{connect, create_input, find_device, publish, register_device};
+use crate::storage::crash::switches::FaultSwitches;
 
 const HEATER: &str = "/tidegate/v1/devices/heater";
 

@@ -7,9 +7,9 @@ use super::administration::{assert_contains, run};
 use super::guide::recipe;
 use super::plug_site::{PlugSite, set_plug, thermostat};
 use super::{MINUTE_MS, RULES, put_rule, rule_status, wait_for_alarm, wait_for_rule};
+use crate::devices::inputs::find_device;
 use crate::harness::{Gateway, PASSWORD, TestRequest};
-use crate::inputs::find_device;
-use crate::storage::fill_store;
+use crate::storage::database::fill_store;
 
 const FAMILY_ROLES: &str = "ROLE_INVENTORY_READ,ROLE_MEASUREMENT_READ,ROLE_TIDEGATE_VALUE_SET";
 

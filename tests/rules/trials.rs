@@ -195,7 +195,10 @@ async fn command_tries_the_rules_of_a_site_file() {
         .unwrap();
     let command = |arguments: &[&str]| run(&gateway, &[&["rule", "try", "--site", "site.toml"], arguments].concat());
     let timeline = command(&["ventilate", "--csv", "a.csv"]).unwrap();
-    assert_contains(include_str!("../../docs/reference/rules.md"), &[&format!("```text\n{timeline}```")]);
+    assert_contains(
+        include_str!(concat!(repository_root!(), "/docs/reference/rules.md")),
+        &[&format!("```text\n{timeline}```")],
+    );
     let timeline = command(&["lights", "--from", "2026-10-24", "--to", "2026-10-26"]).unwrap();
     assert_contains(&timeline, &["2026-10-24 07:00:00 CEST", "2026-10-25 07:00:00 CET", "2 firings"]);
     let timeline = command(&["ventilate", "--csv", "a.csv", "--from", "9m", "--to", "2m"]).unwrap();

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! KAFKA_JARS=~/.cache/tidegate-ci/kafka KAFKA_JAVA_OPTIONS=-Xmx1g \
-//!   tests/kafka/start-broker target/tmp/kafka 127.0.0.1:19092 127.0.0.1:19093 &
+//!   tests/compatibility/kafka/start-broker target/tmp/kafka 127.0.0.1:19092 127.0.0.1:19093 &
 //! BENCH_KAFKA=127.0.0.1:19092 cargo bench --features kafka --bench suite -- kafka
 //! ```
 

@@ -11,8 +11,8 @@ use hyper::Method;
 use self::points::RandomPoints;
 use self::queries::{RandomQueries, STATEMENTS};
 use super::InfluxDb;
+use crate::compatibility::influx;
 use crate::harness::{Gateway, HttpClient, SeededRng};
-use crate::influx;
 
 const QUERIES_PER_TEMPLATE: usize = 6;
 const JSON: &str = "application/json";

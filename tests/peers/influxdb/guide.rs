@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::InfluxDb;
 use crate::harness::{Gateway, MockEndpoint, binary, eventually};
 
-const README: &str = include_str!("../../../README.md");
-const TUTORIAL: &str = include_str!("../../../docs/guide/tutorial.md");
-const CONSUMERS_PAGE: &str = include_str!("../../../docs/guide/consumers.md");
-const SITE_FILE_PAGE: &str = include_str!("../../../docs/guide/site-file.md");
+const README: &str = include_str!(concat!(repository_root!(), "/README.md"));
+const TUTORIAL: &str = include_str!(concat!(repository_root!(), "/docs/guide/tutorial.md"));
+const CONSUMERS_PAGE: &str = include_str!(concat!(repository_root!(), "/docs/guide/consumers.md"));
+const SITE_FILE_PAGE: &str = include_str!(concat!(repository_root!(), "/docs/guide/site-file.md"));
 
 /// The code blocks in `language`. Their number is fixed, so that a block that is added to a page cannot go untested.
 fn blocks<'a, const N: usize>(text: &'a str, language: &str) -> [&'a str; N] {

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::InfluxDb;
+use crate::compatibility::influx::import::import;
+use crate::compatibility::influx::{days_ago_ns, rows};
 use crate::harness::Gateway;
-use crate::influx::import::import;
-use crate::influx::{days_ago_ns, rows};
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]

@@ -1,0 +1,12 @@
+//! Users, logins, roles, tenants, TLS and the audit log.
+
+pub(crate) mod audit;
+mod authentication;
+mod login;
+mod login_sessions;
+mod permissions;
+pub(crate) mod read_only;
+mod refused_logins;
+mod tenants;
+pub(crate) mod tls;
+mod users;

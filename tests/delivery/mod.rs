@@ -1,0 +1,18 @@
+//! Subscriptions, their queues and consumers, and outputs.
+
+mod backlog;
+mod consumers;
+mod dashboards;
+#[cfg(target_os = "linux")]
+mod home_assistant;
+pub(crate) mod live_stream;
+mod non_persistent_topics;
+mod notifications;
+mod outputs;
+mod shared_consumers;
+mod slow_clients;
+mod subscription_updates;
+mod subscriptions;
+mod tokens;
+mod topic_quota;
+mod topics;

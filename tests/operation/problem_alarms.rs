@@ -1,0 +1,163 @@
+//! Offline devices, missing values and the problems of the status as alarms (`docs/guide/phone-alerts.md`).
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::devices::inputs::{connect, create_input, json_input, publish, register_device};
+use crate::harness::{Gateway, MockEndpoint, MockReply, PASSWORD, alarm, eventually};
+use crate::rules::{StoppedClock, put_rule, wait_for_json};
+
+const SETTINGS: &str = "/tidegate/v1/site/settings";
+const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1";
+/// The gateway looks at its clock once a second.
+const STEP_INTERVAL: Duration = Duration::from_millis(500);
+
+fn output(name: &str, endpoint: &MockEndpoint) -> Value {
+    let push = json!({
+        "uri": endpoint.url("/{token}"), "token": "s3cret", "format": "template", "body": "{status}: {name}: {text}",
+    });
+    json!({"subscriber": name, "apis": ["alarms"], "push": push})
+}
+
+/// Lets minutes pass until the phone has as many messages as expected, and compares them in any order.
+async fn expect_messages(clock: &mut StoppedClock, phone: &mut MockEndpoint, expected: &[&str]) {
+    let mut received = Vec::new();
+    eventually(&format!("the messages {expected:?}"), async || {
+        clock.advance(60_000);
+        tokio::time::sleep(STEP_INTERVAL).await;
+        received.extend(phone.drain().iter().map(|request| request.text().to_string()));
+        (received.len() >= expected.len()).then_some(())
+    })
+    .await;
+    received.sort();
+    assert_eq!(received, expected);
+}
+
+fn run(gateway: &Gateway, arguments: &[&str]) -> String {
+    let (succeeded, stdout, stderr) = gateway.run(arguments, "");
+    assert!(succeeded, "{stdout}{stderr}");
+    stdout
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    register_device(&gateway, "Freezer", "freezer").await;
+    let values = json!({"humidity": {"label": "Humidity", "maxAge": "20s"}});
+    let site = json!({"devices": {"cellar": {"values": values}, "door": {"values": {"open": {"maxAge": "1h"}}}}});
+    gateway.put("/tidegate/v1/site", &site).await.expect(200);
+    let mut client = connect(&gateway, "hub").await;
+    publish(&mut client, "sensors/freezer", r#"{"temperature":-18,"unused":null}"#).await;
+    publish(&mut client, "sensors/cellar", r#"{"humidity":60}"#).await;
+    publish(&mut client, "sensors/door", r#"{"battery":3,"open":false}"#).await;
+    clock.advance(1000);
+    publish(&mut client, "sensors/freezer", r#"{"temperature":null}"#).await;
+
+    // The status shows the value, but still succeeds.
+    let line = "1 value without a current reading: temperature of Freezer is unavailable";
+    eventually("the notice", async || run(&gateway, &["status"]).contains(line).then_some(())).await;
+
+    // The lamps fail before the checks begin, because a check between two of them would split their message.
+    for lamp in 0..10 {
+        publish(&mut client, &format!("sensors/lamp{lamp}"), r#"{"power":1,"online":false}"#).await;
+    }
+    // On a busy machine, a message can be acknowledged before it is decoded.
+    let shows_last_lamp = || gateway.run(&["device", "show", "lamp9"], "").1.contains("power");
+    eventually("the last lamp", async || shows_last_lamp().then_some(())).await;
+    let lamps = "Tidegate: 10 devices offline: lamp0, lamp1, lamp2 and 7 more";
+
+    assert_eq!(run(&gateway, &["problem-alarms"]), "off\n");
+    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
+    let messages = [
+        "ACTIVE: Freezer: No value for temperature",
+        &format!("ACTIVE: {lamps}"),
+        "ACTIVE: cellar: No recent reading of Humidity",
+    ];
+    expect_messages(&mut clock, &mut phone, &messages).await;
+
+    clock.advance(3_600_000);
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: door: No recent reading of open"]).await;
+
+    // A restart repeats nothing, and its alarms still clear.
+    gateway.restart().await;
+    publish(&mut connect(&gateway, "hub").await, "sensors/freezer", r#"{"temperature":-17}"#).await;
+    expect_messages(&mut clock, &mut phone, &["CLEARED: Freezer: No value for temperature"]).await;
+
+    // A site that does not mention the setting keeps it.
+    gateway.put("/tidegate/v1/site", &json!({"site": {"timeZone": "Asia/Tokyo"}})).await.expect(200);
+    assert!(run(&gateway, &["export"]).contains("problemAlarms = true"));
+    gateway.put("/tidegate/v1/site", &json!({"site": {"problemAlarms": false}})).await.expect(200);
+    let messages = [
+        &format!("CLEARED: {lamps}"),
+        "CLEARED: cellar: No recent reading of Humidity",
+        "CLEARED: door: No recent reading of open",
+    ];
+    expect_messages(&mut clock, &mut phone, &messages).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn failing_output_is_reported_to_its_own_tenant_without_details() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().config(CONFIG).start().await;
+    let (mut phone, broken) = (MockEndpoint::start().await, MockEndpoint::start().await);
+    broken.set_default(MockReply::Status(503));
+    let (tenant, silent_tenant) = (gateway.tenant("north").await, gateway.tenant("south").await);
+    for (user, name) in [(&*tenant, "influx"), (&*silent_tenant, "archive")] {
+        let mut failing = output(name, &broken);
+        failing["apis"] = json!(["managedobjects"]);
+        gateway.post("/tidegate/v1/consumers", &failing).user(user, PASSWORD).await.expect(201);
+        gateway.post("/inventory/managedObjects", &json!({"name": "pump"})).user(user, PASSWORD).await.expect(201);
+    }
+    gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).user(&tenant, PASSWORD).await.expect(201);
+    let enabled = json!({"problemAlarms": true});
+    gateway.put(SETTINGS, &enabled).user(&tenant, PASSWORD).await.expect(200);
+    gateway.put(SETTINGS, &enabled).await.expect(200);
+    assert_eq!(gateway.put(SETTINGS, &json!({})).await.expect(200).json(), enabled);
+
+    // A central gateway must leave the alarms alone that its sites have forwarded.
+    let mut forwarded = alarm(&gateway.device("remote").await, "tidegate_Problem", "MAJOR");
+    forwarded["text"] = "Offline".into();
+    gateway.post("/alarm/alarms", &forwarded).await.expect(201);
+    gateway.restart().await;
+
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: Tidegate: The output influx is failing"]).await;
+    broken.set_default(MockReply::Status(200));
+    expect_messages(&mut clock, &mut phone, &["CLEARED: Tidegate: The output influx is failing"]).await;
+    let all = gateway.get("/alarm/alarms").user(&silent_tenant, PASSWORD).await.expect(200).json();
+    assert_eq!(all["alarms"], json!([]));
+    let all = gateway.get("/alarm/alarms").await.expect(200).json();
+    let statuses: Vec<_> = all["alarms"].as_array().unwrap().iter().map(|alarm| &alarm["status"]).collect();
+    assert_eq!(statuses, ["ACTIVE"], "{all}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn rule_whose_command_fails_sends_one_alert() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    let mut alerts = output("phone", &phone);
+    alerts["push"]["body"] = "{type}".into();
+    gateway.post("/tidegate/v1/consumers", &alerts).await.expect(201);
+    let commands = json!({"power": {"topic": "down/{device}", "on": "ON", "off": "OFF"}});
+    let decoder = json!({"plugin": "json", "settings": {"device": "{1}", "commands": commands}});
+    create_input(&gateway, "plugs", &json!({"topic": "up/+", "decoder": decoder})).await;
+    let mut heater = connect(&gateway, "heater").await;
+    publish(&mut heater, "up/heater", r#"{"power":true,"t":20}"#).await;
+    wait_for_json(&gateway, "/tidegate/v1/devices/heater", "/settable/power", &json!({})).await;
+    let off = json!([{"set": "heater/power", "to": false, "timeout": "1s"}]);
+    let event = json!([{"event": "hot"}]);
+    for (name, when, then) in [("limit", "t > 30", off), ("typo", "t > 30 && t.no.such", event)] {
+        put_rule(&gateway, name, &json!({"values": {"t": "heater/t"}, "when": when, "then": then})).await.expect(201);
+    }
+    publish(&mut heater, "up/heater", r#"{"t":40}"#).await;
+    expect_messages(&mut clock, &mut phone, &["rule-command:limit"]).await;
+
+    // Alarms are raised in alphabetical order, so a second one for `limit` would come first.
+    gateway.put(SETTINGS, &json!({"problemAlarms": true})).await.expect(200);
+    expect_messages(&mut clock, &mut phone, &["tidegate_Problem_rule typo"]).await;
+}

@@ -1,0 +1,20 @@
+//! Plugins: the sandbox, the registry, faults, and the tools for their authors.
+
+mod built_in;
+mod contract;
+pub(crate) mod decoder_rollout;
+mod explain;
+pub(crate) mod faults;
+pub(crate) mod held_messages;
+mod hostile;
+mod javascript;
+mod javascript_decoders;
+mod local_commands;
+mod new_project;
+mod precompiled;
+mod processors;
+mod quarantine;
+pub(crate) mod registry;
+mod rollout;
+mod script_trials;
+pub(crate) mod trials;

@@ -1,0 +1,5 @@
+//! The documentation, the source layout and the API description.
+
+mod documents;
+mod layout;
+mod openapi;
