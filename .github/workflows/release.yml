@@ -1,4 +1,4 @@
-# For a tag such as v0.4.0, builds the Debian packages and the archives, and attaches them to a draft release.
+# For a tag such as v0.5.0, builds the Debian packages and the archives, and attaches them to a draft release.
 name: Release
 
 on:
@@ -25,6 +25,10 @@ jobs:
         run: |
           if ! grep --quiet --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml; then
             echo "The tag $GITHUB_REF_NAME does not match the version in Cargo.toml." >&2
+            exit 1
+          fi
+          if [ "${GITHUB_REF_NAME%-dev}" != "$GITHUB_REF_NAME" ]; then
+            echo "Remove -dev from the version before you tag a release." >&2
             exit 1
           fi
       - name: Build the package and the archive

@@ -59,6 +59,12 @@ if [[ ! -d $compiled ]]; then
 fi
 cp -r "$compiled" "$made/compiled"
 
+# Debian sorts 0.5.0-dev after 0.5.0, but 0.5.0~dev before it. cargo deb converts only suffixes that have a digit.
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+if [[ $version == *-* && $* != *--deb-version* ]]; then
+  set -- --deb-version "${version%%-*}~${version#*-}-1" "$@"
+fi
+
 # cargo deb leaves a copy of the binary behind.
 trap 'rm -rf "$stage/tidegate"' EXIT
 CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$target_dir/debian/" \
