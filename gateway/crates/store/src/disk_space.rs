@@ -9,7 +9,6 @@ use std::io;
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 use tidegate_base::config;
@@ -123,7 +122,7 @@ impl HeldReserve {
     /// Allocates what is missing. Call it only while the disk has space.
     pub(super) fn refill(&mut self) {
         let Some(file) = self.file.as_ref().filter(|_| self.bytes < self.target_bytes) else { return };
-        if posix_fallocate(file, 0, self.target_bytes as libc::off_t).is_ok() {
+        if allocate(file, self.target_bytes).is_ok() {
             self.bytes = self.target_bytes;
         }
     }
@@ -143,9 +142,22 @@ impl HeldReserve {
 /// Best effort: without the reserve, the next start only fails if the disk is full by then.
 pub(super) fn create_start_reserve(directory: &Path) {
     if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
-        let _ =
-            posix_fallocate(file, 0, START_RESERVE_BYTES.min(available_bytes(directory).unwrap_or(0)) as libc::off_t);
+        let _ = allocate(&file, START_RESERVE_BYTES.min(available_bytes(directory).unwrap_or(0)));
     }
+}
+
+/// Makes a reserve file occupy `bytes` on the disk. Setting its length would only create a sparse file.
+#[cfg(target_os = "linux")]
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(nix::fcntl::posix_fallocate(file, 0, bytes as libc::off_t)?)
+}
+
+/// Writes zeros, because not every system has `posix_fallocate`.
+#[cfg(not(target_os = "linux"))]
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    use std::os::unix::fs::FileExt as _;
+
+    file.write_all_at(&vec![0; bytes as usize], 0)
 }
 
 pub(super) fn release_start_reserve(directory: &Path) {

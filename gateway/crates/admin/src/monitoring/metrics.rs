@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 use tidegate_base::config::FullStorePolicy;
+use tidegate_base::process::machine::MachineStatistics;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::TenantStatistics;
 use tidegate_core::error::ApiError;
@@ -123,8 +124,7 @@ fn memory_limit() -> Option<u64> {
     if let Some(bytes) = limit.ok().and_then(|limit| limit.trim().parse().ok()) {
         return Some(bytes);
     }
-    // The packaged systemd service cannot read /proc/meminfo.
-    nix::sys::sysinfo::sysinfo().ok().map(|machine| machine.ram_total())
+    MachineStatistics::read().map(|machine| machine.total_memory_bytes)
 }
 
 fn observe_broker(tenants: &[TenantStatistics]) {

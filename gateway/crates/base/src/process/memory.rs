@@ -73,7 +73,7 @@ pub fn purge() {
 
 /// Releases the memory that SQLite, which uses the C allocator, has freed.
 pub fn trim() {
-    #[cfg(target_env = "gnu")]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[allow(unsafe_code, reason = "no crate wraps malloc_trim")]
     // SAFETY: the function takes a plain value and may be called at any time.
     unsafe {

@@ -10,9 +10,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
 use metrics::Counter;
-use nix::sys::prctl::set_pdeathsig;
 use nix::sys::resource::{Resource, setrlimit};
-use nix::sys::signal::Signal;
 use tidegate_base::config::PluginEngine;
 use wasmtime::Engine;
 
@@ -24,6 +22,7 @@ use crate::{PluginError, PluginId, PluginLimits};
 pub const CHILD_COMMAND: &str = "compile-plugin";
 
 /// The niceness of work with a low priority.
+#[cfg(target_os = "linux")]
 const NICE: i32 = 10;
 /// The child exits with this code after writing an error message.
 const EXIT_CODE_REJECTED: i32 = 1;
@@ -108,7 +107,7 @@ pub(crate) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
 fn no_compiler_message(engine: &Engine) -> String {
     format!(
         "this build of tidegate has no compiler, and this plugin is not precompiled. With a build that has a compiler, \
-         run 'tidegate plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. \
+         run 'tidegate plugin compile --built-in --for {} --output DIR', adding the files of your own plugins. \
          Copy DIR to this machine, set plugins.compiled_dir to it, and restart",
         CompileTarget::from_engine(engine).name()
     )
@@ -170,8 +169,9 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
     if args.low_priority {
         lower_priority().map_err(|error| error.to_string())?;
     }
-    // Exit when the gateway does.
-    set_pdeathsig(Signal::SIGKILL).map_err(|error| error.to_string())?;
+    // Exit when the gateway does. On other systems, an orphan runs until it finishes or reaches its CPU limit.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| error.to_string())?;
     let to_message = |error: io::Error| error.to_string();
     let mut wasm = Vec::new();
     io::stdin().read_to_end(&mut wasm).map_err(to_message)?;
@@ -182,10 +182,17 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
 }
 
 /// Lowers the priority of this thread, and of the threads that it starts later.
+#[cfg(target_os = "linux")]
 pub fn lower_priority() -> io::Result<()> {
     #[allow(unsafe_code, reason = "no dependency wraps nice(2)")]
     // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
     // setpriority(2), "BUGS".
     let priority = unsafe { libc::nice(NICE) };
     if priority == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Keeps the priority, because on other systems `nice` would slow down the whole process.
+#[cfg(not(target_os = "linux"))]
+pub fn lower_priority() -> io::Result<()> {
+    Ok(())
 }

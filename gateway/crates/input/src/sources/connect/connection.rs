@@ -109,6 +109,8 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL))?;
+    // On other systems, the kernel's much longer retransmission timeout applies.
+    #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
     Ok(stream)
 }

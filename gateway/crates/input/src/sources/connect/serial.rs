@@ -9,9 +9,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _}
 use std::path::Path;
 
 use nix::fcntl::OFlag;
-use nix::sys::stat::{major, minor};
 use nix::sys::termios::{ControlFlags, FlushArg, InputFlags, tcflush};
-use serial2_tokio::rs4xx::Rs485Config;
 use serial2_tokio::{Parity, SerialPort, Settings};
 
 use super::address::SerialAddress;
@@ -45,7 +43,7 @@ impl LockedPort {
         let port = SerialPort::open(&path, |settings| configure(settings, address, kind))
             .map_err(|error| format!("it refuses the port settings ({error}); check baud, parity and the bits"))?;
         if address.rs485 {
-            port.set_rs4xx_mode(Rs485Config::new()).map_err(|error| {
+            enable_rs485(&port).map_err(|error| {
                 format!("it has no RS-485 mode ({error}); remove rs485=true, which USB adapters do not need")
             })?;
         }
@@ -68,7 +66,7 @@ impl Drop for LockedPort {
 
 fn terminal_kind(path: &Path) -> Result<TerminalKind, String> {
     let metadata = fs::metadata(path).map_err(|error| explain(&error))?;
-    let (major, minor) = (major(metadata.rdev()), minor(metadata.rdev()));
+    let (major, minor) = split_device_number(metadata.rdev()).ok_or("serial ports are supported only on Linux")?;
     let is_console = major == SYSTEM_CONSOLE_MAJOR || (major == VIRTUAL_CONSOLE_MAJOR && minor < VIRTUAL_CONSOLES);
     if metadata.file_type().is_char_device() && !is_console {
         if PSEUDO_TERMINAL_MAJORS.contains(&major) {
@@ -80,6 +78,27 @@ fn terminal_kind(path: &Path) -> Result<TerminalKind, String> {
         }
     }
     Err("it is not a serial port; 'tidegate input ports' lists them".to_owned())
+}
+
+#[cfg(target_os = "linux")]
+fn split_device_number(device: u64) -> Option<(u64, u64)> {
+    Some((nix::sys::stat::major(device), nix::sys::stat::minor(device)))
+}
+
+/// Other systems number their devices differently, so a serial port could be confused with a watchdog.
+#[cfg(not(target_os = "linux"))]
+fn split_device_number(_: u64) -> Option<(u64, u64)> {
+    None
+}
+
+#[cfg(target_os = "linux")]
+fn enable_rs485(port: &SerialPort) -> io::Result<()> {
+    port.set_rs4xx_mode(serial2_tokio::rs4xx::Rs485Config::new())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enable_rs485(_: &SerialPort) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
 }
 
 fn lock(path: &Path) -> Result<File, String> {

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
-use nix::sys::sysinfo::sysinfo;
 use serde_json::{Value, json};
+use tidegate_base::process::machine::MachineStatistics;
 use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tokio::task::spawn_blocking;
 
@@ -52,10 +52,11 @@ impl HostSampler {
         if let Some(percent) = self.cpu_percent(files) {
             records.add("cpu", percent, "%");
         }
-        if let Ok(system) = sysinfo() {
-            records.add("uptime", system.uptime().as_secs_f64(), "s");
-            if let Some(available) = files.available_memory(system.ram_unused()) {
-                records.add_space("memory", system.ram_total().saturating_sub(available) as f64, available as f64);
+        if let Some(machine) = MachineStatistics::read() {
+            records.add("uptime", machine.uptime.as_secs_f64(), "s");
+            if let Some(available) = files.available_memory(machine.unused_memory_bytes) {
+                let used = machine.total_memory_bytes.saturating_sub(available);
+                records.add_space("memory", used as f64, available as f64);
             }
         }
         if let Ok(disk) = statvfs(database) {
