@@ -4,6 +4,7 @@ import { ApiError, hooks, renewLogin, renewLoginIfDue, send } from "./lib/api.js
 import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
 import { askForPassword, followOtherTabs, showLoginPage } from "./lib/login.js";
+import { PageLoadError, loadPage, preloadFirstPage } from "./lib/page-loader.js";
 import { missingRoleError } from "./lib/resources.js";
 import { SECTIONS } from "./lib/sections.js";
 import { currentLogin } from "./lib/session.js";
@@ -27,13 +28,18 @@ function parseAddress() {
   return { segments: path.replace(/\/$/, "").split("/").map(decode), query: new URLSearchParams(query) };
 }
 
+/** @param {string[]} segments */
+function findSection(segments) {
+  return SECTIONS.find(({ segment }) => segment === segments[0]);
+}
+
 /** @param {Page} page */
 async function renderSection(page) {
-  const section = SECTIONS.find(({ segment }) => segment === page.segments[0]);
+  const section = findSection(page.segments);
   if (!section) throw new ApiError(404, "The console has no page at this address.");
   if (!isAllowed(section)) throw missingRoleError(section.roles);
-  /** @type {{render: (page: Page) => Promise<void>}} */
-  const { render } = await import(`./pages/${section.module}.js`);
+  const { render } = await loadPage(section.module, page.signal);
+  page.signal.throwIfAborted();
   await render(page);
 }
 
@@ -50,6 +56,8 @@ function errorPage(error, retry) {
 
 restoreTheme();
 followOtherTabs();
+const firstSection = findSection(parseAddress().segments);
+if (firstSection) preloadFirstPage(firstSection.module);
 // The roles may have changed since the last load.
 if (!currentLogin() || !(await renewLogin())) await showLoginPage();
 const shell = createShell();
@@ -83,8 +91,8 @@ async function showPage(isNavigation) {
     await renderSection({ ...address, root, signal, reload });
   } catch (error) {
     if (signal.aborted) return;
-    if (!(error instanceof ApiError)) reportError(error);
-    retryPage = reload;
+    if (!(error instanceof ApiError || error instanceof PageLoadError)) reportError(error);
+    retryPage = error instanceof PageLoadError ? () => location.reload() : reload;
     fill(root, errorPage(error, retryPage));
   }
   if (signal.aborted) return;

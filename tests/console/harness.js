@@ -9,8 +9,7 @@
 //
 // For work on the pages:
 //
-// - `CONSOLE_FROM_DISK=1` uses the files in `gateway/console` instead of the binary's bundle. Script errors then
-//   name the module and its line.
+// - `CONSOLE_FROM_DISK=1` uses the files in `gateway/console` instead of those in the binary, which saves a rebuild.
 // - `CONSOLE_SCREENSHOTS=DIRECTORY` saves each checked page at phone and desktop width, in both themes.
 // - `CONSOLE_TIMEOUT_MS` shortens the wait for a condition that never holds.
 

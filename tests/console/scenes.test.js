@@ -203,11 +203,11 @@ test("rules have names, and serve as scenes", async (t) => {
 
   await t.test("the list runs and disables rules, and a failure is red and reaches the phone with names", async () => {
     await visit(page, "#/outputs/new?kind=ntfy");
-    const fields = { Name: "my-phone", Address: `${phone.url}/{token}`, "ntfy topic": "home" };
+    const fields = { Name: "my phone", Address: `${phone.url}/{token}`, "ntfy topic": "home" };
     for (const [name, text] of Object.entries(fields)) await label(name).fill(text);
-    await see("It will be saved as myPhone.");
+    await see("It will be saved as my-phone.");
     await click("Create output");
-    await seePage("myPhone");
+    await seePage("my-phone");
 
     const [{ set }] = (await stored("lamp-by-button")).then;
     const reading = { label: "Reading light", then: [{ set, to: true, timeout: "1s" }] };

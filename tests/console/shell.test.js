@@ -4,9 +4,8 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { test } from "node:test";
 
-import { require } from "./gateway.js";
 import {
-  AWKWARD_TEXT, PASSWORD, SOURCES, actionsOn, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
+  AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
 } from "./harness.js";
 
 const OPENAPI = JSON.parse(fs.readFileSync(new URL("../../docs/openapi.json", import.meta.url)));
@@ -30,31 +29,6 @@ async function visitAll(page) {
   return problems;
 }
 
-const parse = (text) => require("acorn").parse(text, { ecmaVersion: "latest", sourceType: "module" }).body;
-const withoutPositions = (tree) =>
-  JSON.stringify(tree, (key, value) => (key === "start" || key === "end" ? undefined : value));
-
-/** The statements that the bundle must have for a module. `paths` lists the bundle's modules. */
-function expectedStatements(name, paths) {
-  const source = fs.readFileSync(SOURCES + name, "utf8");
-  const exported = [];
-  const statements = parse(source.replaceAll("import(`", "$import(`")).flatMap((node) => {
-    if (node.type === "ImportDeclaration") {
-      const names = node.specifiers.map(({ imported, local }) =>
-        (imported.name === local.name ? local.name : `${imported.name}: ${local.name}`));
-      const index = paths.indexOf(new URL(node.source.value, `file:///${name}`).pathname.slice(1));
-      return parse(`const { ${names} } = $import(${index});`);
-    }
-    if (node.type !== "ExportNamedDeclaration") return node;
-    const { declaration, specifiers } = node;
-    assert.ok(specifiers.length === 0 && declaration?.kind !== "let", "export only functions, classes and constants");
-    if (declaration) exported.push(...(declaration.declarations ?? [declaration]).map(({ id }) => id.name));
-    return declaration ?? [];
-  });
-  const [returning] = parse(`function returning() { return { ${exported} }; }`);
-  return [...statements, ...returning.body.body];
-}
-
 test("the shell", async (t) => {
   const gateway = await startGateway(t);
   const page = await openLoginPage(t, gateway);
@@ -62,31 +36,6 @@ test("the shell", async (t) => {
   const token = () => page.evaluate(() => JSON.parse(localStorage.getItem("tidegate:login:/")).token);
   const statusWith = async (token) =>
     (await fetch(`${gateway.url}/user/currentUser`, { headers: { Authorization: `Bearer ${token}` } })).status;
-
-  await t.test("bundling changes the meaning of no module", async () => {
-    const [modules] = parse(await (await fetch(`${gateway.url}/console/app.js`)).text());
-    const served = new Map(modules.declarations[0].init.properties.map(({ key, value }) => [key.value, value.body]));
-    for (const name of fs.readdirSync(SOURCES, { recursive: true }).filter((name) => name.endsWith(".js"))) {
-      const expected = expectedStatements(name, [...served.keys()]);
-      assert.ok(withoutPositions(served.get(name).body) === withoutPositions(expected), name);
-    }
-  });
-
-  await t.test("bundling changes no style rule", async () => {
-    const read = (name) => fs.readFileSync(SOURCES + name, "utf8");
-    const imported = [...read("app.css").matchAll(/@import "(.*)"/g)].map(([, name]) => name);
-    const sheets = fs.readdirSync(SOURCES, { recursive: true }).filter((name) => name.endsWith(".css"));
-    assert.deepEqual(["app.css", ...imported].sort(), sheets.sort());
-    const rulesOf = (text) => page.evaluate((text) => {
-      const sheet = new CSSStyleSheet();
-      sheet.replaceSync(text);
-      // A value with a variable keeps the spaces of its source.
-      const normalize = (_, string, comma) => string ?? comma ?? " ";
-      return [...sheet.cssRules].map(({ cssText }) => cssText.replace(/("[^"]*")|(,)\s*|\s+/g, normalize));
-    }, text);
-    const served = await (await fetch(`${gateway.url}/console/app.css`)).text();
-    assert.deepEqual(await rulesOf(served), await rulesOf(imported.map(read).join("")));
-  });
 
   await t.test("the root leads to the login, which works by keyboard and keeps no password", async () => {
     await page.goto(gateway.url);

@@ -8,7 +8,6 @@ use flate2::read::GzDecoder;
 
 use crate::harness::Gateway;
 
-const MAX_COMPRESSED_BYTES: usize = 200_000;
 const BROWSER_ACCEPT: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -19,7 +18,8 @@ fn folder() -> PathBuf {
 
 /// The relative paths of all files in [`folder`], sorted.
 fn files() -> Vec<String> {
-    let (mut files, mut pending) = (Vec::new(), vec![folder()]);
+    let mut files = Vec::new();
+    let mut pending = vec![folder()];
     while let Some(path) = pending.pop() {
         if path.is_dir() {
             pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
@@ -32,17 +32,12 @@ fn files() -> Vec<String> {
 }
 
 #[tokio::test]
-async fn all_files_are_served_with_their_type_within_the_size_budget() {
+async fn all_files_are_served_as_written_with_their_type() {
     let gateway = Gateway::start().await;
-    let mut compressed_bytes = 0;
+    let index = gateway.call("HEAD", "/console/").anonymous().await.expect(200);
+    let version = index.header("tidegate-console-version").unwrap();
     for path in files() {
         let request = gateway.get(&format!("/console/{path}")).anonymous();
-        // The other modules and style sheets are part of these. A browser cannot get them without being counted here.
-        let is_bundle = path == "app.js" || path == "app.css";
-        if matches!(path.rsplit('.').next(), Some("js" | "css")) && !is_bundle {
-            request.await.expect(404);
-            continue;
-        }
         let response = request.header("Accept-Encoding", "deflate, gzip;q=0.5, br").await.expect(200);
         let content_type = match path.rsplit('.').next().unwrap() {
             "html" => "text/html; charset=utf-8",
@@ -54,6 +49,7 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         for (name, value) in [
             ("content-type", content_type),
             ("content-encoding", "gzip"),
+            ("tidegate-console-version", version),
             ("vary", "accept-encoding"),
             ("cache-control", "no-cache"),
             ("content-security-policy", POLICY),
@@ -66,11 +62,8 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         let mut content = String::new();
         GzDecoder::new(&*response.body).read_to_string(&mut content).unwrap();
         let source = fs::read_to_string(folder().join(&path)).unwrap();
-        // `tests/console/shell.test.js` compares the bundles with their sources.
-        assert!(is_bundle || content == source, "{path} differs from the embedded file");
-        compressed_bytes += response.body.len();
+        assert!(content == source, "{path} differs from the embedded file");
     }
-    assert!(compressed_bytes <= MAX_COMPRESSED_BYTES, "the console has {compressed_bytes} bytes compressed");
 }
 
 #[tokio::test]

@@ -122,6 +122,13 @@ async function fetchOnce(method, target, { query = {}, json, body, headers, sign
   }
 }
 
+/** The version of the console's files that the gateway serves now. This needs no login. */
+export async function fetchConsoleVersion() {
+  const response = await fetchOnce("HEAD", "/console/", { timeoutMs: TIMEOUT_MS.read });
+  if (!response.ok) throw await toApiError(response);
+  return response.headers.get("tidegate-console-version");
+}
+
 /**
  * Sends a request, and returns a successful response. If the login has expired, it waits for a new one.
  * @param {string} method

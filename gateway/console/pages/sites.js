@@ -63,7 +63,7 @@ export async function render({ root, signal }) {
       const { sites } = await get("/tidegate/v1/sites", {}, signal);
       return pageOf(sites.sort((a, b) => urgency(b) - urgency(a)), page);
     },
-    empty: () => emptyState("entity", "No sites", "Add one with the command “tidegate site enrol NAME”."),
+    empty: () => emptyState("entity", "No sites", "Add one with the command “tidegate site create NAME”."),
   });
   await keepLoaded(list, signal);
   const description = "The gateways that send their data to this one, with their last reports.";

@@ -4,7 +4,7 @@ import { path, request, requestExactly } from "../../lib/api.js";
 import { OUTPUT_DATA } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, folded, form, input } from "../../lib/form.js";
-import { asciiWords, capitalize } from "../../lib/format.js";
+import { asciiWords } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
@@ -118,11 +118,11 @@ function renderKinds({ root, query }) {
 }
 
 /**
- * The API takes only letters and digits, so `my-phone` becomes `myPhone`.
+ * The API takes only letters, digits, `-` and `_`, so `my phone` becomes `my-phone`.
  * @param {string} text
  */
 function outputName(text) {
-  return asciiWords(text).map((word, index) => (index > 0 ? capitalize(word) : word)).join("");
+  return /^[A-Za-z0-9][\w-]*$/.test(text) ? text : asciiWords(text).join("-");
 }
 
 /** @param {Page} page */
@@ -143,7 +143,7 @@ export async function renderNew(page) {
     cancel: PARENT[1],
     update(values) {
       const name = outputName(values.subscriber);
-      fill(nameHint, name && name !== values.subscriber ? `It will be saved as ${name}.` : "Such as myPhone.");
+      fill(nameHint, name && name !== values.subscriber ? `It will be saved as ${name}.` : "Such as my-phone.");
       editor.update(values);
       queue?.update(values);
     },
