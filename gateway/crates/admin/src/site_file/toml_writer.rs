@@ -1,12 +1,18 @@
 //! Formats an exported site file as TOML, with one table per item. The same site file always gives the same text.
 //!
 //! The gateway exports settings that TOML cannot express, such as null or very large numbers, as JSON text.
+//!
+//! Users keep exports in version control, so an upgrade must not change the text. The order of fields and the wrapping
+//! of long lines are decided here, as they would have to be with `toml_edit`. The crate `toml_writer` quotes keys and
+//! strings, except those with control characters: it spells their escapes differently, and does not escape the marks
+//! that reorder text on a terminal.
 
 use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use serde_json::{Map, Value};
 use tidegate_base::telemetry::escape_controls;
+use toml_writer::{ToTomlKey as _, ToTomlValue as _, TomlKeyBuilder, TomlStringBuilder};
 
 use super::references::can_be_reference;
 
@@ -196,17 +202,17 @@ fn format_inline(value: &Value, order: &[&str]) -> String {
 
 /// Quotes `key`, unless TOML allows it bare.
 pub fn format_key(key: &str) -> String {
-    let is_bare = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    if is_bare { key.to_owned() } else { format_string(key) }
+    TomlKeyBuilder::new(key).as_unquoted().map_or_else(|| format_string(key), |bare| bare.to_toml_key())
 }
 
 /// Quotes `text`, with single quotes where they avoid backslashes.
 pub fn format_string(text: &str) -> String {
-    if text.contains(['"', '\\']) && !text.contains('\'') && escape_controls(text) == text {
-        format!("'{text}'")
-    } else {
-        format!("\"{}\"", escape(text))
+    if escape_controls(text) != text {
+        return format!("\"{}\"", escape(text));
     }
+    let builder = TomlStringBuilder::new(text);
+    let without_escapes = builder.as_basic_pretty().or_else(|| builder.as_literal());
+    without_escapes.unwrap_or_else(|| builder.as_basic()).to_toml_value()
 }
 
 fn escape(text: &str) -> String {
@@ -220,6 +226,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    // Even an equivalent spelling would show up as a change in a user's version control.
+    #[test]
+    fn keys_and_strings_keep_their_spelling() {
+        assert_eq!(format_key("a-Z_0"), "a-Z_0");
+        for (text, expected) in [
+            ("", r#""""#),
+            ("a.b °C", r#""a.b °C""#),
+            ("it's", r#""it's""#),
+            (r#"a"b"#, r#"'a"b'"#),
+            (r"a\b", r"'a\b'"),
+            (r#"'"\"#, r#""'\"\\""#),
+            ("\"\t", r#""\"\t""#),
+            ("\n\u{8}\u{1b}\u{202e}", r#""\n\u0008\u001b\u202e""#),
+        ] {
+            assert_eq!(format_string(text), expected);
+            assert_eq!(format_key(text), expected);
+        }
+    }
 
     #[test]
     fn a_site_is_written_as_a_person_would() {
