@@ -131,12 +131,25 @@ async fn two_inputs_that_write_one_value_are_reported_until_one_is_deleted() {
     // The two inputs for Tasmota share `POWER` on purpose.
     create_input(&gateway, "tele", &json_with("tele/+/+", &json!({"family": "tasmota"}))).await;
     create_input(&gateway, "stat", &json_with("stat/+/RESULT", &json!({"family": "tasmota"}))).await;
-    for _ in 0..2 {
+    create_input(&gateway, "barn", &json_with("barn/tele/+/+", &json!({"family": "tasmota"}))).await;
+    for decoded in 1..=2 {
         publish(&mut client, "tele/fan/STATE", r#"{"POWER":"ON","Dimmer":5}"#).await;
         publish(&mut client, "stat/fan/RESULT", r#"{"POWER":"ON"}"#).await;
+        for input in ["tele", "stat"] {
+            assert_eq!(texts(&wait_for_status(&gateway, input, &json!({"decoded": decoded})).await), [""; 0]);
+        }
     }
-    assert_notice(&gateway, "tele", "shared-value:fan/POWER", "the inputs 'stat' and 'tele' both write").await;
+
+    // Another device with the same name is a mistake.
+    gateway.delete("/tidegate/v1/inputs/stat").await.expect(204);
+    for decoded in 1..=2 {
+        publish(&mut client, "barn/tele/fan/STATE", r#"{"POWER":"OFF"}"#).await;
+        wait_for_status(&gateway, "barn", &json!({"decoded": decoded})).await;
+        publish(&mut client, "tele/fan/STATE", r#"{"POWER":"ON","Dimmer":5}"#).await;
+        wait_for_status(&gateway, "tele", &json!({"decoded": 2 + decoded})).await;
+    }
+    assert_notice(&gateway, "tele", "shared-value:fan/POWER", "the inputs 'barn' and 'tele' both write").await;
     let (is_healthy, output, _) = gateway.run(&["status"], "");
-    assert!(is_healthy && output.contains("the inputs stat and tele both write fan/POWER"), "{output}");
+    assert!(is_healthy && output.contains("the inputs barn and tele both write fan/POWER"), "{output}");
     assert!(!output.contains("Dimmer"), "{output}");
 }

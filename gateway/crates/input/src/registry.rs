@@ -271,6 +271,7 @@ impl Inputs {
             worker.on_changed(is_other_plugin);
             queue.notices.clear();
             self.budget.value_writers.forget(&queue.tenant, &queue.name);
+            self.budget.value_writers.register(&queue.tenant, &queue.name, &after.spec.decoder, &after.filter);
             if let Some(invalidation) = invalidation {
                 self.served.invalidate(queue.id, invalidation);
             }
@@ -398,7 +399,9 @@ impl Inputs {
         if input.queue.discovery.is_none() {
             self.declarers.add(input.queue.id, tenant, Arc::downgrade(&input));
         }
-        self.update_subscription(&input.queue, None, input.active().spec.local_filter());
+        let active = input.active();
+        self.budget.value_writers.register(tenant, name, &active.spec.decoder, &active.filter);
+        self.update_subscription(&input.queue, None, active.spec.local_filter());
         self.start_source(&input);
         let queue = input.queue.clone();
         // Each future that wraps an unboxed one doubles its size.

@@ -4,7 +4,7 @@
 //! of every second, so a busy one pays one lookup per commit.
 //!
 //! Two inputs share a value if the periods in which they have written it overlap. So an input that takes over from
-//! another is not reported.
+//! another is not reported. Neither are two inputs that complement each other; see [`FamilyReader`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher as _;
@@ -17,7 +17,10 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::ONLINE;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::StatefulOutcome;
+
+use super::family_reader::FamilyReader;
 
 /// For each input. A message is inspected whole, and counts as at least one value.
 const VALUES_PER_SECOND: usize = 500;
@@ -126,6 +129,7 @@ struct WriterState {
     /// By the hash of the tenant, the device and the name.
     values: HashMap<u64, TrackedValue>,
     inputs: HashMap<(Tenant, Arc<str>), InputRecord>,
+    family_readers: HashMap<(Tenant, Arc<str>), FamilyReader>,
     forgotten_ms: i64,
 }
 
@@ -168,10 +172,19 @@ impl ValueWriters {
         own.inspected = inspected;
     }
 
+    /// Call this when an input starts, and after [`Self::forget`] when it has changed.
+    pub(crate) fn register(&self, tenant: &Tenant, input: &Arc<str>, decoder: &PluginRef, filter: &str) {
+        if let Some(reader) = FamilyReader::new(decoder, filter) {
+            self.0.lock().family_readers.insert((tenant.clone(), input.clone()), reader);
+        }
+    }
+
     /// Call this when an input is changed or deleted.
     pub(crate) fn forget(&self, tenant: &Tenant, input: &Arc<str>) {
         let mut state = self.0.lock();
-        state.inputs.remove(&(tenant.clone(), input.clone()));
+        let identity = (tenant.clone(), input.clone());
+        state.inputs.remove(&identity);
+        state.family_readers.remove(&identity);
         state.values.retain(|_, value| value.tenant != *tenant || !value.is_written_by(input));
     }
 
@@ -202,6 +215,14 @@ impl WriterState {
             }
             return;
         };
+        let reader = |input: &Arc<str>| self.family_readers.get(&(tenant.clone(), input.clone()));
+        if !tracked.is_written_by(input)
+            && let (Some(own), Some(other)) = (reader(input), reader(&tracked.newer.input))
+            && own.complements(other)
+        {
+            // The pair counts as one writer, so that a third input is still reported.
+            tracked.newer.input = input.clone();
+        }
         tracked.record(input, time_ms);
         let Some(periods) = tracked.shared_periods(now_ms) else { return };
         for input in periods.map(|period| period.input.clone()) {
