@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::net::backoff::{ExponentialBackoff, equal_jitter};
+use tidegate_base::process::fault_points;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::random::random_fraction;
 use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
@@ -123,6 +124,7 @@ async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, max_backof
     loop {
         // Add jitter, so that the subscriptions of one plugin do not all retry at once.
         tokio::time::sleep(equal_jitter(backoff.delay(), random_fraction())).await;
+        fault_points::async_point("held-retry").await;
         let released = pipeline.release(&tenant, [subscription]).await;
         tracing::debug!(%tenant, subscription, ?released, "retried held messages");
         if released.passed + released.dropped == 0 {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
 use tidegate_core::App;
 use tidegate_core::alarms::raising;
 use tidegate_core::devices::external_id::ExternalId;
@@ -42,6 +43,7 @@ pub fn run(app: Arc<App>, base_url: String) -> BoxFuture<'static, ()> {
         let mut monitor = FullTopicMonitor { app, base_url, states };
         while stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             monitor.check_topics().await;
+            fault_points::point("full-topics-checked");
         }
     })
 }

@@ -9,13 +9,15 @@ const ENABLED: bool = cfg!(debug_assertions);
 /// every pass.
 ///
 /// With `TIDEGATE_FAULT_SWITCHES=DIRECTORY`, the thread first waits here for as long as the file `hold-<name>` exists
-/// in that directory. It writes to the file to show that it has arrived.
+/// in that directory. It writes to the file to show that it has arrived. Each pass also appends a byte to the file
+/// `count-<name>`, if that exists.
 #[inline]
 pub fn point(name: &str) {
     if ENABLED {
         while injected::arrive_at_hold(name) {
             std::thread::sleep(injected::HOLD_POLL_INTERVAL);
         }
+        injected::count_pass(name);
         injected::fail_at(name);
     }
 }
@@ -26,6 +28,7 @@ pub async fn async_point(name: &str) {
         while injected::arrive_at_hold(name) {
             tokio::time::sleep(injected::HOLD_POLL_INTERVAL).await;
         }
+        injected::count_pass(name);
         injected::fail_at(name);
     }
 }
@@ -57,6 +60,13 @@ mod injected {
         let Some(directory) = &*SWITCHES else { return false };
         let hold = OpenOptions::new().write(true).open(directory.join(format!("hold-{name}")));
         hold.and_then(|mut file| file.write_all(b"reached")).is_ok()
+    }
+
+    pub(crate) fn count_pass(name: &str) {
+        let Some(directory) = &*SWITCHES else { return };
+        if let Ok(mut file) = OpenOptions::new().append(true).open(directory.join(format!("count-{name}"))) {
+            let _ = file.write_all(b".");
+        }
     }
 
     /// Whether the file `fail-commits` exists in the directory `TIDEGATE_FAULT_SWITCHES`.

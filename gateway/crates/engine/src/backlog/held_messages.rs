@@ -231,10 +231,11 @@ impl HeldQueues {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use proptest::prelude::*;
     use proptest::test_runner::TestCaseError;
+    use tidegate_base::process::cpu_clock::thread_cpu_time;
 
     use super::*;
 
@@ -288,7 +289,7 @@ mod tests {
     fn release_scales_to_4000_subscriptions() {
         const SUBSCRIPTIONS: u64 = 4_000;
         const MESSAGES_PER_SUBSCRIPTION: u64 = 10;
-        let started = Instant::now();
+        let cpu_before = thread_cpu_time();
         let mut queues = HeldQueues::default();
         for id in 0..SUBSCRIPTIONS * MESSAGES_PER_SUBSCRIPTION {
             let subscription = id / MESSAGES_PER_SUBSCRIPTION;
@@ -301,7 +302,8 @@ mod tests {
             }
         }
         assert_eq!((queues.iter().count(), queues.totals_by_subscription().len()), (0, 0));
-        assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
+        let cpu_time = thread_cpu_time() - cpu_before;
+        assert!(cpu_time < Duration::from_secs(20), "{cpu_time:?}");
     }
 
     /// A plain list of the held messages, which answers every query by a full scan.

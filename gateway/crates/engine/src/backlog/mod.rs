@@ -83,17 +83,17 @@ use super::consumer::Slot;
 #[derive(Clone, Debug)]
 pub struct TopicMessage {
     /// The destination.
-    pub(crate) topic: Arc<TopicKey>,
+    pub topic: Arc<TopicKey>,
     /// The slot of the message's source.
-    pub(crate) slot: Slot,
+    pub slot: Slot,
     /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
     /// message, this is the untransformed original.
-    pub(crate) body: Bytes,
+    pub body: Bytes,
     /// Set if the message is held for later evaluation.
-    pub(crate) held: Option<HeldMetadata>,
+    pub held: Option<HeldMetadata>,
     /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this
     /// list.
-    pub(crate) missed: Option<MissedTopics>,
+    pub missed: Option<MissedTopics>,
 }
 
 /// The outcome of evaluating a held message. A processor can produce several in a row for one message.

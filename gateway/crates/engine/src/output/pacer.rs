@@ -33,3 +33,21 @@ impl Pacer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn events_are_evenly_spaced_even_after_an_idle_period() {
+        let pacer = Pacer::new(5);
+        for _ in 0..2 {
+            let started = Instant::now();
+            for number in 0..11 {
+                pacer.wait().await;
+                assert_eq!(started.elapsed(), Duration::from_millis(200 * number));
+            }
+            tokio::time::sleep(Duration::from_secs(60)).await;
+        }
+    }
+}

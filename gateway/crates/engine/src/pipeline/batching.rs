@@ -76,7 +76,7 @@ async fn collect_and_process_batch(
     requests: &mut mpsc::Receiver<QueuedRequest>,
     permits: &Arc<Semaphore>,
 ) {
-    fault_points::point("admitted");
+    fault_points::async_point("admitted").await;
     let is_full = first.message_count().max(first.request.change.measurements.len()) >= MAX_BATCH_MESSAGES;
     let should_grow = !is_full && !first.is_deferred_bookkeeping() && requests.len() < EARLY_BATCH_REQUESTS;
     let permit = if should_grow { permits.clone().acquire_owned().await.ok() } else { None };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tidegate_base::process::fault_points;
 use tidegate_base::time::timestamps::HOUR_MS;
 use tidegate_store::{Statement, Value};
 use tokio::time::sleep;
@@ -54,6 +55,7 @@ impl Sites {
             } else if now_ms >= next_save_ms && self.save(false).await {
                 next_save_ms = now_ms + MIN_SAVE_INTERVAL_MS;
             }
+            fault_points::point("site-snapshots-checked");
         }
     }
 

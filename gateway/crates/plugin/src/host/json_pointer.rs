@@ -227,6 +227,8 @@ fn parse_index(token: &str) -> Option<usize> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use tidegate_base::process::cpu_clock::thread_cpu_time;
+
     use super::*;
 
     #[test]
@@ -316,10 +318,10 @@ mod tests {
             (0..32).map(|number| format!("{}/{number}", "/k".repeat(depth))).chain([deep]).collect();
         let pointers = PointerSet::new(&pointers);
         let time = |pointers: &PointerSet| {
-            let started = std::time::Instant::now();
+            let cpu_before = thread_cpu_time();
             let mut found = Vec::new();
             pointers.find(json.as_bytes(), &mut found);
-            (found.pop(), started.elapsed())
+            (found.pop(), thread_cpu_time() - cpu_before)
         };
         let one = PointerSet::new(&["/f"]);
         let single = (0..5).map(|_| time(&one).1).min().unwrap();

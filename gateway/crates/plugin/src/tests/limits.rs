@@ -224,18 +224,22 @@ async fn stateful_instances_are_limited_and_keep_their_state() {
 async fn hanging_configure_does_not_block_others() {
     let plugins = start_with_replacement(&PluginLimits { call_ms: 300, ..quick_limits() }, FILTER, "keeper");
     let healthy = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
+    assert!(run_transform(&plugins, &healthy, messages(1)).await[0].is_ok());
     let tenant = Tenant::from("t1");
     let configure = |settings| plugins.configure(&tenant, plugins.built_in(FILTER), settings, 1);
     let others = async {
-        let started = Instant::now();
         for _ in 0..10 {
             assert!(run_transform(&plugins, &healthy, messages(1)).await[0].is_ok());
         }
-        started.elapsed()
     };
-    let (looping, elapsed) = tokio::join!(configure(r#""loop""#), others);
+    let mut hanging = std::pin::pin!(configure(r#""loop""#));
+    tokio::select! {
+        biased;
+        _ = &mut hanging => panic!("the other calls waited for the configuration"),
+        () = others => {}
+    }
+    let looping = hanging.await;
     assert!(matches!(looping, Err(PluginError::Fault { fault: PluginFault::Deadline, .. })));
-    assert!(elapsed < Duration::from_millis(300), "{elapsed:?}");
     assert!(matches!(configure(r#""deep""#).await, Err(PluginError::Fault { fault: PluginFault::Trap(_), .. })));
 
     let start = load(&plugins, &component("faulty/loop-start")).await.unwrap();

@@ -167,6 +167,19 @@ mod tests {
         assert!(throttle.is_throttled(&1));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn parallel_failures_wait_for_each_other() {
+        let throttle = LoginThrottle::new();
+        let started = Instant::now();
+        let fail = async |mut attempt: LoginAttempt| {
+            assert!(attempt.wait(&peer()).await);
+            started.elapsed().as_millis()
+        };
+        let times = futures_util::future::join_all((0..20).map(|_| fail(throttle.begin(1)))).await;
+        assert_eq!(times[..11], [0; 11]);
+        assert_eq!(times[11..], [50, 150, 300, 500, 750, 1_050, 1_400, 1_800, 2_250]);
+    }
+
     #[test]
     fn key_count_is_bounded() {
         let throttle = LoginThrottle::new();

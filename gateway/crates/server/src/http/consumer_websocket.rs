@@ -117,14 +117,21 @@ struct SocketWriter<S> {
 struct SocketReader<S> {
     stream: SplitStream<WebSocketStream<S>>,
     unparsed: UnparsedBytes,
+    /// Whether the last message was a ping.
+    follows_ping: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
     /// Cancel safe.
     async fn next(&mut self) -> Option<Result<Message, Error>> {
+        // Reading has priority over writing, so a series of pings would otherwise hold back the messages.
+        if std::mem::take(&mut self.follows_ping) {
+            tokio::task::yield_now().await;
+        }
         let next = self.stream.next().await;
         if let Some(Ok(message)) = &next {
             self.unparsed.record_message(message.len());
+            self.follows_ping = message.is_ping();
         }
         next
     }
@@ -139,7 +146,7 @@ where
     let socket = MeteredSocket::new(socket, unparsed.clone(), options.peer.empty_buffer_charge());
     let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config(options.max_frame_bytes))).await;
     let (sink, stream) = socket.split();
-    let mut incoming = SocketReader { stream, unparsed };
+    let mut incoming = SocketReader { stream, unparsed, follows_ping: false };
     let mut outgoing = SocketWriter {
         sink,
         outbox: VecDeque::new(),
@@ -249,7 +256,7 @@ where
                 if received.has_activity {
                     last_received = Instant::now();
                 }
-                may_have_more |= !received.acknowledged.is_empty();
+                may_have_more |= !received.acknowledged.is_empty() || incoming.follows_ping;
                 acknowledge(writer, delivery, received.acknowledged).await;
                 if received.unsubscribe {
                     return WebSocketCloseReason::Unsubscribe;
@@ -327,7 +334,8 @@ struct ReceivedBatch {
     closed: Option<Option<CloseCode>>,
 }
 
-/// Processes `first` and all other messages that have already arrived, so that acknowledgements are batched.
+/// Processes `first` and all other messages that have already arrived, up to a ping, so that acknowledgements are
+/// batched.
 fn read_available<S>(incoming: &mut SocketReader<S>, first: Message, delivery: &mut Delivery) -> ReceivedBatch
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -350,7 +358,7 @@ where
                     ParsedAck::Malformed => acknowledgements_ignored("garbage").increment(1),
                 }
             }
-            // Tungstenite replies to pings by itself, ahead of the frames that are queued here.
+            // Tungstenite replies to pings by itself, without waiting for the outbox to empty.
             Message::Ping(_) | Message::Pong(_) => received.has_activity = true,
             Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
             Message::Frame(_) => {}
@@ -359,7 +367,7 @@ where
                 break;
             }
         }
-        if ack_ids.len() < MAX_ACKS_PER_READ {
+        if ack_ids.len() < MAX_ACKS_PER_READ && !incoming.follows_ping {
             next = match incoming.next().now_or_never() {
                 Some(Some(Ok(message))) => Some(message),
                 // The next read reports the broken connection again, after these acknowledgements are processed.

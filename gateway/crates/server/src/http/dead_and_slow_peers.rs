@@ -309,7 +309,7 @@ mod tests {
         read.unwrap();
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn slow_reader_is_disconnected_unless_upgraded() {
         let sent = vec![b'x'; 20 << 20];
         let (mut monitored, _peer) = pair_with_period(Duration::from_secs(1), Duration::from_millis(500)).await;

@@ -246,3 +246,86 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeepAliveStream<S> {
         Poll::Ready(Ok(()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::net::Ipv4Addr;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::access::ClientConnection;
+
+    const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// The server's and the client's end of a new connection.
+    fn connect() -> (KeepAliveStream<DuplexStream>, DuplexStream) {
+        let (server, client) = duplex(1024);
+        let charge = ClientConnection::new(Ipv4Addr::LOCALHOST.into()).empty_buffer_charge();
+        let options = KeepAliveOptions {
+            head_timeout: HEAD_TIMEOUT,
+            slots: ConnectionSlots::new(1),
+            upgraded: Arc::default(),
+            stop: CancellationToken::new(),
+        };
+        (KeepAliveStream::new(server, RequestPhase::default(), charge, options), client)
+    }
+
+    fn handle_request(server: &KeepAliveStream<DuplexStream>) {
+        server.phase.toggle();
+        server.phase.toggle();
+    }
+
+    async fn assert_open_for(server: &mut KeepAliveStream<DuplexStream>, duration: Duration) {
+        let read = timeout(duration, server.read_u8()).await;
+        assert!(read.is_err(), "{read:?}");
+    }
+
+    async fn assert_ends_after(server: &mut KeepAliveStream<DuplexStream>, duration: Duration, kind: io::ErrorKind) {
+        let started = Instant::now();
+        let error = timeout(2 * duration, server.read_u8()).await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), kind);
+        assert_eq!(started.elapsed().as_secs(), duration.as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_request_must_arrive_within_the_head_timeout() {
+        let (mut server, _client) = connect();
+        assert_ends_after(&mut server, HEAD_TIMEOUT, io::ErrorKind::TimedOut).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_timeout_counts_from_the_last_request() {
+        let (mut server, _client) = connect();
+        handle_request(&server);
+        assert_open_for(&mut server, IDLE_TIMEOUT / 2).await;
+        handle_request(&server);
+        assert_ends_after(&mut server, IDLE_TIMEOUT, io::ErrorKind::UnexpectedEof).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn head_timeout_of_a_later_request_counts_from_its_first_byte() {
+        let (mut server, mut client) = connect();
+        handle_request(&server);
+        assert_open_for(&mut server, HEAD_TIMEOUT * 5 / 2).await;
+        for byte in *b"GE" {
+            client.write_u8(byte).await.unwrap();
+            assert_eq!(server.read_u8().await.unwrap(), byte);
+            assert_open_for(&mut server, HEAD_TIMEOUT / 3).await;
+        }
+        assert_ends_after(&mut server, HEAD_TIMEOUT / 3, io::ErrorKind::TimedOut).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn running_request_and_websocket_do_not_time_out() {
+        let (mut server, _client) = connect();
+        server.phase.toggle();
+        assert_open_for(&mut server, 2 * IDLE_TIMEOUT).await;
+        server.options.upgraded.store(true, Ordering::Relaxed);
+        server.phase.toggle();
+        assert_open_for(&mut server, 2 * IDLE_TIMEOUT).await;
+    }
+}

@@ -6,6 +6,8 @@ pub mod body_budget;
 pub mod caller;
 pub mod compressed_body;
 pub mod consumer_websocket;
+#[cfg(test)]
+mod consumer_websocket_tests;
 pub mod cors;
 pub(crate) mod dead_and_slow_peers;
 pub mod json_response;

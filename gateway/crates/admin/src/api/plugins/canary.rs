@@ -189,6 +189,7 @@ pub fn roll_back_failing_canaries(app: Arc<AdminState>) -> BoxFuture<'static, ()
                     roll_back(&app, &route, reason).await;
                 }
             }
+            fault_points::point("canaries-checked");
             input_rollbacks.retain(|_, task| !task.is_finished());
             for input in app.inputs.list(None) {
                 let active = input.active();

@@ -14,6 +14,7 @@ const SWEEP_INTERVAL_MS: i64 = 1_000;
 impl Ledger {
     /// Stages the deletion of expired messages, oldest first and at most `MAX_EXPIRED_PER_COMMIT`.
     pub(super) fn expire(&mut self, staged: &mut StagedBatch) {
+        fault_points::point("expiry-check");
         let now_ms = staged.transaction.now_ms;
         let mut budget = MAX_EXPIRED_PER_COMMIT;
         let mut oldest = u64::MAX;

@@ -99,6 +99,14 @@ impl CommitLoop {
             if let Ok(command) = timeout_at(deadline, self.queue.recv()).await {
                 return command;
             }
+            // A test can make the delay endless, to show that a change does not wait for it.
+            if due.is_some() {
+                tokio::select! {
+                    biased;
+                    () = fault_points::async_point("commit-delay") => {}
+                    command = self.queue.recv() => return command,
+                }
+            }
         }
     }
 

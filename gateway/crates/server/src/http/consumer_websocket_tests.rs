@@ -1,0 +1,177 @@
+//! Pings and the idle timeout of a consumer's WebSocket, on a paused clock.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use tempfile::TempDir;
+use tidegate_base::clock::Clock;
+use tidegate_base::config::StoreConfig;
+use tidegate_engine::backlog::{AttachRequest, BacklogLimits, Ledger, TopicKey, TopicMessage};
+use tidegate_engine::consumer::{ConsumerKind, GroupLimits};
+use tidegate_engine::delivery::{ConnectionEpochs, Delivery};
+use tidegate_engine::writer::{Change, ConsumerLimits, Writer};
+use tidegate_store::{Store, StoreError};
+use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_util::sync::CancellationToken;
+
+use super::consumer_websocket::{WebSocketOptions, serve};
+use crate::access::ClientConnection;
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(100);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+type Client = WebSocketStream<DuplexStream>;
+
+/// A store with one topic.
+struct TestBacklog {
+    writer: Writer,
+    writer_task: JoinHandle<Result<(), StoreError>>,
+    topic: Arc<TopicKey>,
+    _directory: TempDir,
+}
+
+impl TestBacklog {
+    /// Also returns the delivery of the topic's consumer.
+    async fn open() -> (Self, Delivery) {
+        let directory = tempfile::tempdir().unwrap();
+        let Store { writer: mut database, readers, .. } =
+            Store::open(directory.path(), &StoreConfig::default()).await.unwrap();
+        let clock = Clock::system();
+        let limits = BacklogLimits {
+            quota_bytes: 1 << 20,
+            ttl_seconds: 3_600,
+            cache_bytes: 1 << 20,
+            non_persistent_quota_bytes: 1 << 20,
+            yields_to_history: false,
+        };
+        let ledger = Ledger::load(&mut database, readers, limits, clock.clone()).await.unwrap();
+        let bodies = ledger.bodies();
+        let group = GroupLimits { window: 100, max_members: 1 };
+        let limits = ConsumerLimits { max_topics: 1, max_consumers: 1, group };
+        let (writer, writer_task) = Writer::spawn(database, ledger, clock, limits);
+        let topic = Arc::new(TopicKey { tenant: "t".into(), name: "a".into(), non_persistent: false });
+        let request = AttachRequest {
+            topic: topic.clone(),
+            consumer: "c".into(),
+            kind: ConsumerKind::Exclusive,
+            member: "".into(),
+        };
+        let delivery = Delivery::new(writer.attach(request).await.unwrap(), bodies, &ConnectionEpochs::new());
+        (Self { writer, writer_task, topic, _directory: directory }, delivery)
+    }
+
+    async fn append(&self) {
+        let body = Bytes::from_static(b"/t/events/1\nCREATE\n\n{}");
+        let message = TopicMessage { topic: self.topic.clone(), slot: 0, body, held: None, missed: None };
+        self.writer.commit(Change { messages: vec![message], ..Change::default() }).await.unwrap();
+    }
+
+    async fn close(self) {
+        self.writer.stop().await;
+        self.writer_task.await.unwrap().unwrap();
+    }
+}
+
+async fn connect(delivery: Delivery, writer: Writer) -> Client {
+    let (client, server) = duplex(64 << 10);
+    let options = WebSocketOptions {
+        peer: ClientConnection::new(Ipv4Addr::LOCALHOST.into()),
+        max_frame_bytes: 1 << 10,
+        idle_timeout: IDLE_TIMEOUT,
+        stopping: CancellationToken::new(),
+    };
+    tokio::spawn(serve(server, delivery, writer, options));
+    WebSocketStream::from_raw_socket(client, Role::Client, None).await
+}
+
+/// Connects to an empty topic. The writer is stopped, because its thread would keep the paused clock from advancing.
+async fn connect_on_paused_clock() -> Client {
+    let (backlog, delivery) = TestBacklog::open().await;
+    let writer = backlog.writer.clone();
+    backlog.close().await;
+    pause();
+    connect(delivery, writer).await
+}
+
+async fn receive(client: &mut Client) -> Message {
+    timeout(IDLE_TIMEOUT, client.next()).await.unwrap().unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn silent_client_is_pinged_and_then_closed() {
+    const EMPTY_PING: &[u8] = b"\x89\x00";
+    const CLOSE_AS_IDLE: &[u8] = b"\x88\x06\x03\xe9idle";
+    let mut client = connect_on_paused_clock().await;
+    let started = Instant::now();
+    for (second, expected) in [(30, EMPTY_PING), (60, EMPTY_PING), (90, EMPTY_PING), (100, CLOSE_AS_IDLE)] {
+        // Read the bytes, because the WebSocket client would answer the pings.
+        let mut frame = vec![0; expected.len()];
+        timeout(IDLE_TIMEOUT, client.get_mut().read_exact(&mut frame)).await.unwrap().unwrap();
+        assert_eq!(frame, expected);
+        assert_eq!(started.elapsed().as_secs(), second);
+    }
+}
+
+// Browsers cannot send pings.
+#[tokio::test]
+async fn client_that_answers_pings_stays_connected() {
+    let mut client = connect_on_paused_clock().await;
+    let started = Instant::now();
+    while started.elapsed() < 3 * IDLE_TIMEOUT {
+        assert_eq!(receive(&mut client).await, Message::Ping(Bytes::new()));
+    }
+}
+
+#[tokio::test]
+async fn pings_pongs_and_text_from_the_client_keep_it_connected() {
+    let mut client = connect_on_paused_clock().await;
+    for message in [Message::Ping(Bytes::new()), Message::Pong(Bytes::new()), Message::text("garbage")] {
+        for _ in 0..3 {
+            sleep(IDLE_TIMEOUT * 3 / 4).await;
+            assert!(client.send(message.clone()).await.is_ok(), "closed despite {message:?}");
+        }
+    }
+    sleep(2 * IDLE_TIMEOUT).await;
+    assert!(client.send(Message::text("late")).await.is_err());
+}
+
+#[tokio::test]
+async fn notifications_keep_a_silent_client_connected() {
+    let (backlog, delivery) = TestBacklog::open().await;
+    pause();
+    let mut client = connect(delivery, backlog.writer.clone()).await;
+    let started = Instant::now();
+    while started.elapsed() < 2 * IDLE_TIMEOUT {
+        advance(PING_INTERVAL * 3 / 4).await;
+        backlog.append().await;
+        let message = receive(&mut client).await;
+        assert!(message.is_text(), "{message:?}");
+    }
+    resume();
+    backlog.close().await;
+}
+
+// The end-to-end tests rely on this order to prove that no further notification is due.
+#[tokio::test]
+async fn due_notification_precedes_the_second_pong() {
+    let (backlog, delivery) = TestBacklog::open().await;
+    backlog.append().await;
+    let mut client = connect(delivery, backlog.writer.clone()).await;
+    for _ in 0..5 {
+        client.feed(Message::Ping(Bytes::new())).await.unwrap();
+    }
+    client.flush().await.unwrap();
+    let first_two = [receive(&mut client).await, receive(&mut client).await];
+    assert!(first_two.iter().any(Message::is_text), "{first_two:?}");
+    backlog.close().await;
+}
