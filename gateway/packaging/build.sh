@@ -54,7 +54,7 @@ sources=$(find Cargo.lock gateway/components gateway/crates/plugin -type f -prin
 readonly compiled=$stage/compiled-$processor-${sources:0:32}
 if [[ ! -d $compiled ]]; then
   rm -rf "$stage"/compiled-"$processor"-*
-  tidegate plugin compile --built-in ${processor:+--for "$processor"} --out "$compiled.unfinished" >/dev/null
+  tidegate plugin compile --built-in ${processor:+--for "$processor"} --output "$compiled.unfinished" >/dev/null
   mv "$compiled.unfinished" "$compiled"
 fi
 cp -r "$compiled" "$made/compiled"

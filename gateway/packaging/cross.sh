@@ -88,7 +88,7 @@ for name in "${builds[@]}"; do
       output=$(timeout 60 "$programs/$name/tidegate" serve --data "$programs/$name/data" --http 127.0.0.1:0 --mqtt off 2>&1) || true
       rm -r "$programs/$name/data"
       [[ $output == *'plugin compile --built-in'* ]] || fail "the error does not say how to precompile plugins: $output"
-      "$programs/native/tidegate" plugin compile --built-in --out "$programs/$name/compiled" >/dev/null
+      "$programs/native/tidegate" plugin compile --built-in --output "$programs/$name/compiled" >/dev/null
       ;;
     aarch64) target=aarch64-unknown-linux-gnu && build ;;
     armv7) target=armv7-unknown-linux-gnueabihf && build ;;

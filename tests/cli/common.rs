@@ -1,4 +1,4 @@
-//! Behaviour that all CLI commands share, and `tidegate subscriptions` and `tidegate plugin list|usage`.
+//! Behaviour that all CLI commands share, and `tidegate subscription list` and `tidegate plugin list|usage`.
 
 use std::process::{Output, Stdio};
 
@@ -100,8 +100,8 @@ async fn plugin_list_shows_held_messages_and_quarantine() {
 async fn name_instead_of_an_id_error_says_where_to_find_ids() {
     let gateway = Gateway::start().await;
     for (arguments, text) in [
-        (&["plugin", "roll", "jumps", "jump", "2"][..], "`tidegate subscriptions` lists them"),
-        (&["plugin", "canary", "jumps"], "`tidegate subscriptions` lists them"),
+        (&["plugin", "roll", "jumps", "jump", "2"][..], "`tidegate subscription list` lists them"),
+        (&["plugin", "canary", "jumps"], "`tidegate subscription list` lists them"),
         (&["plugin", "roll", "7", "jump", "new"], "expected a version number starting at 1, or 'latest'"),
     ] {
         let (succeeded, _, error) = gateway.run(arguments, "");

@@ -172,6 +172,6 @@ tests:
             exp_annotations:
               summary: Consumer slow of topic pumps on bad is lagging by 1h 6m 40s.
               description: >-
-                `tidegate consumers --topic pumps` shows whether the consumer is connected (CLIENTS). If not, start it,
-                or remove it if it is no longer needed. If it is connected, it is not acknowledging messages: check its
-                log.
+                `tidegate consumer list --queue pumps` shows whether the consumer is connected (CLIENTS). If not, start
+                it, or remove it if it is no longer needed. If it is connected, it is not acknowledging messages: check
+                its log.

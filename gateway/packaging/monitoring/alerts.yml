@@ -39,8 +39,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is refusing messages from devices ({{ $labels.reason }}).
           description: >-
-            If the reason is quota, `tidegate consumers` shows the consumer whose backlog fills the topic: start it or
-            remove it. For any other reason, `tidegate status` shows what is wrong with the disk or the database.
+            If the reason is quota, `tidegate consumer list` shows the consumer whose backlog fills the topic: start it
+            or remove it. For any other reason, `tidegate status` shows what is wrong with the disk or the database.
 
       - alert: TidegatePublicationsRefused
         expr: sum by (job, instance, reason) (increase(tidegate_publications_refused_total{reason!="row_warning"}[15m])) > 0
@@ -58,8 +58,8 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
           description: >-
-            A full topic refuses messages. `tidegate consumers --topic {{ $labels.topic }}` shows which consumer is
-            lagging: start it or remove it. Or use `tidegate topics set {{ $labels.topic }}` to raise the quota, or to
+            A full topic refuses messages. `tidegate consumer list --queue {{ $labels.topic }}` shows which consumer is
+            lagging: start it or remove it. Or use `tidegate queue update {{ $labels.topic }}` to raise the quota, or to
             drop old messages with `--on-full evict-oldest`.
 
       - alert: TidegateMessagesExpireSoon
@@ -71,8 +71,8 @@ groups:
             Messages for consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }}
             will expire soon. The oldest has been waiting for {{ $value | humanizeDuration }}.
           description: >-
-            Start the consumer. If you need more time, raise the time to live: `tidegate topics set {{ $labels.topic }}
-            --ttl-seconds N`.
+            Start the consumer. If you need more time, raise the time to live: `tidegate queue update {{ $labels.topic
+            }} --ttl-seconds N`.
 
       - alert: TidegateMqttMessagesDropped
         expr: sum by (job, instance, reason) (increase(tidegate_mqtt_messages_dropped_total{reason!~"message_expired|forbidden"}[15m])) > 0
@@ -89,8 +89,9 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} has dropped undelivered messages ({{ $labels.reason }}).
           description: >-
-            If the reason is expired or full, `tidegate consumers` shows which consumer is lagging: start it or remove
-            it. If it is plugin_fault, `tidegate plugin list` shows which plugin is failing: upload a fixed version.
+            If the reason is expired or full, `tidegate consumer list` shows which consumer is lagging: start it or
+            remove it. If it is plugin_fault, `tidegate plugin list` shows which plugin is failing: upload a fixed
+            version.
 
       - alert: TidegateConsumerLags
         expr: tidegate_consumer_lag_seconds > 3600 unless tidegate_consumer_endpoint_failing == 1 unless tidegate_output_paused == 1
@@ -101,8 +102,8 @@ groups:
             Consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }} is lagging by
             {{ $value | humanizeDuration }}.
           description: >-
-            `tidegate consumers --topic {{ $labels.topic }}` shows whether the consumer is connected (CLIENTS). If not,
-            start it, or remove it if it is no longer needed. If it is connected, it is not acknowledging messages:
+            `tidegate consumer list --queue {{ $labels.topic }}` shows whether the consumer is connected (CLIENTS). If
+            not, start it, or remove it if it is no longer needed. If it is connected, it is not acknowledging messages:
             check its log.
 
       - alert: TidegateConsumerParked
@@ -158,7 +159,7 @@ groups:
             Output {{ $labels.consumer }} (topic {{ $labels.topic }}) on {{ $labels.instance }} has been paused for
             over an hour.
           description: >-
-            Its messages wait until they expire or the topic is full. Run `tidegate output resume
+            Its messages wait until they expire or the topic is full. Run `tidegate output enable
             {{ $labels.consumer }}`, or delete the output if it is no longer needed.
 
       - alert: TidegateUplinkOperationsFail
@@ -189,7 +190,7 @@ groups:
           summary: Input {{ $labels.input }} on {{ $labels.instance }} holds {{ $value }} messages because decoding failed.
           description: >-
             `tidegate input held {{ $labels.input }}` shows the payloads and errors. Fix the decoder with `tidegate input
-            update`, or delete the messages that fail with `tidegate input discard {{ $labels.input }}`.
+            update`, or delete the messages that fail with `tidegate input discard-held {{ $labels.input }}`.
 
       - alert: TidegateInputDropsMessages
         expr: increase(tidegate_input_messages_dropped_total{reason=~"fault|quota"}[15m]) > 0

@@ -14,7 +14,9 @@ use tidegate_dsh::streams::handlers::STREAMS_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient, decode};
-use super::terminal::{eprint, print, print_table, table};
+use super::terminal::{eprint, labelled_lines, print, print_response, print_table, table};
+
+const COLUMNS: [&str; 4] = ["ID", "KEY", "PUBLISH", "SUBSCRIBE"];
 
 /// `tidegate api-client`
 #[derive(Args, Debug)]
@@ -27,35 +29,47 @@ pub(crate) struct ApiClientArgs {
 
 #[derive(Subcommand, Debug)]
 enum ApiClientCommand {
-    /// Add an API client and print its API key, which is shown only once
-    Add {
+    /// List API clients and their permissions
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show an API client's permissions
+    Show {
+        /// ID of the API client
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        id: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create an API client and print its API key, which is shown only once
+    #[command(alias = "add")]
+    Create {
         /// ID of the API client, which it sends as the tenant in token requests
         id: String,
         #[command(flatten)]
         topics: PermissionArgs,
     },
     /// Replace an API client's permissions; existing tokens keep theirs
-    Allow {
+    #[command(alias = "allow")]
+    Update {
         /// ID of the API client
         id: String,
         #[command(flatten)]
         topics: PermissionArgs,
     },
+    /// Delete an API client and revoke all its tokens
+    #[command(alias = "remove")]
+    Delete {
+        /// ID of the API client
+        id: String,
+    },
     /// Generate and print a new API key; the previous key stops working
     Key {
         /// ID of the API client
         id: String,
-    },
-    /// Remove an API client and revoke all its tokens
-    Remove {
-        /// ID of the API client
-        id: String,
-    },
-    /// List API clients and their permissions
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -111,27 +125,31 @@ impl PermissionArgs {
 pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
-        ApiClientCommand::Add { id, topics } => {
+        ApiClientCommand::Create { id, topics } => {
             if exists(&client, &client_path(&id)).await? {
                 bail!(
-                    "{id} already exists: use `api-client allow` to change its permissions, or `api-client key` for a \
+                    "{id} already exists: use `api-client update` to change its permissions, or `api-client key` for a \
                      new key"
                 );
             }
             set_permissions(&client, &id, &topics).await?;
             rotate_key(&client, &id).await
         }
-        ApiClientCommand::Allow { id, topics } => {
+        ApiClientCommand::Update { id, topics } => {
             if !exists(&client, &client_path(&id)).await? {
-                bail!("there is no API client {id}; create it with `api-client add`");
+                bail!("there is no API client {id}; create it with `api-client create`");
             }
             set_permissions(&client, &id, &topics).await?;
             print(&[format!("{id} has new permissions; existing tokens keep the old ones until they expire")])
         }
         ApiClientCommand::Key { id } => rotate_key(&client, &id).await,
-        ApiClientCommand::Remove { id } => {
+        ApiClientCommand::Delete { id } => {
             client.delete(&client_path(&id)).await?;
             print(&[format!("removed {id}")])
+        }
+        ApiClientCommand::Show { id, json } => {
+            let response = client.get_unlimited(&client_path(&id)).await?;
+            print_response(json, &response, |client| labelled_lines(COLUMNS.into_iter().zip(cells(client))))
         }
         ApiClientCommand::List { json } => list(&client, json).await,
     }
@@ -170,20 +188,21 @@ async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     // With many permissions, the list can exceed the size limit of `GatewayClient::get`.
     let response = client.get_unlimited(API_CLIENTS_PATH).await?;
-    print_table(json, response, client_table, "there are no API clients; create one with `api-client add`")
+    print_table(json, response, client_table, "there are no API clients; create one with `api-client create`")
 }
 
 fn client_table(list: &ApiClientList) -> Vec<String> {
-    let row = |client: &ApiClientBody| {
-        let topics = |action: AclAction| {
-            let entries = client.acl.iter().filter(|entry| entry.action == action);
-            let topics: Vec<_> = entries.map(|entry| format!("{}/{}", entry.stream, entry.topic)).collect();
-            if topics.is_empty() { "-".to_owned() } else { topics.join(" ") }
-        };
-        let key = if client.has_key { "yes" } else { "no" };
-        vec![client.id.clone(), key.to_owned(), topics(AclAction::Publish), topics(AclAction::Subscribe)]
+    table(&COLUMNS, COLUMNS.len(), list.api_clients.iter().map(cells))
+}
+
+fn cells(client: &ApiClientBody) -> Vec<String> {
+    let topics = |action: AclAction| {
+        let entries = client.acl.iter().filter(|entry| entry.action == action);
+        let topics: Vec<_> = entries.map(|entry| format!("{}/{}", entry.stream, entry.topic)).collect();
+        if topics.is_empty() { "-".to_owned() } else { topics.join(" ") }
     };
-    table(&["ID", "KEY", "PUBLISH", "SUBSCRIBE"], 4, list.api_clients.iter().map(row))
+    let key = if client.has_key { "yes" } else { "no" };
+    vec![client.id.clone(), key.to_owned(), topics(AclAction::Publish), topics(AclAction::Subscribe)]
 }
 
 pub(super) fn stream_path(name: &str) -> String {

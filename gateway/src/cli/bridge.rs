@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use tidegate_admin::api::mqtt::bridges::{BRIDGES_PATH, Bridge, BridgeList};
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::ClientArgs;
+use super::client::{ClientArgs, GatewayClient, has_status};
 use super::field_assignments::FieldAssignments;
+use super::save_mode::SaveMode;
 use super::secrets::read_secret;
 use super::terminal::{cell, escape_line, print, print_table, table};
 
@@ -32,15 +33,23 @@ enum BridgeCommand {
     List,
     /// Show a bridge's fields and status
     Show(BridgeName),
-    /// Create a bridge, or change the given options of an existing one
-    Set {
-        #[command(flatten)]
-        bridge: BridgeName,
-        #[command(flatten)]
-        options: Box<BridgeOptions>,
-    },
+    /// Create a bridge
+    Create(Box<BridgeDefinitionArgs>),
+    /// Change the given options of a bridge
+    Update(Box<BridgeDefinitionArgs>),
     /// Delete a bridge and its queued messages
     Delete(BridgeName),
+    /// Create a bridge, or change the given options of an existing one
+    #[command(hide = true)]
+    Set(Box<BridgeDefinitionArgs>),
+}
+
+#[derive(Args, Debug)]
+struct BridgeDefinitionArgs {
+    #[command(flatten)]
+    bridge: BridgeName,
+    #[command(flatten)]
+    options: BridgeOptions,
 }
 
 #[derive(Args, Debug)]
@@ -116,26 +125,34 @@ pub(crate) async fn run(BridgeArgs { gateway, json, command }: BridgeArgs) -> an
     match command {
         BridgeCommand::List => {
             let response = client.get_unlimited(BRIDGES_PATH).await?;
-            print_table(json, response, bridge_table, "there are no bridges; add one with `tidegate bridge set`")
+            print_table(json, response, bridge_table, "there are no bridges; add one with `tidegate bridge create`")
         }
         BridgeCommand::Show(BridgeName { name }) => {
             let bridge = client.get(&bridge_path(&name)).await?;
             if json { print(&[bridge]) } else { print(&bridge_lines(&bridge)) }
         }
-        BridgeCommand::Set { bridge: BridgeName { name }, options } => {
-            let (verb, mut fields) = match client.get(&bridge_path(&name)).await {
-                Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => ("created", json!({})),
-                stored => ("updated", stored?),
-            };
-            options.apply(&mut fields)?;
-            let stored = client.put(&bridge_path(&name), &fields).await?;
-            if json { print(&[stored]) } else { print(&[format!("{verb} the bridge {name}")]) }
-        }
+        BridgeCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
+        BridgeCommand::Update(args) => save(&client, &args, SaveMode::Update, json).await,
+        BridgeCommand::Set(args) => save(&client, &args, SaveMode::CreateOrUpdate, json).await,
         BridgeCommand::Delete(BridgeName { name }) => {
             client.delete(&bridge_path(&name)).await?;
             if json { Ok(()) } else { print(&[format!("deleted the bridge {name}")]) }
         }
     }
+}
+
+async fn save(client: &GatewayClient, args: &BridgeDefinitionArgs, mode: SaveMode, json: bool) -> anyhow::Result<()> {
+    let name = &args.bridge.name;
+    let current = match client.get_unlimited(&bridge_path(name)).await {
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => None,
+        current => Some(current?),
+    };
+    mode.check("bridge", name, current.is_some())?;
+    let verb = if current.is_some() { "updated" } else { "created" };
+    let mut fields = current.unwrap_or_else(|| json!({}));
+    args.options.apply(&mut fields)?;
+    let stored = client.put(&bridge_path(name), &fields).await?;
+    if json { print(&[stored]) } else { print(&[format!("{verb} the bridge {name}")]) }
 }
 
 fn bridge_path(name: &str) -> String {

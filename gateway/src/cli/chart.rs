@@ -1,13 +1,16 @@
 //! `tidegate chart`: the charts on the console's first page.
 
+use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Deserialize as _;
+use serde_json::Value;
 use tidegate_admin::api::devices::{CHARTS_PATH, ChartFields, ChartList, PinnedChart};
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{print_table, table};
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::save_mode::SaveMode;
+use super::terminal::{labelled_lines, optional_cell, print_response, print_table, table};
 
 /// `tidegate chart`
 #[derive(Args, Debug)]
@@ -25,10 +28,18 @@ pub(crate) struct ChartArgs {
 enum ChartCommand {
     /// List the pinned charts
     List,
+    /// Show a chart's values and period
+    Show(ChartName),
+    /// Pin a new chart
+    Create(Box<PinChartArgs>),
+    /// Change the given options of a chart; a list of values replaces the stored one
+    Update(Box<PinChartArgs>),
+    /// Delete a chart; the history of its values stays
+    #[command(alias = "unpin")]
+    Delete(ChartName),
     /// Pin a chart, or replace the one with this name
+    #[command(hide = true)]
     Pin(Box<PinChartArgs>),
-    /// Remove a pinned chart
-    Unpin(ChartName),
 }
 
 #[derive(Args, Debug)]
@@ -63,6 +74,9 @@ struct PinChartArgs {
     /// Do not mark rule firings and alarms
     #[arg(long)]
     no_marks: bool,
+    /// Mark rule firings and alarms, as a new chart does
+    #[arg(long, conflicts_with = "no_marks")]
+    marks: bool,
 }
 
 impl ChartName {
@@ -79,35 +93,92 @@ pub(crate) async fn run(args: ChartArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
         ChartCommand::List => {}
-        ChartCommand::Pin(args) => pin(&client, &args).await?,
-        ChartCommand::Unpin(chart) => client.delete(&chart.path()).await?,
+        ChartCommand::Show(ChartName { name }) => {
+            let chart = fetch(&client, &name).await?;
+            let chart = chart.with_context(|| format!("there is no chart {name}; `tidegate chart list` lists them"))?;
+            return print_response(args.json, &chart, chart_lines);
+        }
+        ChartCommand::Create(args) => save(&client, *args, SaveMode::Create).await?,
+        ChartCommand::Update(args) => save(&client, *args, SaveMode::Update).await?,
+        ChartCommand::Pin(args) => save(&client, *args, SaveMode::CreateOrUpdate).await?,
+        ChartCommand::Delete(chart) => client.delete(&chart.path()).await?,
     }
     let response = client.get(CHARTS_PATH).await?;
     let to_table = |list: &ChartList| table(&["NAME", "RANGE", "VALUES"], 3, list.charts.iter().map(row));
     print_table(args.json, response, to_table, "no chart is pinned")
 }
 
-async fn pin(client: &GatewayClient, args: &PinChartArgs) -> anyhow::Result<()> {
-    let chart = ChartFields {
-        values: args.values.clone(),
-        consumption: args.consumption.clone(),
-        per: args.per.clone(),
-        range: args.range.clone(),
-        from: args.from.clone(),
-        to: args.to.clone(),
-        marks: args.no_marks.then_some(false),
+async fn fetch(client: &GatewayClient, name: &str) -> anyhow::Result<Option<Value>> {
+    let list = client.get(CHARTS_PATH).await?;
+    Ok(list["charts"].as_array().into_iter().flatten().find(|chart| chart["name"] == name).cloned())
+}
+
+async fn save(client: &GatewayClient, args: PinChartArgs, mode: SaveMode) -> anyhow::Result<()> {
+    let current = fetch(client, &args.chart.name).await?;
+    mode.check("chart", &args.chart.name, current.is_some())?;
+    let fields = match current {
+        Some(chart) if mode == SaveMode::Update => fields_of(&decode(&chart)?),
+        _ => ChartFields::default(),
     };
-    client.put(&args.chart.path(), &chart).await?;
+    client.put(&args.chart.path(), &args.apply(fields)).await?;
     Ok(())
 }
 
-fn row(chart: &PinnedChart) -> Vec<String> {
-    // A damaged chart is listed too, so that it can be unpinned.
-    let fields = ChartFields::deserialize(&chart.fields).unwrap_or_default();
-    let range = match fields.from {
+impl PinChartArgs {
+    /// Changes the fields for which an option is given.
+    fn apply(self, mut fields: ChartFields) -> ChartFields {
+        if !self.values.is_empty() {
+            fields.values = self.values;
+        }
+        if !self.consumption.is_empty() {
+            fields.consumption = self.consumption;
+        }
+        // A chart has either a range or a fixed period.
+        if self.range.is_some() {
+            fields.from = None;
+            fields.to = None;
+        }
+        if self.from.is_some() {
+            fields.range = None;
+        }
+        fields.per = self.per.or(fields.per);
+        fields.range = self.range.or(fields.range);
+        fields.from = self.from.or(fields.from);
+        fields.to = self.to.or(fields.to);
+        if self.marks || self.no_marks {
+            fields.marks = Some(self.marks);
+        }
+        fields
+    }
+}
+
+/// A damaged chart has empty fields, so that it can still be listed and deleted.
+fn fields_of(chart: &PinnedChart) -> ChartFields {
+    ChartFields::deserialize(&chart.fields).unwrap_or_default()
+}
+
+fn range_cell(fields: &ChartFields) -> String {
+    match &fields.from {
         Some(from) => format!("{from} to {}", fields.to.as_deref().unwrap_or("now")),
-        None => fields.range.unwrap_or_else(|| "24h".to_owned()),
-    };
-    let values = [fields.values, fields.consumption].concat();
-    vec![chart.name.clone(), range, values.join(", ")]
+        None => fields.range.as_deref().unwrap_or("24h").to_owned(),
+    }
+}
+
+fn row(chart: &PinnedChart) -> Vec<String> {
+    let fields = fields_of(chart);
+    vec![chart.name.clone(), range_cell(&fields), [fields.values, fields.consumption].concat().join(", ")]
+}
+
+fn chart_lines(chart: &PinnedChart) -> Vec<String> {
+    let fields = fields_of(chart);
+    let list_cell = |values: &[String]| if values.is_empty() { "-".to_owned() } else { values.join(", ") };
+    let marks = if fields.marks == Some(false) { "no" } else { "yes" };
+    labelled_lines([
+        ("name", chart.name.clone()),
+        ("range", range_cell(&fields)),
+        ("values", list_cell(&fields.values)),
+        ("consumption", list_cell(&fields.consumption)),
+        ("per", optional_cell(fields.per)),
+        ("marks", marks.to_owned()),
+    ])
 }

@@ -29,14 +29,6 @@ pub(crate) struct ContextArgs {
 
 #[derive(Subcommand, Debug)]
 enum ContextCommand {
-    /// Store a context under its original URL, replacing an earlier copy
-    Add {
-        /// The JSON-LD document, or - for standard input
-        file: PathBuf,
-        /// URLs by which clients refer to the context
-        #[arg(required = true, value_name = "URL")]
-        urls: Vec<String>,
-    },
     /// List all contexts known to the gateway
     List {
         /// Print JSON
@@ -48,9 +40,22 @@ enum ContextCommand {
         /// URL or id of the context
         #[arg(value_name = "URL")]
         context: String,
+        /// Print the JSON on one line
+        #[arg(long)]
+        json: bool,
     },
-    /// Remove stored contexts; existing subscriptions are not affected
-    Remove {
+    /// Store a context under its original URL, replacing an earlier copy
+    #[command(alias = "add")]
+    Create {
+        /// The JSON-LD document, or - for standard input
+        file: PathBuf,
+        /// URLs by which clients refer to the context
+        #[arg(required = true, value_name = "URL")]
+        urls: Vec<String>,
+    },
+    /// Delete stored contexts; existing subscriptions are not affected
+    #[command(alias = "remove")]
+    Delete {
         /// URLs or ids of the contexts
         #[arg(required = true, value_name = "URL")]
         contexts: Vec<String>,
@@ -68,12 +73,13 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
         client = client.with_header(HeaderName::try_from(TENANT_HEADER)?, tenant);
     }
     match args.command {
-        ContextCommand::Add { file, urls } => add(&client, &file, &urls).await,
+        ContextCommand::Create { file, urls } => add(&client, &file, &urls).await,
         ContextCommand::List { json } => list(&client, json).await,
-        ContextCommand::Show { context } => {
-            print_text(&format!("{:#}", client.get_unlimited(&context_path(&context)).await?))
+        ContextCommand::Show { context, json } => {
+            let document = client.get_unlimited(&context_path(&context)).await?;
+            if json { print(&[document]) } else { print_text(&format!("{document:#}")) }
         }
-        ContextCommand::Remove { contexts } => {
+        ContextCommand::Delete { contexts } => {
             for context in contexts {
                 client.delete(&context_path(&context)).await?;
                 print(&[format!("removed {context}")])?;

@@ -21,7 +21,7 @@ pub(super) struct CsvArgs {
     /// The CSV column with the date
     #[arg(long, value_name = "COLUMN")]
     time_column: Option<String>,
-    /// The zone of CSV times without an offset, such as Europe/Berlin or UTC+1 [default: the site's]
+    /// The zone of CSV times without an offset, such as Europe/Berlin or UTC+1 [default: the gateway's]
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// How to read a CSV date such as 01/02/26

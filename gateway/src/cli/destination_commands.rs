@@ -20,20 +20,22 @@ pub(crate) struct DestinationArgs {
 
 #[derive(Subcommand, Debug)]
 enum DestinationCommand {
-    /// Allow connections to a port on this machine or in a private network, with or without TLS
-    Allow {
-        /// The host as the URI names it, and the port, as in 192.168.1.20:8086
-        #[arg(value_name = "HOST:PORT")]
-        destination: Destination,
-    },
     /// List the allowed destinations and networks
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
+    /// Allow connections to a port on this machine or in a private network, with or without TLS
+    #[command(alias = "allow")]
+    Create {
+        /// The host as the URI names it, and the port, as in 192.168.1.20:8086
+        #[arg(value_name = "HOST:PORT")]
+        destination: Destination,
+    },
     /// Stop allowing a destination, and end its connections
-    Remove {
+    #[command(alias = "remove")]
+    Delete {
         /// The destination, as the list shows it
         #[arg(value_name = "HOST:PORT")]
         destination: Destination,
@@ -47,7 +49,7 @@ enum DestinationCommand {
 pub(crate) async fn run(args: DestinationArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
-        DestinationCommand::Allow { destination } => {
+        DestinationCommand::Create { destination } => {
             client.put(&destination_path(&destination), &json!({})).await?;
             print(&[format!("allowed {destination}")])
         }
@@ -55,7 +57,7 @@ pub(crate) async fn run(args: DestinationArgs) -> anyhow::Result<()> {
             let list = client.get_unlimited(DESTINATIONS_PATH).await?;
             print_response(json, &list, destination_table)
         }
-        DestinationCommand::Remove { destination } => {
+        DestinationCommand::Delete { destination } => {
             client.delete(&destination_path(&destination)).await?;
             print(&[format!("removed {destination}")])
         }

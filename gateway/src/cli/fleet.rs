@@ -30,23 +30,6 @@ pub(crate) struct SiteArgs {
 
 #[derive(Subcommand, Debug)]
 enum SiteCommand {
-    /// Add a site, and print its variables file, which contains its key
-    #[command(alias = "enroll", alias = "add")]
-    Enrol {
-        /// The site's name
-        name: String,
-        /// The URL at which the site reaches this gateway
-        #[arg(long, value_name = "URL", value_parser = parse_url)]
-        central: Option<String>,
-        /// Give an enrolled site a new key, as for a replacement gateway; the old key stops working
-        #[arg(long, conflicts_with = "LimitArgs")]
-        replace: bool,
-        /// Write a new file that only you can read; with --replace, change only the key in an existing one
-        #[arg(long, value_name = "FILE")]
-        out: Option<PathBuf>,
-        #[command(flatten)]
-        limits: LimitArgs,
-    },
     /// List the sites with their health
     List {
         /// Print JSON
@@ -61,20 +44,39 @@ enum SiteCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Enrol a remote gateway as a site, and print its variables file, which contains its key
+    #[command(alias = "enroll", alias = "enrol", alias = "add")]
+    Create {
+        /// The site's name
+        name: String,
+        /// The URL at which the site reaches this gateway
+        #[arg(long, value_name = "URL", value_parser = parse_url)]
+        central: Option<String>,
+        /// Give an enrolled site a new key, as for a replacement gateway; the old key stops working
+        #[arg(long, conflicts_with = "LimitArgs")]
+        replace: bool,
+        /// Write a new file that only you can read; with --replace, change only the key in an existing one
+        #[arg(long, alias = "out", value_name = "FILE")]
+        output: Option<PathBuf>,
+        #[command(flatten)]
+        limits: LimitArgs,
+    },
     /// Change a site's limits
-    Set {
+    #[command(alias = "set")]
+    Update {
         /// The site's name
         name: String,
         #[command(flatten)]
         limits: LimitArgs,
     },
-    /// Refuse a site's key from now on; its history stays
-    Revoke {
+    /// Forget a site; its devices and their history stay
+    #[command(alias = "remove")]
+    Delete {
         /// The site's name
         name: String,
     },
-    /// Forget a site; its devices and their history stay
-    Remove {
+    /// Refuse a site's key from now on; its history stays
+    Revoke {
         /// The site's name
         name: String,
     },
@@ -107,8 +109,8 @@ pub(crate) async fn run(args: SiteArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     let path = |name: &str, rest: &str| format!("{SITES_PATH}/{}{rest}", encode_path_segment(name));
     match args.command {
-        SiteCommand::Enrol { name, central, replace, out, limits } => {
-            let file = out.map(|path| VariablesFile::prepare(path, &name, replace)).transpose()?;
+        SiteCommand::Create { name, central, replace, output, limits } => {
+            let file = output.map(|path| VariablesFile::prepare(path, &name, replace)).transpose()?;
             let keeps_address = file.as_ref().is_some_and(|file| file.previous.is_some());
             ensure!(!(keeps_address && central.is_some()), "only the key of an existing file changes; omit --central");
             let response = if replace {
@@ -127,11 +129,11 @@ pub(crate) async fn run(args: SiteArgs) -> anyhow::Result<()> {
             }
         }
         SiteCommand::List { json } => {
-            let notice = "There are no sites. Add one with `tidegate site enrol NAME`.";
+            let notice = "There are no sites. Add one with `tidegate site create NAME`.";
             print_table(json, client.get_unlimited(SITES_PATH).await?, site_table, notice)
         }
         SiteCommand::Show { name, json } => print_response(json, &client.get(&path(&name, "")).await?, details),
-        SiteCommand::Set { name, limits } => {
+        SiteCommand::Update { name, limits } => {
             let patch = SiteLimitsPatch::from(limits);
             if patch == SiteLimitsPatch::default() {
                 bail!("nothing to change: give --max-devices, --max-values or --disk-weight");
@@ -142,14 +144,14 @@ pub(crate) async fn run(args: SiteArgs) -> anyhow::Result<()> {
             client.delete(&path(&name, "/key")).await?;
             print(&[format!("revoked {name}")])
         }
-        SiteCommand::Remove { name } => {
+        SiteCommand::Delete { name } => {
             client.delete(&path(&name, "")).await?;
             print(&[format!("removed {name}")])
         }
     }
 }
 
-/// The file of `--out`. It is checked before the gateway creates a key, which it returns only once.
+/// The file of `--output`. It is checked before the gateway creates a key, which it returns only once.
 struct VariablesFile {
     path: PathBuf,
     temporary: NamedTempFile,

@@ -45,7 +45,7 @@ pub(crate) struct HistoryArgs {
     /// Fragment of values with ambiguous names; give it once, or once for each value
     #[arg(long)]
     fragment: Vec<String>,
-    /// Time zone for dates and steps (default: the site's)
+    /// Time zone for dates and steps (default: the gateway's)
     #[arg(long, value_name = "NAME")]
     time_zone: Option<String>,
     /// Stop after this many rows

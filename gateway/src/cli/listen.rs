@@ -1,4 +1,4 @@
-//! `tidegate listen`: consumes a topic and prints one line per message.
+//! `tidegate listen`: consumes a queue and prints one line per message.
 //!
 //! A message is acknowledged only after its line has been written and flushed, so anything that a pipe did not accept
 //! is redelivered. Status messages go to standard error, without consecutive repeats.
@@ -29,7 +29,7 @@ pub(crate) struct ListenArgs {
     /// Gateway address and login
     #[command(flatten)]
     pub(crate) gateway: ClientArgs,
-    /// Topic to consume: the `subscription` field of the subscriptions that feed it
+    /// Queue to consume: the `subscription` field of the subscriptions that feed it
     #[arg(long, value_name = "NAME")]
     pub(crate) subscription: String,
     /// Consumer name, under which the gateway retains unacknowledged messages
@@ -41,7 +41,7 @@ pub(crate) struct ListenArgs {
     /// With --shared: name of this client; reconnecting under the same name keeps its sources
     #[arg(long, value_name = "NAME", requires = "shared")]
     pub(crate) consumer: Option<String>,
-    /// Consume the non-persistent topic of this name, which retains nothing for disconnected consumers
+    /// Consume the non-persistent queue of this name, which retains nothing for disconnected consumers
     #[arg(long)]
     pub(crate) non_persistent: bool,
     /// Receive over MQTT, using the same URL
@@ -188,7 +188,7 @@ impl TopicListener {
             // An abandoned consumer would accumulate a backlog once the topic gets messages.
             let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.args.subscriber;
-                format!("; 'tidegate consumers remove --topic {subscription} {subscriber}' removes the new consumer")
+                format!("; 'tidegate consumer delete --queue {subscription} {subscriber}' removes the new consumer")
             });
             self.notify(format!(
                 "no subscription of the tenant sends to the {kind} topic {subscription} yet{}{}",

@@ -46,7 +46,8 @@ enum MqttCommand {
     /// Close a client's connection; its will is published, and it can connect again
     Disconnect(ClientSelection),
     /// Delete a persistent session with its queue, and close its connection
-    RemoveSession(ClientSelection),
+    #[command(alias = "remove-session")]
+    DeleteSession(ClientSelection),
     /// List the topics that users may publish and subscribe to
     Permissions,
     /// Let a user publish or subscribe to more topics; this also applies to open connections
@@ -142,7 +143,7 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
             selection.delete(&client, "clients").await?;
             print(&[format!("disconnected {}", selection.client)])
         }
-        MqttCommand::RemoveSession(selection) => {
+        MqttCommand::DeleteSession(selection) => {
             selection.delete(&client, "sessions").await?;
             print(&[format!("removed the session of {}", selection.client)])
         }

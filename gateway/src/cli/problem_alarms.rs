@@ -1,18 +1,25 @@
-//! `tidegate problem-alarms`: show and set whether problems and offline devices raise alarms.
+//! `tidegate alarm problems`: show and set whether problems and offline devices raise alarms.
 
 use clap::{Args, ValueEnum};
+use serde_json::json;
 use tidegate_admin::api::rules::SITE_SETTINGS_PATH;
 
-use super::client::ClientArgs;
+use super::client::{ClientArgs, GatewayClient};
 use super::terminal::print;
 
 const FIELD: &str = "problemAlarms";
 
-/// `tidegate problem-alarms`
+/// `tidegate problem-alarms`, the spelling of version 0.4.
 #[derive(Args, Debug)]
 pub(crate) struct ProblemAlarmsArgs {
     #[command(flatten)]
     gateway: ClientArgs,
+    #[command(flatten)]
+    setting: ProblemAlarmsSetting,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ProblemAlarmsSetting {
     /// The new setting; `off` also clears these alarms
     setting: Option<AlarmSetting>,
 }
@@ -28,12 +35,19 @@ enum AlarmSetting {
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(args: ProblemAlarmsArgs) -> anyhow::Result<()> {
-    let client = args.gateway.client()?;
+    show_or_set(&args.gateway.client()?, &args.setting, false).await
+}
+
+pub(super) async fn show_or_set(client: &GatewayClient, args: &ProblemAlarmsSetting, json: bool) -> anyhow::Result<()> {
     // The settings stay plain JSON, so that fields of a newer gateway are sent back too.
     let mut settings = client.get(SITE_SETTINGS_PATH).await?;
     if let (Some(setting), Some(fields)) = (args.setting, settings.as_object_mut()) {
         fields.insert(FIELD.to_owned(), (setting == AlarmSetting::On).into());
         settings = client.put(SITE_SETTINGS_PATH, &settings).await?;
     }
-    print(&[if settings[FIELD] == true { "on" } else { "off" }])
+    let is_on = settings[FIELD] == true;
+    if json {
+        return print(&[json!({FIELD: is_on})]);
+    }
+    print(&[if is_on { "on" } else { "off" }])
 }

@@ -26,8 +26,11 @@ pub(crate) struct RetentionArgs {
 
 #[derive(Subcommand, Debug)]
 enum RetentionCommand {
+    /// Show how long history is kept, and how much space it takes
+    Show,
     /// Keep the history of all tenants for this many days, whatever the configuration says
-    Set {
+    #[command(alias = "set")]
+    Update {
         /// The number of days
         days: u64,
         /// Confirm that older history is deleted
@@ -49,9 +52,9 @@ enum RetentionCommand {
 pub(crate) async fn run(args: RetentionArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
-        Some(RetentionCommand::Set { days, yes }) => change(&client, Some(days), yes).await?,
+        Some(RetentionCommand::Update { days, yes }) => change(&client, Some(days), yes).await?,
         Some(RetentionCommand::Reset { yes }) => change(&client, None, yes).await?,
-        None => {}
+        Some(RetentionCommand::Show) | None => {}
     }
     let retention = client.get(RETENTION_PATH).await?;
     print_response(args.json, &retention, describe)

@@ -25,7 +25,8 @@ enum SessionCommand {
         json: bool,
     },
     /// End a session, which logs its browser out
-    End {
+    #[command(alias = "end")]
+    Delete {
         /// The session's id, as the list shows it
         id: String,
     },
@@ -41,7 +42,7 @@ pub(crate) async fn run(args: SessionArgs) -> anyhow::Result<()> {
         SessionCommand::List { json } => {
             print_table(json, client.get_unlimited(SESSIONS_PATH).await?, session_table, "There are no sessions.")
         }
-        SessionCommand::End { id } => {
+        SessionCommand::Delete { id } => {
             client.delete(&format!("{SESSIONS_PATH}/{}", encode_path_segment(&id))).await?;
             print(&[format!("ended {id}")])
         }

@@ -1,37 +1,48 @@
-//! `tidegate subscriptions`: list and remove subscriptions on a running gateway, and manage their held messages.
+//! `tidegate subscription`: inspect and delete subscriptions on a running gateway, and manage their held messages.
 
-use anyhow::bail;
-use clap::{Args, Subcommand};
+use anyhow::ensure;
+use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tidegate_admin::api::plugins::canary_json::Canary;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, decode};
+use super::client::{ClientArgs, GatewayClient, decode};
 use super::output_commands::held::HeldCommand;
 use super::plugin::arguments::versioned_name;
 use super::plugin::rollout;
-use super::terminal::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
+use super::queue::QueueTerm;
+use super::terminal::{cell, labelled_lines, parse_subscription_id, plugin_name, print, print_result, table, text};
 
-/// `tidegate subscriptions`
+const SUBSCRIPTIONS_PATH: &str = "/notification2/subscriptions";
+
+/// `tidegate subscription`
 #[derive(Args, Debug)]
-pub(crate) struct SubscriptionsArgs {
+pub(crate) struct SubscriptionArgs {
     #[command(flatten)]
     gateway: ClientArgs,
     /// Print the gateway's responses as JSON, including each subscription's canary
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    command: Option<SubscriptionsCommand>,
+    command: Option<SubscriptionCommand>,
 }
 
 #[derive(Subcommand, Debug)]
-enum SubscriptionsCommand {
-    /// Delete all subscriptions that feed a topic; its consumers and pending messages remain
-    Remove {
-        /// Topic name, which is also the name of its subscriptions
-        #[arg(long, value_name = "NAME")]
-        topic: String,
+enum SubscriptionCommand {
+    /// List the subscriptions with their filters and plugins
+    List,
+    /// Show a subscription, with the settings of its plugins
+    Show(SubscriptionId),
+    /// Delete a subscription, or all that feed a queue; the queue's consumers and pending messages remain
+    #[command(alias = "remove", group(ArgGroup::new("selection").required(true)))]
+    Delete {
+        /// The subscription's id
+        #[arg(group = "selection", value_parser = parse_subscription_id)]
+        id: Option<u64>,
+        /// Queue name, which is also the name of its subscriptions
+        #[arg(long, alias = "topic", group = "selection", value_name = "NAME")]
+        queue: Option<String>,
     },
     #[command(flatten)]
     Held(HeldCommand<SubscriptionId>),
@@ -44,65 +55,104 @@ struct SubscriptionId {
     id: u64,
 }
 
-/// Runs `tidegate subscriptions`.
+/// Runs `tidegate subscription`.
 ///
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
-    let SubscriptionsArgs { gateway, json, command } = args;
+pub(crate) async fn run(SubscriptionArgs { gateway, json, command }: SubscriptionArgs) -> anyhow::Result<()> {
     let client = gateway.client()?;
-    if let Some(SubscriptionsCommand::Held(command)) = &command {
-        return command.run(&client, command.owner().id, json).await;
-    }
-    let mut subscriptions = client.get_all_pages("/notification2/subscriptions", "subscriptions").await?;
-    if let Some(SubscriptionsCommand::Remove { topic }) = command {
-        subscriptions.retain(|entry| entry["subscription"] == *topic);
-        if subscriptions.is_empty() {
-            bail!("there is no subscription '{topic}'; `tidegate subscriptions` lists them");
+    match command {
+        Some(SubscriptionCommand::List) => list(&client, QueueTerm::Queue, json).await,
+        None => list(&client, QueueTerm::Topic, json).await,
+        Some(SubscriptionCommand::Show(SubscriptionId { id })) => show(&client, id, json).await,
+        Some(SubscriptionCommand::Delete { id: Some(id), .. }) => {
+            client.delete(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
+            print(&[format!("deleted subscription {id}")])
         }
-        for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
-            client.delete(&format!("/notification2/subscriptions/{}", encode_path_segment(id))).await?;
-            print(&[format!("deleted subscription {id} of topic {topic}")])?;
-        }
-        return Ok(());
+        Some(SubscriptionCommand::Delete { queue, .. }) => delete_by_queue(&client, &queue.unwrap_or_default()).await,
+        Some(SubscriptionCommand::Held(command)) => command.run(&client, command.owner().id, json).await,
     }
-    for subscription in subscriptions.iter_mut().filter(|entry| explicit_plugins(entry).next().is_some()) {
-        let id = parse_subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
-        match client.get(&rollout::canary_path(id)).await {
-            Ok(canary) => subscription["canary"] = canary,
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-            Err(error) => return Err(error.into()),
-        }
+}
+
+async fn list(client: &GatewayClient, term: QueueTerm, json: bool) -> anyhow::Result<()> {
+    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
+    for subscription in &mut subscriptions {
+        add_canary(client, subscription).await?;
     }
-    let table = if json { Vec::new() } else { subscription_table(&subscriptions)? };
+    let table = if json { Vec::new() } else { subscription_table(&subscriptions, term)? };
     print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
 }
 
-fn subscription_table(subscriptions: &[Value]) -> anyhow::Result<Vec<String>> {
-    const HEADERS: &[&str] = &["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
-    let row = |entry: &Value| {
-        let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
-        let plugins = all_plugin_names(entry);
-        let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
-        let filter = &entry["subscriptionFilter"];
-        let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
-        // The source of a tenant subscription is the tenant itself.
-        let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
-        let canary: Option<Canary> = decode(&entry["canary"])?;
-        Ok(vec![
-            cell(&entry["id"]),
-            cell(&entry["subscription"]),
-            persistence.to_owned(),
-            cell(&entry["context"]),
-            cell(source),
-            if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
-            cell(&filter["typeFilter"]),
-            plugins,
-            canary_cell(&canary.unwrap_or_default()),
-        ])
-    };
-    let rows = subscriptions.iter().map(row).collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(table(HEADERS, HEADERS.len(), rows.into_iter()))
+async fn show(client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {
+    let mut subscription = client.get_unlimited(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
+    add_canary(client, &mut subscription).await?;
+    if json {
+        return print(&[subscription]);
+    }
+    let mut fields: Vec<_> = headers(QueueTerm::Queue).into_iter().zip(cells(&subscription)?).collect();
+    if let Some(fragments) = subscription.get("fragmentsToCopy") {
+        fields.push(("fragments", cell(fragments)));
+    }
+    for plugin in explicit_plugins(&subscription) {
+        fields.push(("settings", format!("{} {}", plugin_name(plugin), cell(&plugin["settings"]))));
+    }
+    print(&labelled_lines(fields))
+}
+
+async fn delete_by_queue(client: &GatewayClient, queue: &str) -> anyhow::Result<()> {
+    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
+    subscriptions.retain(|entry| entry["subscription"] == queue);
+    ensure!(!subscriptions.is_empty(), "there is no subscription '{queue}'; `tidegate subscription list` lists them");
+    for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
+        client.delete(&format!("{SUBSCRIPTIONS_PATH}/{}", encode_path_segment(id))).await?;
+        print(&[format!("deleted subscription {id} of topic {queue}")])?;
+    }
+    Ok(())
+}
+
+async fn add_canary(client: &GatewayClient, subscription: &mut Value) -> anyhow::Result<()> {
+    if explicit_plugins(subscription).next().is_none() {
+        return Ok(());
+    }
+    let id = parse_subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
+    match client.get(&rollout::canary_path(id)).await {
+        Ok(canary) => subscription["canary"] = canary,
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+fn headers(term: QueueTerm) -> [&'static str; 9] {
+    ["ID", term.heading(), "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"]
+}
+
+fn subscription_table(subscriptions: &[Value], term: QueueTerm) -> anyhow::Result<Vec<String>> {
+    let headers = headers(term);
+    let rows = subscriptions.iter().map(cells).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(table(&headers, headers.len(), rows.into_iter()))
+}
+
+fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {
+    let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
+    let plugins = all_plugin_names(entry);
+    let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
+    let filter = &entry["subscriptionFilter"];
+    let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
+    // The source of a tenant subscription is the tenant itself.
+    let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
+    let canary: Option<Canary> = decode(&entry["canary"])?;
+    Ok(vec![
+        cell(&entry["id"]),
+        cell(&entry["subscription"]),
+        persistence.to_owned(),
+        cell(&entry["context"]),
+        cell(source),
+        if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
+        cell(&filter["typeFilter"]),
+        plugins,
+        canary_cell(&canary.unwrap_or_default()),
+    ])
 }
 
 /// All plugins that a subscription's messages pass through, in order, including the implicit built-in ones.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH, TenantResponse};
+use serde_json::json;
+use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json;
@@ -17,13 +17,15 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::environment;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
+use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_server::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
-use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode_all};
+use super::account_display::{TenantSummary, UserSummary, format_roles, print_tenants, print_users, role_names};
+use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode, decode_all};
 use super::terminal::{eprint, print};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
@@ -60,8 +62,24 @@ pub(crate) struct UserArgs {
 
 #[derive(Subcommand, Debug)]
 enum UserCommand {
-    /// Add a user; the password is read from TIDEGATE_NEW_PASSWORD, or generated and printed
-    Add {
+    /// List users and their roles
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a user's roles
+    Show {
+        /// User name
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a user; the password is read from TIDEGATE_NEW_PASSWORD, or generated and printed
+    #[command(alias = "add")]
+    Create {
         /// User name
         name: String,
         /// Roles to grant (default: none), such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ; `all` grants every role
@@ -74,14 +92,16 @@ enum UserCommand {
         mqtt_only: bool,
     },
     /// Change a user's roles and print the result
-    Roles {
+    #[command(alias = "roles")]
+    Update {
         /// User name
         name: String,
         #[command(flatten)]
         change: RoleChange,
     },
-    /// Remove a user
-    Remove {
+    /// Delete a user
+    #[command(alias = "remove")]
+    Delete {
         /// User name
         name: String,
     },
@@ -90,21 +110,20 @@ enum UserCommand {
         /// User name
         name: String,
     },
-    /// List users and their roles
-    List,
 }
 
 /// Roles to grant and revoke. `all` stands for every role available to the tenant.
 #[derive(Args, Debug)]
 struct RoleChange {
     /// Roles to grant, such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ
-    #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+    #[arg(long = "add-roles", alias = "add", value_name = "ROLE", value_delimiter = ',')]
     add: Vec<String>,
     /// Roles to revoke
-    #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+    #[arg(long = "remove-roles", alias = "remove", value_name = "ROLE", value_delimiter = ',')]
     remove: Vec<String>,
     /// Replace all current roles with these
-    #[arg(long, value_name = "ROLE", value_delimiter = ',', conflicts_with_all = ["add", "remove"])]
+    #[arg(long = "roles", alias = "set", value_name = "ROLE", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["add", "remove"])]
     set: Option<Vec<String>>,
 }
 
@@ -128,11 +147,6 @@ impl RoleChange {
     }
 }
 
-/// Formats roles for an error message.
-fn format_roles(roles: &[String]) -> String {
-    if roles.is_empty() { "none".to_owned() } else { roles.join(",") }
-}
-
 /// Says how to give a new user its rights.
 fn print_next_step(name: &str, roles: &[String], is_mqtt_only: bool) {
     if is_mqtt_only {
@@ -142,17 +156,12 @@ fn print_next_step(name: &str, roles: &[String], is_mqtt_only: bool) {
     }
 }
 
-/// A line of `tidegate user list`.
-fn user_line(name: &str, roles: &[String], is_mqtt_only: bool) -> String {
-    if is_mqtt_only { format!("{name}\t(MQTT only)") } else { format!("{name}\t{}", roles.join(",")) }
-}
-
 /// Warns that the user has no roles, which is rarely intended.
 fn warn_if_no_roles(name: &str, roles: &[String]) {
     if roles.is_empty() {
         eprint(&format!(
             "{name} has no roles. For MQTT topics it needs none: allow them with 'tidegate mqtt allow {name}'. For the \
-             other APIs, grant some with 'tidegate user roles {name} --add ROLE,…'"
+             other APIs, grant some with 'tidegate user update {name} --add-roles ROLE,…'"
         ));
     }
 }
@@ -168,25 +177,40 @@ pub(crate) struct TenantArgs {
 
 #[derive(Subcommand, Debug)]
 enum TenantCommand {
-    /// Add a tenant and its first administrator; the password is read from TIDEGATE_NEW_PASSWORD, or generated and
+    /// List tenants
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a tenant
+    Show {
+        /// Tenant name
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a tenant and its first administrator; the password is read from TIDEGATE_NEW_PASSWORD, or generated and
     /// printed
-    Add {
+    #[command(alias = "add")]
+    Create {
         /// Tenant name
         name: String,
         /// User name of the administrator
         #[arg(long, value_name = "NAME", default_value = DEFAULT_ADMIN_NAME)]
         admin: String,
     },
-    /// Remove a tenant with its users, inputs and subscriptions; the name cannot be reused
-    Remove {
+    /// Delete a tenant with its users, inputs and subscriptions; the name cannot be reused
+    #[command(alias = "remove")]
+    Delete {
         /// Tenant name
         name: String,
-        /// Also delete the tenant's topics, pending messages and objects; works on an already removed tenant too
+        /// Also delete the tenant's queues, pending messages and objects; works on an already deleted tenant too
         #[arg(long)]
         purge: bool,
     },
-    /// List tenants
-    List,
 }
 
 /// Runs `tidegate user`.
@@ -226,7 +250,7 @@ pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
 async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCommand) -> anyhow::Result<()> {
     let user_path = |name: &str| format!("{path}/{}", encode_path_segment(name));
     match command {
-        UserCommand::Add { name, roles, mqtt_only } => {
+        UserCommand::Create { name, roles, mqtt_only } => {
             let password = NewPassword::for_new_user(name, *mqtt_only);
             let roles = if roles == &["all"] { fetch_all_roles(client).await? } else { roles.clone() };
             let mut body = json!({"userName": name, "password": password.text, "roles": roles});
@@ -237,8 +261,8 @@ async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCom
             print_next_step(name, &roles, *mqtt_only);
             password.print_if_generated(name)
         }
-        UserCommand::Roles { name, change } => {
-            let current_roles = roles_of(&client.get(&user_path(name)).await?);
+        UserCommand::Update { name, change } => {
+            let current_roles = UserSummary::from_response(&client.get(&user_path(name)).await?).roles;
             let roles = change.apply(current_roles.clone(), &fetch_all_roles(client).await?)?;
             if roles != current_roles {
                 client.put(&user_path(name), &json!({"roles": roles})).await?;
@@ -246,25 +270,25 @@ async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCom
             warn_if_no_roles(name, &roles);
             print(&[format!("{name}\t{}", roles.join(","))])
         }
-        UserCommand::Remove { name } => Ok(client.delete(&user_path(name)).await?),
+        UserCommand::Delete { name } => Ok(client.delete(&user_path(name)).await?),
         UserCommand::Password { name } => {
             let password = NewPassword::from_env_or_generate();
             client.put(&user_path(name), &json!({"password": password.text})).await?;
             password.print_if_generated(name)
         }
-        UserCommand::List => {
+        UserCommand::List { json } => {
             let users = client.get_all_pages(path, "users").await?;
-            let format_line = |user: &Value| {
-                user_line(user["userName"].as_str().unwrap_or_default(), &roles_of(user), user["mqttOnly"] == true)
-            };
-            print(&users.iter().map(format_line).collect::<Vec<_>>())
+            print_users(&users.iter().map(UserSummary::from_response).collect::<Vec<_>>(), *json)
+        }
+        UserCommand::Show { name, json } => {
+            UserSummary::from_response(&client.get(&user_path(name)).await?).print(*json)
         }
     }
 }
 
 async fn run_tenant_via_rest(client: &GatewayClient, command: &TenantCommand) -> anyhow::Result<()> {
     match command {
-        TenantCommand::Add { name, admin } => {
+        TenantCommand::Create { name, admin } => {
             let password = NewPassword::from_env_or_generate();
             let body = NewTenant {
                 id: name.clone(),
@@ -274,21 +298,18 @@ async fn run_tenant_via_rest(client: &GatewayClient, command: &TenantCommand) ->
             client.post(TENANTS_PATH, &body).await?;
             password.print_if_generated(&format!("{name}/{admin}"))
         }
-        TenantCommand::Remove { name, purge } => {
+        TenantCommand::Delete { name, purge } => {
             let purge = if *purge { "?purge=true" } else { "" };
             Ok(client.delete(&format!("{TENANTS_PATH}/{}{purge}", encode_path_segment(name))).await?)
         }
-        TenantCommand::List => {
-            let tenants: Vec<TenantResponse> = decode_all(&client.get_all_pages(TENANTS_PATH, "tenants").await?)?;
-            print(&tenants.iter().map(|tenant| &tenant.id).collect::<Vec<_>>())
+        TenantCommand::List { json } => {
+            print_tenants(&decode_all(&client.get_all_pages(TENANTS_PATH, "tenants").await?)?, *json)
+        }
+        TenantCommand::Show { name, json } => {
+            let response = client.get(&format!("{TENANTS_PATH}/{}", encode_path_segment(name))).await?;
+            decode::<TenantSummary>(&response)?.print(*json)
         }
     }
-}
-
-/// Extracts the role names from a user's REST representation.
-fn roles_of(user: &Value) -> Vec<String> {
-    let references = user["roles"]["references"].as_array().into_iter().flatten();
-    references.filter_map(|reference| reference["role"]["id"].as_str()).map(str::to_owned).collect()
 }
 
 /// Fetches all roles available to the caller's tenant.
@@ -305,7 +326,7 @@ async fn prepare_user_change(
 ) -> anyhow::Result<PendingChange> {
     let users = directory.users(tenant);
     match command {
-        UserCommand::Add { name, roles, mqtt_only } => {
+        UserCommand::Create { name, roles, mqtt_only } => {
             let password = NewPassword::for_new_user(name, *mqtt_only);
             let roles = if roles == &["all"] {
                 Roles::all_for_tenant(tenant)
@@ -319,7 +340,7 @@ async fn prepare_user_change(
             print_next_step(name, &role_names(roles), *mqtt_only);
             Ok(PendingChange::with_password(statements, password, name.clone()))
         }
-        UserCommand::Roles { name, change } => {
+        UserCommand::Update { name, change } => {
             let account = users.get(name).await?;
             let roles = change.apply(role_names(account.row.roles), &role_names(Roles::all_for_tenant(tenant)))?;
             let account = account.with_fields(role_fields(&roles, tenant)?);
@@ -328,7 +349,7 @@ async fn prepare_user_change(
             let line = format!("{name}\t{}", account.row.roles);
             Ok(PendingChange { output: Some(line), ..PendingChange::new(statements) })
         }
-        UserCommand::Remove { name } => {
+        UserCommand::Delete { name } => {
             Ok(PendingChange { effect: WriteEffect::Frees, ..PendingChange::new(users.remove(name).await?) })
         }
         UserCommand::Password { name } => {
@@ -337,18 +358,19 @@ async fn prepare_user_change(
             account.row.hash = password.hash(account.row.is_mqtt_only).await?;
             Ok(PendingChange::with_password(users.update(&account).await?, password, name.clone()))
         }
-        UserCommand::List => {
-            let users = users.list("", 0, u64::MAX).await?;
-            let format_line =
-                |Account { row, .. }: &Account| user_line(&row.name, &role_names(row.roles), row.is_mqtt_only);
-            print(&users.iter().map(format_line).collect::<Vec<_>>())?;
+        UserCommand::List { json } => {
+            let accounts = users.list("", 0, u64::MAX).await?;
+            print_users(
+                &accounts.iter().map(|account| UserSummary::from_row(&account.row)).collect::<Vec<_>>(),
+                *json,
+            )?;
+            Ok(PendingChange::new(Vec::new()))
+        }
+        UserCommand::Show { name, json } => {
+            UserSummary::from_row(&users.get(name).await?.row).print(*json)?;
             Ok(PendingChange::new(Vec::new()))
         }
     }
-}
-
-fn role_names(roles: Roles) -> Vec<String> {
-    roles.iter().map(|role| role.as_str().to_owned()).collect()
 }
 
 fn role_fields(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> {
@@ -360,7 +382,7 @@ async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand
     let tenants = TenantTable { store: &directory.store.readers, limit: directory.config.limits.tenants };
     let now_ms = Clock::system().now_ms();
     match command {
-        TenantCommand::Add { name, admin } => {
+        TenantCommand::Create { name, admin } => {
             check_tenant_name(name)?;
             let password = NewPassword::from_env_or_generate();
             let tenant = Tenant::from(name.as_str());
@@ -369,16 +391,28 @@ async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand
             let statements = tenants.add(&tenant, &account, now_ms).await?;
             Ok(PendingChange::with_password(statements, password, format!("{name}/{admin}")))
         }
-        TenantCommand::Remove { name, purge } => {
+        TenantCommand::Delete { name, purge } => {
             let statements = tenants.remove(&name.as_str().into(), *purge, now_ms).await?;
             Ok(PendingChange { effect: WriteEffect::Frees, ..PendingChange::new(statements) })
         }
-        TenantCommand::List => {
-            let rows = tenants.list(0, u64::MAX).await?;
-            print(&rows.iter().map(|row| row.name.as_str()).collect::<Vec<_>>())?;
+        TenantCommand::List { json } => {
+            print_tenants(&stored_tenants(&tenants).await?, *json)?;
+            Ok(PendingChange::new(Vec::new()))
+        }
+        TenantCommand::Show { name, json } => {
+            let tenant = stored_tenants(&tenants).await?.into_iter().find(|tenant| tenant.id == *name);
+            tenant.with_context(|| format!("there is no tenant {name}"))?.print(*json)?;
             Ok(PendingChange::new(Vec::new()))
         }
     }
+}
+
+async fn stored_tenants(tenants: &TenantTable<'_>) -> anyhow::Result<Vec<TenantSummary>> {
+    let rows = tenants.list(0, u64::MAX).await?;
+    Ok(rows
+        .iter()
+        .map(|row| TenantSummary { id: row.name.to_string(), creation_time: format_ms(row.created_ms) })
+        .collect())
 }
 
 /// The gateway or directory that [`TargetArgs`] selects.

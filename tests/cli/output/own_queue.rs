@@ -284,7 +284,7 @@ async fn commands_need_only_a_uri_and_a_format() {
     let (gateway, mut endpoint) = start("").await;
     let device = named_device(&gateway, "c8y_Serial", "inside").await;
     let uri = endpoint.url("/write");
-    expect_plain(&gateway, &format!("output create in-flux --uri {uri} --format influx"), 1, &["name: must consist"]);
+    expect_plain(&gateway, &format!("output create in.flux --uri {uri} --format influx"), 1, &["name: must consist"]);
     expect_plain(&gateway, &format!("output create influx --uri {uri} --format influx"), 0, &["created the output"]);
     gateway.measure(&device, "t", 21).await;
     assert!(endpoint.next().await.text().contains("device=inside"));

@@ -68,7 +68,7 @@ pub struct TlsOptions {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ProxyFields {
-    /// The proxy, as `http://HOST:PORT`. It must be allowed, for example with `tidegate destination allow`. A public
+    /// The proxy, as `http://HOST:PORT`. It must be allowed, for example with `tidegate destination create`. A public
     /// address is also allowed if `push.allow_plain` is set.
     #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
     url: String,

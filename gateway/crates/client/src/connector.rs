@@ -223,7 +223,7 @@ impl ClientConnector {
 fn how_to_allow(allowable: Option<Destination>) -> String {
     match allowable {
         Some(destination) => {
-            format!("an operator can allow it in the console, or with 'tidegate destination allow {destination}'")
+            format!("an operator can allow it in the console, or with 'tidegate destination create {destination}'")
         }
         None => "add the address to that setting in the configuration file or in TIDEGATE_PUSH__ALLOWED_NETWORKS, and \
                  restart the gateway"

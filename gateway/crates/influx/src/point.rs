@@ -72,7 +72,7 @@ pub(crate) fn check_time(time_ms: i64, expired_ms: &[Range<i64>]) -> Result<(), 
     if expired_ms.iter().any(|range| range.contains(&time_ms)) {
         return Err(format!(
             "points beyond retention policy: history of {} is not kept; check the precision and the sender's clock, or \
-             use `tidegate retention set`",
+             use `tidegate retention update`",
             timestamps::format_ms(time_ms)
         ));
     }

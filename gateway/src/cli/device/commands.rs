@@ -9,6 +9,7 @@ use tidegate_plugin::DeviceValue;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::request::encode_path_segment;
 
+use super::lookup::expand_number;
 use super::manage::TargetArgs;
 use super::values::device_path;
 use crate::cli::client::{GatewayClient, decode};
@@ -94,7 +95,8 @@ async fn wait_for_result(client: &GatewayClient, device: &str, id: &str) -> anyh
 }
 
 pub(super) async fn list(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
-    let mut page = client.get(&format!("{}/commands?pageSize={LISTED_COMMANDS}", device_path(&args.device))).await?;
+    let address = expand_number(client, &args.device).await;
+    let mut page = client.get(&format!("{}/commands?pageSize={LISTED_COMMANDS}", device_path(&address))).await?;
     let headers = ["ID", "CREATED", "NAME", "VALUE", "STATE", "BY", "REASON"];
     let to_table = |commands: &Vec<CommandView>| table(&headers, headers.len(), commands.iter().map(row));
     print_table(args.json, page["commands"].take(), to_table, "the device has no commands")

@@ -1,6 +1,7 @@
 //! `tidegate device list`
 
 use std::collections::{BTreeSet, HashMap};
+use std::io::{self, IsTerminal as _};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -9,16 +10,20 @@ use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::{DEVICES_PATH, Device};
+use tidegate_admin::api::devices::Device;
+use tidegate_base::text::shorten;
 use tidegate_core::devices::sort_key::DeviceSortKey;
 
 use super::SERIAL_TYPE;
+use super::lookup::{fetch_by_area, fetch_by_ids};
 use super::values::{PAGE_SIZE, fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
-use crate::cli::client::{Error, GatewayClient, decode, has_status};
+use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
 
 /// Limit for concurrent lookups of external ids.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
+/// In a terminal, a device with many values must not push the other devices off the screen.
+const MAX_VALUE_CHARS_BY_DEFAULT: usize = 120;
 const NO_DEVICES: &str = "no devices found";
 
 /// `tidegate device list`
@@ -35,9 +40,12 @@ pub(super) struct ListArgs {
     /// Sort by area and name, instead of by id
     #[arg(long)]
     by_area: bool,
-    /// Show the current values of each device
+    /// Show all current values of each device, also in a pipe or as JSON
     #[arg(long)]
     values: bool,
+    /// Show numbers, types and availability instead of values; the default in a pipe
+    #[arg(long, conflicts_with = "values")]
+    no_values: bool,
     /// Print JSON, including the external ids
     #[arg(long)]
     json: bool,
@@ -45,21 +53,25 @@ pub(super) struct ListArgs {
 
 pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<()> {
     let mut devices = fetch_devices(client, args).await?;
-    let areas = fetch_areas(client, &devices).await?;
+    let ids: Vec<&str> = devices.iter().map(|device| text(&device["id"])).collect();
+    let details = fetch_by_ids(client, &ids).await?;
     if args.by_area {
         devices.sort_by_cached_key(|device| {
-            DeviceSortKey::new(areas.get(text(&device["id"])).map(String::as_str), text(&device["name"]))
+            let area = details.get(text(&device["id"])).and_then(|details| details.area.as_deref());
+            DeviceSortKey::new(area, text(&device["name"]))
         });
     }
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    if args.values {
-        list_values(client, &devices, args.json).await?;
+    // Scripts rely on the table without values. Only that table works for a user who may read just its own devices.
+    let defaults_to_values = io::stdout().is_terminal() && !args.json && !details.is_empty();
+    if args.values || (defaults_to_values && !args.no_values) {
+        list_values(client, &devices, args).await?;
     } else {
         let lookups = stream::iter(devices).map(|device| with_external_ids(client, device));
         let devices: Vec<Value> = lookups.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
-        print_result(args.json, json!({"managedObjects": devices}), &device_table(&devices, &areas), NO_DEVICES)?;
+        print_result(args.json, json!({"managedObjects": devices}), &device_table(&devices, &details), NO_DEVICES)?;
     }
     if has_more {
         eprint(&format!("there are more than {limit} devices: raise --limit, or filter with search words or --query"));
@@ -67,10 +79,11 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     Ok(())
 }
 
-async fn list_values(client: &GatewayClient, objects: &[Value], as_json: bool) -> anyhow::Result<()> {
+async fn list_values(client: &GatewayClient, objects: &[Value], args: &ListArgs) -> anyhow::Result<()> {
     let ids: Vec<&str> = objects.iter().map(|object| text(&object["id"])).collect();
     let (devices, responses): (Vec<_>, Vec<_>) = fetch_with_values(client, &ids).await?.into_iter().unzip();
-    print_result(as_json, json!({"devices": responses}), &value_table(&devices), NO_DEVICES)?;
+    let max_chars = if args.values { usize::MAX } else { MAX_VALUE_CHARS_BY_DEFAULT };
+    print_result(args.json, json!({"devices": responses}), &value_table(&devices, max_chars), NO_DEVICES)?;
     warn_of_missing_values(&devices);
     Ok(())
 }
@@ -108,37 +121,6 @@ async fn first_ids_in_areas(client: &GatewayClient, words: &str, count: usize) -
     Ok(ids)
 }
 
-/// The area of each of these objects that has one, by its id.
-async fn fetch_areas(client: &GatewayClient, objects: &[Value]) -> anyhow::Result<HashMap<String, String>> {
-    let mut areas = HashMap::new();
-    for objects in objects.chunks(PAGE_SIZE) {
-        let ids: Vec<&str> = objects.iter().map(|object| text(&object["id"])).collect();
-        let found = fetch_by_area(client, ("ids", &ids.join(",")), ids.len()).await?;
-        areas.extend(found.into_iter().filter_map(|device| Some((device.object_id, device.area?))));
-    }
-    Ok(areas)
-}
-
-/// Returns nothing if the user may only read its own devices, or if the gateway is too old to have this list.
-async fn fetch_by_area(client: &GatewayClient, filter: (&str, &str), count: usize) -> anyhow::Result<Vec<Device>> {
-    let query = Serializer::new(String::new()).append_pair(filter.0, filter.1).finish();
-    let size = count.min(PAGE_SIZE);
-    let mut devices = Vec::new();
-    for page in 1..=count.div_ceil(size) {
-        let path = format!("{DEVICES_PATH}?byArea=true&{query}&pageSize={size}&currentPage={page}");
-        let response = match client.get_unlimited(&path).await {
-            Err(error) if has_status(&error, StatusCode::FORBIDDEN) => break,
-            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => break,
-            response => response?,
-        };
-        devices.extend(decode::<Vec<Device>>(&response["devices"])?);
-        if devices.len() < page * size {
-            break;
-        }
-    }
-    Ok(devices)
-}
-
 async fn fetch_objects(client: &GatewayClient, filters: &[(&str, &str)], count: u32) -> anyhow::Result<Vec<Value>> {
     let mut query = Serializer::new(String::new());
     query.extend_pairs(filters).append_pair("withChildren", "false").append_pair("pageSize", &count.to_string());
@@ -163,12 +145,13 @@ async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<
     Ok(device)
 }
 
-fn value_table(devices: &[Device]) -> Vec<String> {
+fn value_table(devices: &[Device], max_value_chars: usize) -> Vec<String> {
     const HEADERS: &[&str] = &["DEVICE", "NAME", "LAST SEEN", "VALUES"];
     let row = |device: &Device| {
         let values = named_values(device.values.as_ref(), &device.ambiguous_values);
         let values: Vec<_> = values.iter().map(|(name, value)| format!("{name}={}", value_with_unit(value))).collect();
-        let values = if values.is_empty() { "-".to_owned() } else { values.join(", ") };
+        let values =
+            if values.is_empty() { "-".to_owned() } else { shorten(&values.join(", "), max_value_chars).into_owned() };
         vec![device.id.clone(), optional_cell(device.name.as_ref()), optional_cell(device.last_seen.as_ref()), values]
     };
     table_with_areas(HEADERS, 2, devices.iter().map(|device| (row(device), device.area.as_ref())).collect())
@@ -186,20 +169,26 @@ fn table_with_areas(headers: &[&str], position: usize, mut rows: Vec<(Vec<String
     table(&headers, headers.len(), rows.into_iter().map(|(row, _)| row))
 }
 
-fn device_table(devices: &[Value], areas: &HashMap<String, String>) -> Vec<String> {
+fn device_table(devices: &[Value], details: &HashMap<String, Device>) -> Vec<String> {
     const HEADERS: &[&str] = &["ID", "SERIAL", "NAME", "TYPE", "AVAILABILITY", "LAST MESSAGE"];
     let row = |device: &Value| {
         let ids = device["externalIds"].as_array().into_iter().flatten();
         let serials: Vec<_> = ids.filter(|id| id["type"] == SERIAL_TYPE).map(|id| text(&id["externalId"])).collect();
+        let details = details.get(text(&device["id"]));
+        // Only devices with a required interval have this fragment.
         let availability = &device["c8y_Availability"];
-        vec![
+        let reported_status =
+            details.and_then(|details| details.online).map(|online| if online { "AVAILABLE" } else { "UNAVAILABLE" });
+        let last_seen = details.and_then(|details| details.last_seen.as_deref());
+        let cells = vec![
             cell(&device["id"]),
             if serials.is_empty() { "-".to_owned() } else { serials.join(",") },
             cell(&device["name"]),
             cell(&device["type"]),
-            cell(&availability["status"]),
-            cell(&availability["lastMessage"]),
-        ]
+            optional_cell(availability["status"].as_str().or(reported_status)),
+            optional_cell(availability["lastMessage"].as_str().or(last_seen)),
+        ];
+        (cells, details.and_then(|details| details.area.as_ref()))
     };
-    table_with_areas(HEADERS, 3, devices.iter().map(|device| (row(device), areas.get(text(&device["id"])))).collect())
+    table_with_areas(HEADERS, 3, devices.iter().map(row).collect())
 }

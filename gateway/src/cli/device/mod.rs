@@ -2,6 +2,7 @@
 
 mod commands;
 mod list;
+pub(super) mod lookup;
 mod manage;
 mod pins;
 mod register;
@@ -23,8 +24,8 @@ use self::manage::{RenameArgs, TargetArgs};
 use self::pins::{PinArgs, PinnedValueArgs, PinsArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
-use self::settings::{ConfigureArgs, SettingsArgs};
-use self::value_deletion::{DeleteReadingsArgs, RemoveValueArgs};
+use self::settings::{SettingsArgs, UpdateArgs};
+use self::value_deletion::{DeleteReadingsArgs, DeleteValueArgs};
 use self::watch::WatchArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
 
@@ -39,12 +40,17 @@ pub(crate) struct DeviceArgs {
 
 #[derive(Subcommand, Debug)]
 enum DeviceCommand {
-    /// Register a device and give it its own user; waits until the device requests credentials
-    Register(RegisterArgs),
-    /// List devices
+    /// List devices; in a terminal, with their current values
     List(ListArgs),
     /// Show a device with its current values
     Show(TargetArgs),
+    /// Change the settings of a device or of one of its values; the device need not exist yet
+    #[command(alias = "configure")]
+    Update(UpdateArgs),
+    /// Delete a device with its data; its settings stay
+    Delete(TargetArgs),
+    /// Register a device and give it its own user; waits until the device requests credentials
+    Register(RegisterArgs),
     /// Print the values of one device or of all devices as they arrive
     Watch(WatchArgs),
     /// Set a value of a device, and wait until the device confirms it
@@ -61,16 +67,13 @@ enum DeviceCommand {
     Unpin(PinnedValueArgs),
     /// Show the settings of one device or of all devices
     Settings(SettingsArgs),
-    /// Change the settings of a device or of one of its values; the device need not exist yet
-    Configure(ConfigureArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
     /// Delete wrong readings of a value; the device's other values stay
     DeleteReadings(DeleteReadingsArgs),
-    /// Remove a value with its history; it returns if it is reported again
-    RemoveValue(RemoveValueArgs),
-    /// Delete a device with its data; its settings stay
-    Delete(TargetArgs),
+    /// Delete a value with its history; it returns if it is reported again
+    #[command(alias = "remove-value")]
+    DeleteValue(DeleteValueArgs),
     /// Send SmartREST rows over MQTT as a device and print the responses; fails on an error response
     Send(SendArgs),
 }
@@ -93,10 +96,10 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Pin(args) => pins::pin(&client, &args).await,
         DeviceCommand::Unpin(args) => pins::unpin(&client, &args).await,
         DeviceCommand::Settings(args) => settings::show(&client, &args).await,
-        DeviceCommand::Configure(args) => settings::configure(&client, &args).await,
+        DeviceCommand::Update(args) => settings::update(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
         DeviceCommand::DeleteReadings(args) => value_deletion::delete_readings(&client, &args).await,
-        DeviceCommand::RemoveValue(args) => value_deletion::remove_value(&client, &args).await,
+        DeviceCommand::DeleteValue(args) => value_deletion::delete_value(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,
     }

@@ -1,4 +1,4 @@
-//! `tidegate device settings` and `configure`
+//! `tidegate device settings` and `update`
 
 use anyhow::ensure;
 use clap::Args;
@@ -25,9 +25,9 @@ pub(super) struct SettingsArgs {
     json: bool,
 }
 
-/// `tidegate device configure`
+/// `tidegate device update`
 #[derive(Args, Debug)]
-pub(super) struct ConfigureArgs {
+pub(super) struct UpdateArgs {
     #[command(flatten)]
     target: TargetArgs,
     /// The name of the value that the options are about, such as temperature
@@ -83,7 +83,7 @@ pub(super) async fn show(client: &GatewayClient, args: &SettingsArgs) -> anyhow:
     print_response(args.json, &client.get_unlimited(&settings_path(device)).await?, describe)
 }
 
-pub(super) async fn configure(client: &GatewayClient, args: &ConfigureArgs) -> anyhow::Result<()> {
+pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs) -> anyhow::Result<()> {
     let TargetArgs { device, json } = &args.target;
     let changes = args.changes()?;
     let path = settings_path(device);
@@ -116,7 +116,7 @@ pub(super) async fn configure(client: &GatewayClient, args: &ConfigureArgs) -> a
     print_response(*json, &response, describe)
 }
 
-impl ConfigureArgs {
+impl UpdateArgs {
     fn unsets_all(&self) -> bool {
         self.unset.iter().any(|field| field == "all")
     }

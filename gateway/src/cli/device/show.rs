@@ -5,13 +5,15 @@ use tidegate_admin::api::devices::{DesiredValue, Device, LatestValue, SettableVa
 use tidegate_base::text::join_with_or;
 use tidegate_server::http::open_enum::OpenEnum;
 
+use super::lookup::expand_number;
 use super::manage::TargetArgs;
 use super::values::{fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, optional_cell, print, table};
 
 pub(super) async fn run(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
-    let (device, response) = fetch_device(client, &args.device).await?;
+    let address = expand_number(client, &args.device).await;
+    let (device, response) = fetch_device(client, &address).await?;
     if args.json {
         print(&[response])?;
     } else {

@@ -1,4 +1,4 @@
-//! `tidegate device delete-readings` and `remove-value`
+//! `tidegate device delete-readings` and `delete-value`
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
@@ -16,9 +16,9 @@ use crate::cli::terminal::{cell, eprint, print, show_progress, table};
 
 const UNREADABLE: &str = "cannot read the gateway's response: check TIDEGATE_URL";
 
-/// `tidegate device remove-value`
+/// `tidegate device delete-value`
 #[derive(Args, Debug)]
-pub(super) struct RemoveValueArgs {
+pub(super) struct DeleteValueArgs {
     #[command(flatten)]
     target: TargetArgs,
     /// The name of the value, such as temperature
@@ -37,7 +37,7 @@ pub(super) struct RemoveValueArgs {
 #[command(group(ArgGroup::new("filter").required(true).multiple(true)))]
 pub(super) struct DeleteReadingsArgs {
     #[command(flatten)]
-    value: RemoveValueArgs,
+    value: DeleteValueArgs,
     /// Time of a single reading, to the millisecond, as `tidegate history` prints it
     #[arg(long, value_name = "TIME", group = "filter", conflicts_with_all = ["from", "to"])]
     at: Option<String>,
@@ -70,7 +70,7 @@ pub(super) async fn delete_readings(client: &GatewayClient, args: &DeleteReading
     Ok(())
 }
 
-pub(super) async fn remove_value(client: &GatewayClient, args: &RemoveValueArgs) -> anyhow::Result<()> {
+pub(super) async fn delete_value(client: &GatewayClient, args: &DeleteValueArgs) -> anyhow::Result<()> {
     let (report, response) = send(client, args, "", &[]).await?;
     let name = &args.value;
     finish(args, &report, &response, args.yes.then(|| format!("removed {name} with {}", amount(&report))))?;
@@ -80,7 +80,7 @@ pub(super) async fn remove_value(client: &GatewayClient, args: &RemoveValueArgs)
 
 /// Prints the response, or the result, or without one the examples of a preview. Fails if there is damage.
 fn finish(
-    args: &RemoveValueArgs,
+    args: &DeleteValueArgs,
     report: &DeletionReport,
     response: &Value,
     result: Option<String>,
@@ -124,7 +124,7 @@ fn extent(report: &DeletionReport) -> String {
 /// Shows the progress, and returns the final report, also as JSON.
 async fn send(
     client: &GatewayClient,
-    args: &RemoveValueArgs,
+    args: &DeleteValueArgs,
     suffix: &str,
     filters: &[(&str, &Option<String>)],
 ) -> anyhow::Result<(DeletionReport, Value)> {

@@ -12,6 +12,7 @@ use serde_json::Value;
 use tidegate_admin::api::devices::{LatestValue, ValueReport};
 use tidegate_admin::api::live::stream::{LIVE_PATH, ValueStreamLine};
 
+use super::lookup::expand_number;
 use super::values::{named_values, value_with_unit};
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::terminal::{eprint, print};
@@ -34,7 +35,7 @@ pub(super) async fn run(client: &GatewayClient, args: &WatchArgs) -> anyhow::Res
     let mut query = Serializer::new(String::new());
     query.append_pair("values", "true");
     if let Some(device) = &args.device {
-        query.append_pair("device", device);
+        query.append_pair("device", &expand_number(client, device).await);
     }
     let path = format!("{LIVE_PATH}?{}", query.finish());
     let mut printer = ValuePrinter { args, partial_line: Vec::new(), is_ready: false, printed: 0, outcome: None };

@@ -1,15 +1,13 @@
 //! The login for an import. Reading a broker's files needs sudo, which removes the usual environment variables.
 
-use std::io::{self, IsTerminal as _, Write as _};
-use std::process::Command;
+use std::io::{self, IsTerminal as _};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_server::access::DEFAULT_TENANT;
 
 use crate::cli::client::{ClientArgs, GatewayClient};
 use crate::cli::secrets::read_variable;
-use crate::cli::terminal::eprint;
 
 /// Defaults to the first administrator, and asks for a missing password if there is a terminal.
 pub(super) fn client(mut gateway: ClientArgs) -> anyhow::Result<GatewayClient> {
@@ -27,12 +25,5 @@ pub(super) fn read_password(variable: &str, prompt: &str) -> anyhow::Result<Stri
         return Ok(password);
     }
     ensure!(io::stdin().is_terminal(), "{variable} is not set");
-    let stty = |setting: &str| Command::new("stty").arg(setting).status().is_ok_and(|status| status.success());
-    ensure!(stty("-echo"), "cannot hide what you type; set {variable} instead");
-    let mut line = String::new();
-    let result = write!(io::stderr(), "{prompt}").and_then(|()| io::stdin().read_line(&mut line));
-    stty("echo");
-    eprint("");
-    result?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    rpassword::prompt_password(prompt).with_context(|| format!("cannot ask for the password; set {variable} instead"))
 }

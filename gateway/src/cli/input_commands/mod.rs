@@ -63,12 +63,12 @@ enum InputCommand {
     Create(Box<DefinitionArgs>),
     /// Change the given options of an input, and decode its held messages again
     Update(Box<DefinitionArgs>),
+    /// Delete an input with its waiting and held messages; the devices that it created stay
+    Delete(InputName),
     /// Stop an input for maintenance; its equipment stays as it is, and gets no commands or safe actions
     Disable(InputName),
     /// Start a disabled input again
     Enable(InputName),
-    /// Delete an input with its waiting and held messages; the devices that it created stay
-    Delete(InputName),
     /// Print the last messages that an input received
     Samples(InputName),
     /// Print the oldest held messages with their errors
@@ -80,7 +80,8 @@ enum InputCommand {
         limit: u32,
     },
     /// Delete the held messages that cannot be decoded, so that any behind them continue
-    Discard {
+    #[command(alias = "discard")]
+    DiscardHeld {
         #[command(flatten)]
         input: InputName,
         /// Delete all held messages, including those that only wait behind another
@@ -198,7 +199,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
             let response = client.get_unlimited(&input.path(&format!("/held?limit={limit}"))).await?;
             print_messages(json, response, "no messages are held")
         }
-        InputCommand::Discard { input, all } => {
+        InputCommand::DiscardHeld { input, all } => {
             let path = input.path(&format!("/held?all={all}"));
             let response: Value = request(&client, Method::DELETE, &path, None).await?;
             let to_lines =
@@ -233,8 +234,8 @@ async fn release(client: &GatewayClient, input: &InputName, json: bool) -> anyho
     if held > 0 {
         let name = &input.name;
         eprint(&format!(
-            "to delete messages that are damaged, run `tidegate input discard {name}`; to use a newer upload of the \
-             decoder, run `tidegate input update {name} --decoder PLUGIN`"
+            "to delete messages that are damaged, run `tidegate input discard-held {name}`; to use a newer upload of \
+             the decoder, run `tidegate input update {name} --decoder PLUGIN`"
         ));
     }
     print(&[format!("held messages: {decoded} decoded, {held} still held")])

@@ -19,8 +19,23 @@ const EXTRA_SECTIONS: &str = include_str!("manual.roff");
 /// Returns the command without its hidden subcommands, which completions would otherwise offer.
 fn without_hidden_commands(cli: &Command) -> Command {
     let public = Command::new(env!("CARGO_PKG_NAME")).version(env!("CARGO_PKG_VERSION"));
-    let commands = cli.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
-    public.about(cli.get_about().cloned().unwrap_or_default()).subcommands(commands)
+    public.about(cli.get_about().cloned().unwrap_or_default()).subcommands(visible_subcommands(cli))
+}
+
+fn visible_subcommands(parent: &Command) -> Vec<Command> {
+    let copy = |command: &Command| {
+        if !command.get_subcommands().any(Command::is_hide_set) {
+            return command.clone();
+        }
+        // clap cannot remove a subcommand, and it needs a static name for a new command.
+        let name: &'static str = command.get_name().to_owned().leak();
+        Command::new(name)
+            .about(command.get_about().cloned().unwrap_or_default())
+            .args(command.get_arguments())
+            .subcommand_required(command.is_subcommand_required_set())
+            .subcommands(visible_subcommands(command))
+    };
+    parent.get_subcommands().filter(|command| !command.is_hide_set()).map(copy).collect()
 }
 
 /// Runs `tidegate completions`.
@@ -47,7 +62,7 @@ pub(super) fn write_pages(cli: &Command, directory: &Path) -> anyhow::Result<()>
 
 /// Writes the page of `command` with `trailer` appended, and the pages of its subcommands.
 fn write_page(command: &mut Command, directory: &Path, trailer: &str) -> io::Result<()> {
-    for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
+    for subcommand in command.get_subcommands_mut() {
         write_page(subcommand, directory, ".SH \"SEE ALSO\"\n.BR tidegate (1)\n")?;
     }
     // Reuse the synopsis from `--help`, because clap_mangen's omits the options' values.

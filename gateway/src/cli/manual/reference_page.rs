@@ -8,6 +8,7 @@ use tidegate_base::generated_docs::check_section;
 use super::without_hidden_commands;
 use crate::cli::Cli;
 use crate::cli::client::GATEWAY_HEADING;
+use crate::cli::help::GROUPS;
 
 const PAGE: &str = "docs/reference/commands.md";
 
@@ -95,7 +96,7 @@ fn own_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
 
 /// Lists the subcommands and their arguments. An argument that several of them share gets one row.
 fn subcommand_tables(command: &Command) -> String {
-    let subcommands: Vec<_> = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).collect();
+    let subcommands: Vec<_> = command.get_subcommands().collect();
     let mut arguments: Vec<([String; 2], String)> = Vec::new();
     for arg in own_arguments(command) {
         let scope = if arg.is_global_set() { "all" } else { "none" };
@@ -118,8 +119,14 @@ fn subcommand_tables(command: &Command) -> String {
 #[test]
 fn list_of_commands_is_up_to_date() {
     let cli = public_commands();
-    let rows = cli.get_subcommands().map(|command| [format!("[`{command}`](#{command})"), about(command)]);
-    check_section(PAGE, "commands", &table(["command", "description"], rows));
+    let mut rows = Vec::new();
+    for (heading, names) in GROUPS {
+        for (index, command) in names.iter().filter_map(|name| cli.find_subcommand(name)).enumerate() {
+            let group = if index == 0 { heading } else { "" };
+            rows.push([group.to_owned(), format!("[`{command}`](#{command})"), about(command)]);
+        }
+    }
+    check_section(PAGE, "commands", &table(["group", "command", "description"], rows.into_iter()));
 
     for command in cli.get_subcommands() {
         let tables = if command.has_subcommands() {

@@ -1,4 +1,4 @@
-//! The commands for held messages, which `tidegate output` and `tidegate subscriptions` share.
+//! The commands for held messages, which `tidegate output` and `tidegate subscription` share.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};

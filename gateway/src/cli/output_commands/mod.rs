@@ -23,7 +23,7 @@ use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicWithConsumers};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::check_output_name;
 use tidegate_engine::output::formats;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -42,8 +42,8 @@ pub(crate) struct OutputArgs {
     /// Print the gateway's response as JSON
     #[arg(long, global = true)]
     json: bool,
-    /// The Notifications 2.0 topic that the output reads instead of its own queue
-    #[arg(long, global = true, value_name = "TOPIC")]
+    /// The subscription whose queue the output reads instead of its own
+    #[arg(long, global = true, value_name = "NAME")]
     subscription: Option<String>,
     #[command(subcommand)]
     command: OutputCommand,
@@ -59,10 +59,14 @@ enum OutputCommand {
     Create(Box<CreateArgs>),
     /// Change the given options of an output; its waiting messages are kept
     Update(Box<UpdateArgs>),
-    /// Stop sending; messages wait in the queue
-    Pause(OutputName),
-    /// Continue sending after a pause
-    Resume(OutputName),
+    /// Delete an output with its waiting messages and dead letters
+    Delete(OutputName),
+    /// Pause an output; messages wait in its queue
+    #[command(alias = "pause")]
+    Disable(OutputName),
+    /// Let a paused output continue
+    #[command(alias = "resume")]
+    Enable(OutputName),
     /// Send a test message; exits with 1 if the endpoint does not accept it
     Test(OutputName),
     /// Print the oldest messages that the endpoint refused for good, with its reasons
@@ -80,8 +84,6 @@ enum OutputCommand {
     Discard(DeadLetterIds),
     #[command(flatten)]
     Held(HeldCommand<OutputName>),
-    /// Delete an output with its waiting messages and dead letters
-    Delete(OutputName),
 }
 
 #[derive(Args, Debug)]
@@ -93,12 +95,12 @@ struct OutputName {
 
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// The output's name, of letters and digits
+    /// The output's name, of letters, digits, hyphens and underscores, such as head-office
     name: String,
-    /// Do not send until `tidegate output resume`
-    #[arg(long)]
+    /// Do not send until `tidegate output enable`
+    #[arg(long = "disabled", alias = "paused")]
     paused: bool,
-    /// Read the non-persistent topic of that name
+    /// Read the non-persistent queue of that subscription
     #[arg(long)]
     non_persistent: bool,
     #[command(flatten)]
@@ -164,8 +166,8 @@ pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: Out
         OutputCommand::Show(output) => outputs.show(&output).await,
         OutputCommand::Create(args) => outputs.create(&args).await,
         OutputCommand::Update(args) => outputs.update(&args).await,
-        OutputCommand::Pause(output) => outputs.set_paused(&output, true).await,
-        OutputCommand::Resume(output) => outputs.set_paused(&output, false).await,
+        OutputCommand::Disable(output) => outputs.set_paused(&output, true).await,
+        OutputCommand::Enable(output) => outputs.set_paused(&output, false).await,
         OutputCommand::Test(output) => outputs.test(&output).await,
         OutputCommand::DeadLetters { output, limit } => outputs.print_dead_letters(&output, limit).await,
         OutputCommand::Retry(letters) => outputs.retry(&letters).await,
@@ -216,7 +218,7 @@ impl OutputCommands {
             self.subscription.is_some() || push.get("format").is_some() || *queue != QueueOptions::default(),
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"
         );
-        check_name("the output's name", name)?;
+        check_output_name("the output's name", name)?;
         let is_same = |output: &OutputResponse| output.subscriber == *name && output.non_persistent == *non_persistent;
         let exists = self.fetch_all().await?.iter().any(|fetched| is_same(&fetched.output));
         ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
@@ -235,7 +237,7 @@ impl OutputCommands {
                 .await
                 .is_some_and(|found| found.topic.subscriptions == 0)
         {
-            eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscriptions` lists them"));
+            eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscription list` lists them"));
         }
         self.print_change("created", &created)
     }
@@ -369,7 +371,7 @@ impl OutputCommands {
 
     async fn run_held(&self, command: &HeldCommand<OutputName>) -> anyhow::Result<()> {
         let output = self.find(command.owner()).await?;
-        ensure!(output.owns_queue, "this output's plugins belong to a subscription; use `tidegate subscriptions held`");
+        ensure!(output.owns_queue, "this output's plugins belong to a subscription; use `tidegate subscription held`");
         command.run(&self.client, output.id.parse()?, self.json).await
     }
 
@@ -381,7 +383,7 @@ impl OutputCommands {
     async fn fetch_all(&self) -> anyhow::Result<Vec<FetchedOutput>> {
         let mut outputs = Vec::new();
         for response in self.client.get_all_pages(OUTPUTS_PATH, "consumers").await? {
-            let output: Output = decode(&response)?;
+            let output: OutputResponse = decode(&response)?;
             if self.subscription.as_ref().is_none_or(|topic| output.subscription == *topic) {
                 outputs.push(FetchedOutput { output, response, waiting_messages: None });
             }
@@ -400,7 +402,7 @@ impl OutputCommands {
             let describe =
                 |fetched: &FetchedOutput| format!("{} reads {}", fetched.output.id, fetched.output.subscription);
             let choices = outputs.iter().map(describe).collect::<Vec<_>>().join(", ");
-            bail!("several outputs are named {name}: add --subscription TOPIC, or use an id ({choices})");
+            bail!("several outputs are named {name}: add --subscription NAME, or use an id ({choices})");
         }
         let Some(output) = outputs.pop() else {
             let topic = self.subscription.as_ref().map(|topic| format!(" of the topic {topic}")).unwrap_or_default();

@@ -23,8 +23,8 @@ pub(super) struct CompileArgs {
     #[arg(long = "for", value_name = "PROCESSOR", value_enum)]
     processor: Option<CompileTarget>,
     /// Output directory; copy its files into plugin-cache in the target gateway's data directory
-    #[arg(long, value_name = "DIR")]
-    out: PathBuf,
+    #[arg(long, alias = "out", value_name = "DIR")]
+    output: PathBuf,
 }
 
 /// Compiles each component and prints its output path.
@@ -33,7 +33,7 @@ pub(super) struct CompileArgs {
 /// Stops at the first component that cannot be read, compiled or written.
 pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
     let compile_one = |name: &str, wasm: &[u8]| {
-        let path = compile_to_dir(wasm, args.processor, &args.out).map_err(|reason| anyhow!("{name}: {reason}"))?;
+        let path = compile_to_dir(wasm, args.processor, &args.output).map_err(|reason| anyhow!("{name}: {reason}"))?;
         print(&[format!("{name}: {}", path.display())])
     };
     if args.built_in {

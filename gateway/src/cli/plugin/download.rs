@@ -24,7 +24,7 @@ pub(super) async fn download(
     let extension = if version.language == PluginLanguage::JavaScript { "js" } else { "wasm" };
     let out = choose_path(format!("{name}.{extension}").into());
     if out.exists() {
-        bail!("{} already exists; choose another file with --out", out.display());
+        bail!("{} already exists; choose another file with --output", out.display());
     }
     let mut body = Vec::new();
     // Use the version number, because `latest` may have changed since the first request.

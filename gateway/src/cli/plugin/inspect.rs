@@ -129,8 +129,11 @@ pub(crate) struct ExplainTarget {
     /// Subscription id (default: all subscriptions)
     #[arg(value_parser = parse_subscription_id)]
     subscription: Option<u64>,
-    /// Only the subscriptions that send to this topic; with --input: the MQTT topic of --payload or --hex
-    #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
+    /// Only the subscriptions that feed this queue
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["subscription", "input", "topic"])]
+    queue: Option<String>,
+    /// With --input: the MQTT topic of --payload or --hex
+    #[arg(long, conflicts_with = "subscription")]
     topic: Option<String>,
     /// Show what this input makes of a raw message (default: its newest sample)
     #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
@@ -166,7 +169,9 @@ impl ExplainTarget {
         if let Some(id) = self.subscription {
             return Ok(vec![(id.to_string(), None)]);
         }
-        let query = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
+        // In version 0.4, --topic also named the queue.
+        let queue = self.queue.as_ref().or(self.topic.as_ref());
+        let query = queue.map(|name| format!("?subscription={}", encode_path_segment(name)));
         let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
         let with_heading = |subscription: &Value| {
             let id = text(&subscription["id"]);
@@ -174,7 +179,7 @@ impl ExplainTarget {
         };
         let mut subscriptions: Vec<_> =
             client.get_all_pages(&path, "subscriptions").await?.iter().map(with_heading).collect();
-        if self.topic.is_none() {
+        if queue.is_none() {
             let outputs: Vec<OutputResponse> = decode_all(&client.get_all_pages(OUTPUTS_PATH, "consumers").await?)?;
             for output in outputs.into_iter().filter(|output| output.owns_queue) {
                 subscriptions.push((output.id, Some(format!("output {}:", output.subscriber))));
@@ -182,11 +187,11 @@ impl ExplainTarget {
         }
         ensure!(
             !subscriptions.is_empty(),
-            "no subscription could forward the message; 'tidegate subscriptions' lists them with their topics"
+            "no subscription could forward the message; 'tidegate subscription list' lists them with their queues"
         );
         ensure!(
             subscriptions.len() <= MAX_SUBSCRIPTIONS,
-            "too many subscriptions to explain ({}): pass an id or --topic; 'tidegate subscriptions' lists them",
+            "too many subscriptions to explain ({}): pass an id or --queue; 'tidegate subscription list' lists them",
             subscriptions.len()
         );
         Ok(subscriptions)

@@ -56,8 +56,6 @@ pub(crate) struct PluginArgs {
 
 #[derive(Subcommand, Debug)]
 enum PluginCommand {
-    /// Create a project for a new plugin
-    New(NewArgs),
     /// List plugins and their versions, including the built-in ones
     List,
     /// Show a plugin and its versions, or one version
@@ -68,6 +66,16 @@ enum PluginCommand {
         #[arg(long, value_name = "N", value_parser = parse_version)]
         version: Option<String>,
     },
+    /// Delete a plugin or version that no subscription, input or rule uses
+    Delete {
+        /// Plugin name
+        name: String,
+        /// Delete only this version (a number or `latest`)
+        #[arg(long, value_name = "N", value_parser = parse_version)]
+        version: Option<String>,
+    },
+    /// Create a project for a new plugin
+    New(NewArgs),
     /// Upload a component or a .js script as the next version of a plugin
     Upload {
         /// WebAssembly component or .js script
@@ -90,8 +98,8 @@ enum PluginCommand {
         #[arg(long, value_name = "N", value_parser = parse_version, default_value = LATEST)]
         version: String,
         /// File to create; it must not exist (default: the plugin name plus .wasm or .js)
-        #[arg(long, value_name = "FILE")]
-        out: Option<PathBuf>,
+        #[arg(long, alias = "out", value_name = "FILE")]
+        output: Option<PathBuf>,
     },
     /// Release a plugin or version from quarantine and retry its held messages
     Release {
@@ -115,14 +123,6 @@ enum PluginCommand {
     Check(PluginCheckArgs),
     /// Precompile components for gateways that have no compiler or should not spend the time
     Compile(CompileArgs),
-    /// Delete a plugin or version that no subscription, input or rule uses
-    Delete {
-        /// Plugin name
-        name: String,
-        /// Delete only this version (a number or `latest`)
-        #[arg(long, value_name = "N", value_parser = parse_version)]
-        version: Option<String>,
-    },
     #[command(flatten)]
     Rollout(RolloutCommand),
 }
@@ -175,8 +175,8 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             let rows = field_lines(&version);
             show(version, rows)
         }
-        PluginCommand::Download { name, version, out } => {
-            download(&client()?, &name, &version, |name| out.unwrap_or(name)).await.map(drop)
+        PluginCommand::Download { name, version, output } => {
+            download(&client()?, &name, &version, |name| output.unwrap_or(name)).await.map(drop)
         }
         PluginCommand::Release { name, version } => {
             let path = format!("{}/release", plugin_path(&name, version.as_deref()));

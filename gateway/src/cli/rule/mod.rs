@@ -17,6 +17,7 @@ use self::display::{LocalTimes, describe_action, print_warnings, rule_lines, rul
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
 use super::client::{ClientArgs, GatewayClient, decode, has_status, json_body};
+use super::save_mode::SaveMode;
 use super::terminal::{eprint, print, print_pages};
 
 /// `tidegate rule`
@@ -41,23 +42,31 @@ enum RuleCommand {
     },
     /// Show a rule's fields, its state and its last firings
     Show(RuleName),
+    /// Create a rule
+    Create(Box<RuleDefinitionArgs>),
+    /// Change the given options of a rule
+    Update(Box<RuleDefinitionArgs>),
+    /// Delete a rule, finish its safe commands, and switch off what it has switched on, unless "on" is its safe state
+    Delete(RuleName),
     /// Create a rule, or change the given options of an existing one
-    Set {
-        #[command(flatten)]
-        rule: RuleName,
-        #[command(flatten)]
-        options: Box<RuleOptions>,
-    },
+    #[command(hide = true)]
+    Set(Box<RuleDefinitionArgs>),
     /// Run a rule's actions once, as its trigger would
     Run(RuleName),
     /// Start a disabled rule
     Enable(RuleName),
     /// Stop a rule as `delete` does, but keep its definition
     Disable(RuleName),
-    /// Delete a rule, finish its safe commands, and switch off what it has switched on, unless "on" is its safe state
-    Delete(RuleName),
     /// Show when a rule would have fired, on stored history or a CSV file; nothing is sent or stored
     Try(Box<TrialArgs>),
+}
+
+#[derive(Args, Debug)]
+struct RuleDefinitionArgs {
+    #[command(flatten)]
+    rule: RuleName,
+    #[command(flatten)]
+    options: RuleOptions,
 }
 
 #[derive(Args, Debug)]
@@ -79,14 +88,9 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
             let rule = client.get_unlimited(&rule_path(&name)).await?;
             if json { print(&[rule]) } else { print(&rule_lines(rule, &local_times(&client).await?)?) }
         }
-        RuleCommand::Set { rule: RuleName { name }, options } => {
-            let (verb, mut fields) = match stored_fields(&client, &name).await {
-                Err(error) if has_status(&error, StatusCode::NOT_FOUND) => ("created", json!({})),
-                stored => ("updated", stored?),
-            };
-            options.apply(&mut fields)?;
-            store(&client, &name, &fields, verb, json).await
-        }
+        RuleCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
+        RuleCommand::Update(args) => save(&client, &args, SaveMode::Update, json).await,
+        RuleCommand::Set(args) => save(&client, &args, SaveMode::CreateOrUpdate, json).await,
         RuleCommand::Run(RuleName { name }) => run_once(&client, &name, json).await,
         RuleCommand::Enable(RuleName { name }) => set_enabled(&client, &name, true, json).await,
         RuleCommand::Disable(RuleName { name }) => set_enabled(&client, &name, false, json).await,
@@ -96,6 +100,19 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
         }
         RuleCommand::Try(args) => trial::run(&client, &args, json).await,
     }
+}
+
+async fn save(client: &GatewayClient, args: &RuleDefinitionArgs, mode: SaveMode, json: bool) -> anyhow::Result<()> {
+    let name = &args.rule.name;
+    let current = match stored_fields(client, name).await {
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => None,
+        current => Some(current?),
+    };
+    mode.check("rule", name, current.is_some())?;
+    let verb = if current.is_some() { "updated" } else { "created" };
+    let mut fields = current.unwrap_or_else(|| json!({}));
+    args.options.apply(&mut fields)?;
+    store(client, name, &fields, verb, json).await
 }
 
 fn rule_path(name: &str) -> String {
@@ -111,7 +128,7 @@ async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Res
     let rules = client.get_all_pages(&format!("{RULES_PATH}?problems={problems}"), "rules").await?;
     let times = local_times(client).await?;
     let notice =
-        if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule set`" };
+        if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule create`" };
     print_pages(json, "rules", rules, |rules: &[RuleResponse]| rule_table(rules, &times), notice)
 }
 

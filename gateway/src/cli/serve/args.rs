@@ -14,7 +14,7 @@ pub(crate) struct ServeArgs {
     /// Site file (TOML) to apply at startup, as `tidegate apply` does (default: the value of TIDEGATE_SITE)
     #[arg(long, value_name = "FILE")]
     pub(crate) site: Option<PathBuf>,
-    /// File (TOML) with this site's values for the site file's variables (default: the value of TIDEGATE_VARIABLES)
+    /// File (TOML) with this gateway's values for the site file's variables (default: the value of TIDEGATE_VARIABLES)
     #[arg(long, value_name = "FILE")]
     pub(crate) variables: Option<PathBuf>,
     /// Directory for the database, keys and compiled plugins; created if missing

@@ -18,7 +18,7 @@ use crate::cli::terminal::{eprint, print};
 pub(crate) struct ApplyArgs {
     /// The site file (TOML); docs/reference/site-file.md describes it
     file: PathBuf,
-    /// File (TOML) with this site's values for the site file's variables
+    /// File (TOML) with this gateway's values for the site file's variables
     #[arg(long, value_name = "FILE")]
     variables: Option<PathBuf>,
     /// Only check the file and show what would change

@@ -292,7 +292,10 @@ impl<'a> Converter<'a> {
 
     fn reserve(&mut self, bytes: usize) -> Result<(), String> {
         self.remaining_bytes = self.remaining_bytes.checked_sub(bytes).ok_or_else(|| {
-            format!("the plugins and files of the site are larger than {} MiB in total", MAX_INCLUDED_BYTES >> 20)
+            format!(
+                "the plugins and files that the site file includes are larger than {} MiB in total",
+                MAX_INCLUDED_BYTES >> 20
+            )
         })?;
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::cli::terminal::{eprint, print, text};
 /// `tidegate export`
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
-    /// Write the site file to this file and the plugins beside it (default: print the site file without the plugins' files)
+    /// Write the site file here, and the plugins beside it (default: print it without the plugins' files)
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Replace existing files that have other content
@@ -46,18 +46,20 @@ pub(crate) async fn run(ExportArgs { output, force, gateway }: ExportArgs) -> an
         print(&toml.lines().collect::<Vec<_>>())?;
         if !plugins.is_empty() {
             let names = plugins.iter().map(|(name, _)| escape_controls(name)).collect::<Vec<_>>().join(", ");
-            eprint(&format!("the site needs these plugin files, which only --output FILE writes: {names}"));
+            eprint(&format!("the site file needs these plugin files, which only --output FILE writes: {names}"));
         }
     }
     let variables: Vec<_> = secret_variables(&site).into_iter().map(escape_controls).collect();
     if !variables.is_empty() {
         eprint(&format!(
-            "secrets are not exported; to apply the site, set these environment variables: {}",
+            "secrets are not exported; to apply the site file, set these environment variables: {}",
             variables.join(" ")
         ));
     }
     for field in ["gatewayId", "clientId"].into_iter().filter(|field| has_connection_field(&site, field)) {
-        eprint(&format!("each gateway needs its own {field}; change it before you apply the site to a second one"));
+        eprint(&format!(
+            "each gateway needs its own {field}; change it before you apply the site file to a second one"
+        ));
     }
     Ok(())
 }

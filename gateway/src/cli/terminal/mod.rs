@@ -11,9 +11,16 @@ use anyhow::Context as _;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tidegate_base::telemetry::escape_controls;
+use tidegate_base::text::shorten;
 use tidegate_core::fields::parse_id;
 
 use super::client::{decode, decode_all};
+
+/// A longer cell does not widen its column, so that one row cannot pad all others. `format!` also panics on a width
+/// above 65,535.
+const MAX_COLUMN_CHARS: usize = 500;
+/// Longer cells are shortened. The limit is high because scripts read tables too.
+const MAX_CELL_CHARS: usize = 65_535;
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +53,7 @@ pub(crate) fn escape_line(line: &str) -> String {
 }
 
 pub(crate) fn parse_subscription_id(text: &str) -> Result<u64, &'static str> {
-    parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscriptions` lists them")
+    parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscription list` lists them")
 }
 
 /// Formats a plugin's name, followed by its version if it has one.
@@ -77,7 +84,13 @@ pub(crate) fn optional_cell(value: Option<impl std::fmt::Display>) -> String {
 pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
     let rows: Vec<Vec<String>> =
         std::iter::once(headers.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(sanitize_row)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .filter(|&chars| chars <= MAX_COLUMN_CHARS)
+            .max()
+            .unwrap_or_default()
+    };
     let widths: Vec<_> = (0..headers.len()).map(width).collect();
     let format_row = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
@@ -88,8 +101,15 @@ pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<I
     rows.iter().map(format_row).collect()
 }
 
+/// Formats the fields of one item as aligned `label: value` lines. The labels can be the headers of a table.
+pub(crate) fn labelled_lines(fields: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
+    let fields: Vec<_> = fields.into_iter().map(|(label, value)| (label.to_lowercase() + ":", value)).collect();
+    let width = fields.iter().map(|(label, _)| label.len()).max().unwrap_or_default();
+    fields.iter().map(|(label, value)| format!("{label:<width$}  {value}")).collect()
+}
+
 fn sanitize_row(row: Vec<String>) -> Vec<String> {
-    row.into_iter().map(|cell| cell.replace(is_unsafe, "\u{fffd}")).collect()
+    row.into_iter().map(|cell| shorten(&cell, MAX_CELL_CHARS).replace(is_unsafe, "\u{fffd}")).collect()
 }
 
 /// Line separators and bidirectional controls would rearrange the text after them.
@@ -159,6 +179,21 @@ pub(crate) fn print_response<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn columns_are_as_wide_as_their_widest_cell() {
+        let rows = [["pumps", "7"], ["ü", "12345"]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(table(&["TOPIC", "N"], 1, rows.into_iter()), ["TOPIC      N", "pumps      7", "ü      12345"]);
+    }
+
+    #[test]
+    fn huge_cell_is_shortened_and_does_not_pad_other_rows() {
+        let huge = "ü".repeat(100_000);
+        let rows = [vec![huge.clone(), huge], vec!["pump".to_owned(), "7".to_owned()]];
+        let lines = table(&["NAME", "N"], 1, rows.into_iter());
+        let shortened = "ü".repeat(MAX_CELL_CHARS) + "…";
+        assert_eq!(lines, ["NAME  N", &format!("{shortened}  {shortened}"), "pump  7"]);
+    }
 
     #[test]
     fn lines_are_escaped_and_json_stays_valid() {

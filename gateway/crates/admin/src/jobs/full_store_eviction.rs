@@ -127,7 +127,7 @@ impl Eviction {
         if is_log_due(&mut self.old_history_logged_at) {
             tracing::warn!(
                 "space is running low; deleting the oldest history beyond {GUARANTEED_DAYS} days; to keep it, raise \
-                 store.max_bytes, free space on the disk, or choose a time with 'tidegate retention set'"
+                 store.max_bytes, free space on the disk, or choose a time with 'tidegate retention update'"
             );
         }
         Ok(true)

@@ -42,19 +42,19 @@ impl SharedLimit {
     pub fn description(self) -> &'static str {
         match self {
             Self::Sessions => {
-                "persistent sessions were removed or refused; remove unused ones with `tidegate mqtt remove-session`, \
+                "persistent sessions were removed or refused; remove unused ones with `tidegate mqtt delete-session`, \
                  or raise mqtt.sessions_per_tenant"
             }
             Self::SessionMemory => {
                 "sessions or subscriptions were removed, refused or not loaded; use fewer filters, remove unused \
-                 sessions with `tidegate mqtt remove-session`, or raise mqtt.memory_bytes"
+                 sessions with `tidegate mqtt delete-session`, or raise mqtt.memory_bytes"
             }
             Self::MessageMemory => {
                 "messages for slow clients were dropped; find those clients with `tidegate mqtt clients`, or raise \
                  mqtt.memory_bytes"
             }
             Self::QueueDisk => {
-                "the oldest queued messages were dropped; remove unused sessions with `tidegate mqtt remove-session`, \
+                "the oldest queued messages were dropped; remove unused sessions with `tidegate mqtt delete-session`, \
                  or raise store.max_bytes"
             }
             Self::Retained => "retained messages were refused; delete some, or raise mqtt.retained_bytes",

@@ -294,12 +294,31 @@ struct SubscriptionJson<T> {
 /// Checks a topic or consumer name. Only ASCII letters and digits are allowed, so that tokens work with every base64
 /// decoder.
 pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
+    check_name_length(field, name)?;
+    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z and digits"));
+    }
+    Ok(())
+}
+
+/// Checks the name of an output. It never appears in a token, so it can also have hyphens and underscores.
+pub fn check_output_name(field: &str, name: &str) -> Result<(), InvalidInput> {
+    check_name_length(field, name)?;
+    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
+        return Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z, digits, '-' and '_'"));
+    }
+    // The command line would read a leading hyphen as an option.
+    if name.starts_with(['-', '_']) {
+        return Err(InvalidInput::new(field, "must begin with a letter or a digit"));
+    }
+    Ok(())
+}
+
+fn check_name_length(field: &str, name: &str) -> Result<(), InvalidInput> {
     if name.is_empty() {
         Err(InvalidInput::new(field, "must not be empty"))
     } else if name.len() > MAX_NAME_CHARS {
         Err(InvalidInput::new(field, format!("must have at most {MAX_NAME_CHARS} characters")))
-    } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z and digits"))
     } else {
         Ok(())
     }

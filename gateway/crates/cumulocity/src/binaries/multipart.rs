@@ -1,4 +1,7 @@
 //! A streaming parser for `multipart/form-data` bodies (RFC 7578, RFC 2046). It does no I/O.
+//!
+//! The crate `multer` (3.1) cannot replace it. It keeps a preamble or a part's headers in memory however long they are,
+//! loses the part that follows one without headers, and rejects folded header lines, which this parser tolerates.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem::{Finder, find};

@@ -99,7 +99,7 @@ impl FullTopicCause {
         match self {
             Self::Consumer { name, age_ms } => format!(
                 "the oldest message has waited {} for consumer '{name}'; start that consumer, remove \
-                 it (tidegate consumers remove --topic {topic} {name}), or ",
+                 it (tidegate consumer delete --queue {topic} {name}), or ",
                 format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(

@@ -3,7 +3,7 @@
 //!
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
-//! Quotas, conflicts and unsubscribing are therefore implemented once. An SQL trigger deletes the push settings
+//! Quotas, conflicts and unsubscribing are therefore implemented once. An SQL trigger deletes the output's settings
 //! together with the consumer, so a crash cannot bring an output back.
 
 mod attempt_size;

@@ -32,7 +32,8 @@ impl Sites {
         if let Some(Site { name, .. }) =
             others.iter().map(Arc::as_ref).find(|site| site.name.eq_ignore_ascii_case(name))
         {
-            let message = format!("The site {name} exists. For a new key, run `tidegate site enrol {name} --replace`.");
+            let message =
+                format!("The site {name} exists. For a new key, run `tidegate site create {name} --replace`.");
             return Err(Problem::new(ProblemKind::NameTaken, message).into());
         }
         if others.len() >= MAX_SITES {

@@ -43,7 +43,7 @@ pub(super) fn hash_key(key: &str) -> Vec<u8> {
 
 fn revoked(site: &Site) -> ApiError {
     let message =
-        format!("This key was revoked. On the central gateway, run `tidegate site enrol {} --replace`.", site.name);
+        format!("This key was revoked. On the central gateway, run `tidegate site create {} --replace`.", site.name);
     Problem::new(ProblemKind::Forbidden, message).into()
 }
 
@@ -53,7 +53,7 @@ impl Sites {
         let peer = client_connection(&parts.extensions)?;
         let Some(request) = self.verify(parts) else {
             self.app.refused_logins.count_and_delay(peer, "api_key").await;
-            let message = "The central gateway has no site with this name and key. `tidegate site enrol` prints both.";
+            let message = "The central gateway has no site with this name and key. `tidegate site create` prints both.";
             let problem = Problem::new(ProblemKind::Unauthorized, message);
             return Err(problem.with_challenge("Basic realm=\"Tidegate sites\"").into());
         };

@@ -457,8 +457,8 @@ fn unavailable_error(tenant: &Tenant, url: &str, reason: &str) -> Error {
             let tenant =
                 header_tenant_name(tenant).map(|name| format!(" --tenant={}", quoted(name))).unwrap_or_default();
             format!(
-                "{url}: {reason}. Download the document elsewhere, then run `tidegate context add FILE {}{tenant}`, or \
-                 POST it to `{}?url={}`",
+                "{url}: {reason}. Download the document elsewhere, then run `tidegate context create FILE {}{tenant}`, \
+                 or POST it to `{}?url={}`",
                 quoted(url),
                 PATH.trim_end_matches('/'),
                 encode_path_segment(url),

@@ -58,7 +58,7 @@ pub(super) const TABLES: [TableSpec; 78] = [
     },
     TableSpec {
         grants_access: true,
-        advice: "Add lost users again with `tidegate user add`, and register lost devices again.",
+        advice: "Add lost users again with `tidegate user create`, and register lost devices again.",
         ..table(
             "user",
             "users",
@@ -70,13 +70,13 @@ pub(super) const TABLES: [TableSpec; 78] = [
     TableSpec {
         grants_access: true,
         is_binary: true,
-        advice: "Add lost API clients again with `tidegate api-client add`.",
+        advice: "Add lost API clients again with `tidegate api-client create`.",
         ..table("api_client", "API clients", "json_valid(acl)")
     },
     TableSpec {
         recognizes: |values| starts_with(&values[4], "{\"maxDevices\":"),
         grants_access: true,
-        advice: "Enrol lost sites again with `tidegate site enrol`. They keep their devices.",
+        advice: "Enrol lost sites again with `tidegate site create`. They keep their devices.",
         ..table("site", "sites", "json_valid(limits)")
     },
     // A site adopts its devices again.
@@ -179,7 +179,7 @@ pub(super) const TABLES: [TableSpec; 78] = [
     TableSpec {
         grants_access: true,
         recognizes: |values| is_uri(&values[0]),
-        advice: "Allow lost destinations again with `tidegate destination allow`.",
+        advice: "Allow lost destinations again with `tidegate destination create`.",
         ..table("allowed_destination", "allowed destinations", ANY)
     },
     TableSpec { is_binary: true, ..table("dead_letter", "dead letters", ANY) },

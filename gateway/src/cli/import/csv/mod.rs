@@ -252,7 +252,7 @@ async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> an
     ensure!(
         first_ms >= now_ms - (days + 1) * DAY_MS,
         "nothing was imported, because the file starts at {}, and history is kept for {days} days; remove the older \
-         rows, or run `tidegate retention set DAYS`",
+         rows, or run `tidegate retention update DAYS`",
         format_ms(first_ms)
     );
     Ok(())

@@ -53,7 +53,7 @@ pub(super) fn check_retention(limits: &PointImportLimits, first_ms: i64, now_ms:
     let is_in_1970 = (0..365 * DAY_MS).contains(&first_ms);
     ensure!(
         age_days <= days.cast_signed(),
-        "the points start at {}, but history is deleted after {days} days; {}run `tidegate retention set DAYS` with \
+        "the points start at {}, but history is deleted after {days} days; {}run `tidegate retention update DAYS` with \
          more than {age_days} days, or leave out the older points with --from {}",
         format_ms(first_ms),
         if is_in_1970 { "check --precision, " } else { "" },
@@ -74,7 +74,7 @@ pub(super) fn check_space(limits: &PointImportLimits, space: ImportSpace, bytes:
     if let Some(lasting_bytes) = space.lasting_bytes.filter(|lasting_bytes| bytes > *lasting_bytes) {
         bail!(
             "the points need about {needed}, and after {} the default retention would delete history that is older \
-             than {} days; run `tidegate retention set {}` to prevent that, {remedy}",
+             than {} days; run `tidegate retention update {}` to prevent that, {remedy}",
             format_bytes(lasting_bytes),
             limits.guaranteed_days,
             limits.retention_days

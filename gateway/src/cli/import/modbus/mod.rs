@@ -25,8 +25,8 @@ use crate::cli::terminal::{eprint, print, print_text};
 pub(super) struct ModbusImportOptions {
     /// Home Assistant's YAML, a Solarman profile or Telegraf's configuration
     file: PathBuf,
-    /// Write a file for each unit into this folder, instead of printing the map
-    #[arg(long, value_name = "FOLDER")]
+    /// Write a file for each unit into this directory, instead of printing the map
+    #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
     /// The model in a Solarman profile that covers several, counted from 0
     #[arg(long, value_name = "NUMBER")]

@@ -90,11 +90,11 @@ fn compare(user: &ImportedUser, existing: &Account, permissions: &TopicPermissio
             .with_note("it keeps its current permissions, which differ; to replace them, remove it and import again");
     }
     ImportOutcome::Conflict.with_note(if existing.row.roles.contains(Role::UserManagementAdmin) {
-        "an administrator of the gateway has this name. To free it, add another administrator ('tidegate user add \
+        "an administrator of the gateway has this name. To free it, add another administrator ('tidegate user create \
          operator --roles all', or in the console), log in as that one, remove this user, and import again with \
          --user operator. Or give the devices another login"
     } else {
         "the gateway has another user of this name. Give the devices its password, or remove it ('tidegate user \
-         remove', or in the console) and import again"
+         delete', or in the console) and import again"
     })
 }

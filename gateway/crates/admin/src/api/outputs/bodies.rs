@@ -25,7 +25,7 @@ pub struct NewOutput {
     #[schemars(with = "Option<Value>", extend("anyOf" = [component("Word"), {"type": "null"}]))]
     pub subscription: Option<String>,
     /// The consumer name.
-    #[schemars(with = "Value", extend("$ref" = "#/components/schemas/Word"))]
+    #[schemars(extend("pattern" = "^[a-zA-Z0-9][a-zA-Z0-9_-]{0,254}$"))]
     pub subscriber: String,
     /// Whether `subscription` names a non-persistent topic.
     pub non_persistent: Option<bool>,

@@ -17,7 +17,7 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::errors::parse_discard_state;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::{check_name, check_output_name};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
@@ -330,26 +330,26 @@ impl ValidatedOutput {
             let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
             fields.get(field).ok_or_else(missing)
         };
-        let name = |field: &str| -> Result<Box<str>, InvalidInput> {
+        let name = |field: &str, check: fn(&str, &str) -> Result<(), InvalidInput>| -> Result<Box<str>, InvalidInput> {
             let name = json::string(mandatory(field)?, field)?;
-            check_name(field, &name).map(|()| name.into())
+            check(field, &name).map(|()| name.into())
         };
         let non_persistent =
             fields.get("nonPersistent").map_or(Ok(false), |raw| json::boolean(raw, "nonPersistent"))?;
         let (topic, queue) = if fields.get("subscription").is_some() {
             reject_queue_fields(&fields)?;
-            (TopicKey { tenant: tenant.clone(), name: name("subscription")?, non_persistent }, None)
+            (TopicKey { tenant: tenant.clone(), name: name("subscription", check_name)?, non_persistent }, None)
         } else {
             check_own_queue_is_meant(&fields, limits)?;
             if non_persistent {
                 return Err(InvalidInput::new("nonPersistent", ALWAYS_PERSISTENT));
             }
             let spec = OutputQueueSpec::default().with_changes(&fields)?;
-            (TopicKey::for_output(tenant, &name("subscriber")?), Some(spec))
+            (TopicKey::for_output(tenant, &name("subscriber", check_output_name)?), Some(spec))
         };
         Ok(Self {
             topic: Arc::new(topic),
-            consumer: name("subscriber")?,
+            consumer: name("subscriber", check_output_name)?,
             target: OutputTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
             paused: fields.get("paused").map_or(Ok(false), |raw| json::boolean(raw, "paused"))?,
             queue,

@@ -52,7 +52,7 @@ pub(super) fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u6
         ));
     }
     if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_WARNING_HORIZON) {
-        let remedies = "remove unused MQTT sessions, keep less history with 'tidegate retention set', or set \
+        let remedies = "remove unused MQTT sessions, keep less history with 'tidegate retention update', or set \
                         retention.when_full = \"delete-oldest\"";
         problems.push(("filling", format!("{description}: {capacity_advice}, {remedies}")));
     }

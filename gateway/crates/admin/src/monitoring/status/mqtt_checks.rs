@@ -64,7 +64,7 @@ pub(super) fn check_anonymous_user(
     (tenant_filter.is_none_or(|own| *own == tenant) && auth.principal(&tenant, user).is_none()).then(|| {
         let description = format!(
             "the user {login} does not exist, so clients without a login are refused: add it with `tidegate user \
-             add`, or change mqtt.anonymous_user"
+             create`, or change mqtt.anonymous_user"
         );
         ("missing", description)
     })
@@ -138,7 +138,7 @@ fn check_limits(statistics: &TenantStatistics, config: &MqttConfig, viewer: &Pri
     if percent(sessions as u64, limit as u64) >= NEARLY_FULL_PERCENT {
         let description = format!(
             "{sessions} of {limit} persistent sessions{of_tenant} are in use{}; at the limit, the user with the most \
-             gets no more: remove some with `tidegate mqtt remove-session`, or raise mqtt.sessions_per_tenant",
+             gets no more: remove some with `tidegate mqtt delete-session`, or raise mqtt.sessions_per_tenant",
             note(&statistics.user_with_most_sessions)
         );
         problems.push(("filling", description));

@@ -100,7 +100,7 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
         problems.push((state, text));
     }
     if output.paused {
-        let text = format!("messages wait until they expire; continue with `tidegate output resume {id}`");
+        let text = format!("messages wait until they expire; continue with `tidegate output enable {id}`");
         problems.push(("paused", text));
     }
     problems

@@ -43,7 +43,7 @@ impl FormatConfig for TidegateConfig {
         if let Some(name) = ["user", "password"].into_iter().find(|name| target.get(name).is_none()) {
             return Err(InvalidInput::new(
                 name,
-                "is required for the format tidegate; `tidegate site enrol` prints it",
+                "is required for the format tidegate; `tidegate site create` prints it",
             ));
         }
         if let Some(name) = ["gzip", "token"].into_iter().find(|name| target.get(name).is_some()) {

@@ -71,7 +71,7 @@ impl Sites {
         drop(record);
         let reason = format!(
             "The site has filled its share of the central disk, so its data waits. On the central gateway, raise \
-             store.max_bytes, or run `tidegate site set {} --disk-weight N`.",
+             store.max_bytes, or run `tidegate site update {} --disk-weight N`.",
             site.name
         );
         Err(self.refuse(site, ProblemKind::TooManyRequests, reason))
@@ -94,7 +94,7 @@ impl Sites {
     pub(super) fn refuse_count(&self, site: &Site, limit: usize, items: &str) -> ApiError {
         let reason = format!(
             "The site has reached its limit of {items} ({limit}). On the central gateway, delete some, or run \
-             `tidegate site set {} --max-{items} N`.",
+             `tidegate site update {} --max-{items} N`.",
             site.name
         );
         self.refuse(site, ProblemKind::Invalid, reason)

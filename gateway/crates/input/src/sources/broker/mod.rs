@@ -29,7 +29,7 @@ const MAX_REMEMBERED_FILTERS: usize = 8;
 #[schemars(deny_unknown_fields)]
 struct RemoteBrokerSpec {
     /// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`. The port defaults to 1883 or 8883. A broker in a private network
-    /// must be allowed, for example with `tidegate destination allow`, and `push.ca` names the CAs for `mqtts`.
+    /// must be allowed, for example with `tidegate destination create`, and `push.ca` names the CAs for `mqtts`.
     #[schemars(extend("x-missing" = "is required, and must begin with mqtt:// or mqtts://"))]
     url: String,
     /// The user to log in as. With `mqtt3.1.1`, a password needs a user.

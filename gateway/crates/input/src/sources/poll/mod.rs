@@ -39,7 +39,7 @@ const MAX_TIMEOUT_SECONDS: u32 = 30;
 #[schemars(deny_unknown_fields, extend("x-suggest" = true))]
 struct PollSpec {
     /// The URL, with `http://` or `https://`. A host in a private network must be allowed, for example with
-    /// `tidegate destination allow`. Responses show the URL in full, so write `{token}` in place of a secret.
+    /// `tidegate destination create`. Responses show the URL in full, so write `{token}` in place of a secret.
     #[schemars(extend("x-missing" = "is required, such as http://192.168.1.30/status"))]
     url: String,
     /// The time from the start of one request to the start of the next.

@@ -139,7 +139,7 @@ pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &s
 
 /// Removes what a crash has left of outputs that were being created or deleted. Runs before clients can connect.
 ///
-/// It asks the database and not the push manager, so that an output that failed to resume keeps its messages.
+/// It asks the database and not the output manager, so that an output that failed to resume keeps its messages.
 pub fn remove_leftovers(app: &AdminState) -> BoxFuture<'_, sqlx::Result<()>> {
     Box::pin(async move {
         let sql = "SELECT tenant, body ->> 'subscription' FROM subscription

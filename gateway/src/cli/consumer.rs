@@ -1,0 +1,161 @@
+//! `tidegate consumer`: inspect and unsubscribe the consumers of queues.
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use tidegate_admin::api::topics::{Persistence, Topic, TopicConsumer, TopicWithConsumers};
+use tidegate_server::http::request::encode_path_segment;
+
+use super::client::{GatewayClient, decode, decode_all};
+use super::queue::{QueueScope, QueueTerm, duration_cell};
+use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, table};
+
+/// The columns after the queue's name.
+const COLUMNS: [&str; 10] =
+    ["PERSISTENCE", "CONSUMER", "STATE", "LAST ACK", "CLIENTS", "MESSAGES", "BYTES", "OLDEST", "EXPIRES IN", "ACK/S"];
+
+/// `tidegate consumer`
+#[derive(Args, Debug)]
+pub(crate) struct ConsumerArgs {
+    #[command(flatten)]
+    scope: QueueScope,
+    /// Only the consumers of this queue; required for `delete`
+    #[arg(long, alias = "topic", global = true, value_name = "NAME")]
+    queue: Option<String>,
+    #[command(subcommand)]
+    command: Option<ConsumerCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+enum ConsumerCommand {
+    /// List the consumers with their backlogs
+    List,
+    /// Show a consumer's state and backlog
+    Show(ConsumerName),
+    /// Unsubscribe a consumer and delete the messages that no other consumer needs
+    #[command(alias = "remove")]
+    Delete(ConsumerName),
+}
+
+#[derive(Args, Debug)]
+struct ConsumerName {
+    /// Consumer name
+    name: String,
+    /// The consumer reads a non-persistent queue
+    #[arg(long)]
+    non_persistent: bool,
+}
+
+/// Runs `tidegate consumer`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request.
+pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
+    let client = args.scope.gateway.client()?;
+    match &args.command {
+        Some(ConsumerCommand::List) => list(&client, &args, QueueTerm::Queue).await,
+        None => list(&client, &args, QueueTerm::Topic).await,
+        Some(ConsumerCommand::Show(consumer)) => show(&client, &args, consumer).await,
+        Some(ConsumerCommand::Delete(consumer)) => delete(&client, &args, consumer).await,
+    }
+}
+
+async fn list(client: &GatewayClient, args: &ConsumerArgs, term: QueueTerm) -> anyhow::Result<()> {
+    let queues = fetch_consumed_queues(client, args, term).await?;
+    print_pages(args.scope.json, "topics", queues, |queues| consumer_table(queues, term), "there are no consumers")
+}
+
+async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerName) -> anyhow::Result<()> {
+    let name = &selected.name;
+    let persistence = Persistence::from_flag(selected.non_persistent);
+    let mut found = Vec::new();
+    for response in fetch_consumed_queues(client, args, QueueTerm::Queue).await? {
+        let queue: Topic = decode(&response)?;
+        let mut consumers = response["consumers"].as_array().into_iter().flatten();
+        if queue.persistence == persistence
+            && let Some(consumer) = consumers.find(|consumer| consumer["name"] == *name)
+        {
+            found.push((queue, consumer.clone()));
+        }
+    }
+    let queues: Vec<_> = found.iter().map(|(queue, _)| queue.name.as_str()).collect();
+    ensure!(queues.len() <= 1, "several queues have a consumer {name}: add --queue with one of {}", queues.join(", "));
+    let (queue, consumer) = found.pop().with_context(|| {
+        format!("found no consumer {name} of a {persistence} queue; `tidegate consumer list` lists them")
+    })?;
+    if args.scope.json {
+        return print(&[consumer]);
+    }
+    print(&labelled_lines(headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?))))
+}
+
+async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {
+    let queue = args.queue.as_ref().context("--queue is required: name the queue of the consumer")?;
+    let tenant = args.scope.tenant.as_deref().unwrap_or(args.scope.gateway.tenant());
+    let persistence = Persistence::from_flag(consumer.non_persistent);
+    let path = format!(
+        "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
+        encode_path_segment(tenant),
+        encode_path_segment(queue),
+        encode_path_segment(&consumer.name)
+    );
+    client.delete(&path).await?;
+    print(&[format!("unsubscribed {} from {queue}", consumer.name)])
+}
+
+/// The selected queues that have consumers, as plain JSON for `--json`.
+async fn fetch_consumed_queues(
+    client: &GatewayClient,
+    args: &ConsumerArgs,
+    term: QueueTerm,
+) -> anyhow::Result<Vec<Value>> {
+    let mut queues: Vec<Topic> = decode_all(&args.scope.fetch_queues(client).await?)?;
+    if let Some(name) = &args.queue {
+        queues.retain(|queue| queue.name == *name);
+        ensure!(!queues.is_empty(), "there is no {} '{name}'", term.word());
+    }
+    let mut responses = Vec::new();
+    for queue in queues.iter().filter(|queue| queue.figures.consumers > 0) {
+        responses.push(client.get(&args.scope.queue_path(&queue.persistence, &queue.name)).await?);
+    }
+    Ok(responses)
+}
+
+fn headers(term: QueueTerm) -> Vec<&'static str> {
+    std::iter::once(term.heading()).chain(COLUMNS).collect()
+}
+
+fn consumer_table(queues: &[TopicWithConsumers], term: QueueTerm) -> Vec<String> {
+    let rows = queues.iter().flat_map(|queue| queue.consumers.iter().map(|consumer| cells(&queue.topic, consumer)));
+    table(&headers(term), 5, rows)
+}
+
+fn cells(queue: &Topic, consumer: &TopicConsumer) -> Vec<String> {
+    vec![
+        queue.name.clone(),
+        queue.persistence.to_string(),
+        consumer.name.clone(),
+        state_cell(consumer),
+        optional_cell(consumer.last_acknowledged.as_ref()),
+        consumer.clients.to_string(),
+        consumer.messages.to_string(),
+        consumer.bytes.to_string(),
+        duration_cell(consumer.oldest_age_seconds),
+        duration_cell(consumer.expires_in_seconds),
+        cell(&consumer.ack_rate.into()),
+    ]
+}
+
+fn state_cell(consumer: &TopicConsumer) -> String {
+    let mut states = Vec::new();
+    if consumer.push {
+        states.push("push".to_owned());
+    }
+    if consumer.parked {
+        states.push("parked".to_owned());
+    }
+    if let Some(bytes) = consumer.refused_bytes {
+        states.push(format!("refuses {bytes} bytes"));
+    }
+    if states.is_empty() { "-".to_owned() } else { states.join(",") }
+}

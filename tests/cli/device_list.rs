@@ -1,0 +1,54 @@
+//! What `tidegate device list` shows to people and to scripts.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+
+use serde_json::{Value, json};
+
+use super::shell::{assert_fails, assert_prints, run};
+use crate::devices::inputs::register_device;
+use crate::harness::Gateway;
+
+/// The header and the first row that a command prints to a terminal.
+fn table_in_terminal(gateway: &Gateway, arguments: &[&str]) -> String {
+    let terminal = nix::pty::openpty(None, None).unwrap();
+    let mut child = gateway.cli_command(arguments, "").stdout(terminal.slave).spawn().unwrap();
+    let mut screen = BufReader::new(File::from(terminal.master));
+    let lines: Vec<_> = (&mut screen).lines().take(2).map(Result::unwrap).collect();
+    assert!(child.wait().unwrap().success());
+    lines.join("\n")
+}
+
+#[tokio::test]
+async fn terminal_shows_values_and_a_pipe_keeps_its_columns() {
+    let gateway = Gateway::start().await;
+    let id = register_device(&gateway, "Pump", "p1").await;
+    let measurement = gateway.measure(&id, "t", 7).await;
+
+    let piped = run(&gateway, "device list");
+    assert!(piped.starts_with(&format!("ID SERIAL NAME TYPE AVAILABILITY LAST MESSAGE\n{id} p1 Pump")), "{piped}");
+    assert!(piped.ends_with("Z\n"), "the row ends with the time of the reading: {piped}");
+    let shown = table_in_terminal(&gateway, &["device", "list"]);
+    assert!(shown.contains("c8y_Reading.R=7"), "{shown}");
+    let shown = table_in_terminal(&gateway, &["device", "list", "--no-values"]);
+    assert!(shown.contains("AVAILABILITY"), "{shown}");
+
+    let series: Value = (0..1000).map(|number| (format!("s{number}"), json!({"value": 1}))).collect();
+    let wide = json!({"source": {"id": id}, "type": "t", "time": measurement["time"], "n".repeat(100): series});
+    gateway.post_measurement(&wide).await.expect(201);
+    assert_prints(&gateway, "device list --values", "…\n");
+    let shown = table_in_terminal(&gateway, &["device", "list"]);
+    assert!(shown.ends_with('…') && shown.len() < 300, "{shown}");
+}
+
+#[tokio::test]
+async fn number_from_the_list_selects_a_device_only_for_reading() {
+    let gateway = Gateway::start().await;
+    let id = register_device(&gateway, "Pump", "p1").await;
+    assert_prints(&gateway, &format!("device show {id}"), "name: Pump");
+
+    register_device(&gateway, "Meter", &id).await;
+    assert_prints(&gateway, &format!("device show {id}"), "name: Meter");
+    run(&gateway, &format!("device delete {id}"));
+    assert_fails(&gateway, &format!("device delete {id}"), "number as in id:42");
+}
