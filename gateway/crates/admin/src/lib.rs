@@ -18,6 +18,7 @@ pub mod monitoring;
 mod openapi;
 pub mod routes;
 pub mod site_file;
+mod unknown_paths;
 
 use std::ops::Deref;
 use std::sync::Arc;

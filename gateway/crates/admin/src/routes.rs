@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::response::{IntoResponse as _, Response};
 use axum::{Router, middleware};
-use hyper::{HeaderMap, Uri};
 use tidegate_audit::audited;
-use tidegate_core::error::ApiError;
 use tidegate_influx::routes as influx;
 use tidegate_server::http::methods::{delete, get, post, put};
 #[cfg(test)]
@@ -17,6 +14,7 @@ use tidegate_server::http::{cors, routes};
 
 use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
 use super::monitoring::{health, metrics};
+use super::unknown_paths::not_found;
 use super::{AdminRoute, AdminState, api, console, monitoring, openapi, site_file};
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
@@ -69,22 +67,6 @@ pub fn router(app: &Arc<AdminState>) -> Router {
         return router;
     }
     router.layer(middleware::from_fn_with_state(Arc::new(app.config.http.clone()), cors::apply))
-}
-
-/// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
-pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
-    if let Some(response) = tidegate_ngsi::unknown_paths::response(uri.path(), &headers) {
-        return response;
-    }
-    if let Some(path) = uri.path().strip_prefix(influx::PREFIX).filter(|path| path.starts_with('/')) {
-        return influx::unknown_path(path);
-    }
-    if matches!(uri.path(), "/write" | "/api/v2/write" | "/query" | "/ping") {
-        let message = "There is nothing at this path. The InfluxDB API is below /influx.";
-        return ApiError::not_found("general", message).into_response();
-    }
-    let api = if uri.path().starts_with("/service/") { "microservice" } else { "general" };
-    ApiError::not_found(api, "There is nothing at this path.").into_response()
 }
 
 /// `/tidegate/v1`. Each file of handlers declares its own routes.

@@ -235,6 +235,10 @@ where
                 }
             }
         }
+        // Yielding to the writer is costly, and pointless if nothing is due.
+        if outgoing.outbox.is_empty() {
+            incoming.follows_ping = false;
+        }
         tokio::select! {
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),

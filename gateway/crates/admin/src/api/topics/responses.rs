@@ -18,7 +18,7 @@ use crate::AdminState;
 use crate::site_file::queue_policy::defaults_key;
 
 /// Where a topic keeps its messages.
-#[derive(PartialEq, Eq, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(inline)]
 pub enum Persistence {

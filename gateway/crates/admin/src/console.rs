@@ -23,7 +23,7 @@ use tidegate_server::http::request::{accepts, list_items};
 use tidegate_server::http::response_budget::CHUNK_BYTES;
 use tidegate_server::http::routes::{HttpRoute, route};
 
-use super::routes::not_found;
+use super::unknown_paths::not_found;
 use super::{AdminState, AdminStateExtractor};
 use crate::embedded::{CONSOLE_VERSION, ConsoleFile};
 
