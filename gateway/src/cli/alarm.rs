@@ -2,16 +2,17 @@
 
 use std::collections::HashMap;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
+use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::Device;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 
-use super::client::{ClientArgs, GatewayClient, decode, decode_all};
+use super::client::{ClientArgs, GatewayClient, decode, decode_all, has_status};
 use super::device::lookup::{expand_number, fetch_by_ids, fetch_object_id};
 use super::problem_alarms::{self, ProblemAlarmsSetting};
 use super::terminal::{eprint, labelled_lines, optional_cell, print, print_response, print_result, table};
@@ -95,12 +96,14 @@ struct NewAlarm {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     device: String,
     /// What is wrong
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     text: String,
     /// How serious the alarm is
     #[arg(long, default_value = "major", ignore_case = true, value_parser = SEVERITIES)]
     severity: String,
     /// The alarm's type; a device has at most one open alarm of each type
     #[arg(long = "type", value_name = "TYPE", default_value = "manual")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     kind: String,
 }
 
@@ -110,7 +113,7 @@ struct AlarmChange {
     #[command(flatten)]
     alarm: AlarmId,
     /// The new text
-    #[arg(long, group = "change")]
+    #[arg(long, group = "change", value_parser = NonEmptyStringValueParser::new())]
     text: Option<String>,
     /// The new severity
     #[arg(long, group = "change", ignore_case = true, value_parser = SEVERITIES)]
@@ -223,8 +226,17 @@ async fn alarm_table(client: &GatewayClient, alarms: &[AlarmResponse]) -> anyhow
     Ok(table(HEADERS, HEADERS.len(), alarms.iter().map(row)))
 }
 
+async fn fetch(client: &GatewayClient, id: u64) -> anyhow::Result<Value> {
+    match client.get_unlimited(&alarm_path(id)).await {
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
+            bail!("there is no alarm {id}; `tidegate alarm list --all` lists them")
+        }
+        response => response,
+    }
+}
+
 async fn show(client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {
-    let response = client.get_unlimited(&alarm_path(id)).await?;
+    let response = fetch(client, id).await?;
     if json {
         return print(&[response]);
     }
@@ -259,6 +271,7 @@ async fn create(client: &GatewayClient, alarm: &NewAlarm, json: bool) -> anyhow:
 }
 
 async fn update(client: &GatewayClient, change: &AlarmChange, json: bool) -> anyhow::Result<()> {
+    fetch(client, change.alarm.id).await?;
     let mut body = json!({});
     if let Some(text) = &change.text {
         body["text"] = text.as_str().into();
@@ -270,16 +283,15 @@ async fn update(client: &GatewayClient, change: &AlarmChange, json: bool) -> any
     print_response(json, &response, |alarm| vec![change_line("updated", alarm)])
 }
 
-/// Stops at the first alarm that cannot be changed.
+/// Checks all alarms first, so that a mistyped id changes nothing.
 async fn set_status(client: &GatewayClient, ids: &[u64], status: &str, json: bool) -> anyhow::Result<()> {
     for &id in ids {
-        let path = alarm_path(id);
-        if status == ACKNOWLEDGED {
-            // The API would reopen a cleared alarm.
-            let current = client.get_unlimited(&path).await?;
-            ensure!(current["status"] != CLEARED, "the alarm {id} is already cleared");
-        }
-        let response = client.put(&path, &json!({"status": status})).await?;
+        let current = fetch(client, id).await?;
+        // The API would reopen a cleared alarm.
+        ensure!(status == CLEARED || current["status"] != CLEARED, "the alarm {id} is already cleared");
+    }
+    for &id in ids {
+        let response = client.put(&alarm_path(id), &json!({"status": status})).await?;
         print_response(json, &response, |alarm| vec![change_line(&status.to_lowercase(), alarm)])?;
     }
     Ok(())

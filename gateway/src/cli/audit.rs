@@ -1,6 +1,6 @@
 //! `tidegate audit`: shows who changed what.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use tidegate_audit::AuditEntry;
 use tidegate_audit::api::{AUDIT_PATH, AuditPage, MAX_LIMIT};
 use tidegate_engine::audit::{AuditRecord, FieldChange};
@@ -14,32 +14,40 @@ pub(crate) struct AuditArgs {
     #[command(flatten)]
     gateway: ClientArgs,
     /// Only entries of this user
-    #[arg(long, value_name = "USER")]
+    #[arg(long, global = true, value_name = "USER")]
     by: Option<String>,
     /// Only this action, such as create, update, delete or command
-    #[arg(long)]
+    #[arg(long, global = true)]
     action: Option<String>,
     /// Only this kind of item, such as input, rule, output, user, device or history
-    #[arg(long)]
+    #[arg(long, global = true)]
     kind: Option<String>,
     /// Only the item of this name
-    #[arg(long)]
+    #[arg(long, global = true)]
     name: Option<String>,
     /// Only entries that contain this text
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, global = true, value_name = "TEXT")]
     search: Option<String>,
     /// The earliest time, such as 2027-03-01 or -7d
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, global = true, value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
     /// The end of the period
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, global = true, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// The maximum number of entries
-    #[arg(long, value_name = "COUNT", default_value_t = 50)]
+    #[arg(long, global = true, value_name = "COUNT", default_value_t = 50)]
     limit: usize,
     /// Print each entry as a line of JSON
-    #[arg(long)]
+    #[arg(long, global = true)]
     json: bool,
+    #[command(subcommand)]
+    command: Option<AuditCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+enum AuditCommand {
+    /// List the entries (the default)
+    List,
 }
 
 impl AuditArgs {

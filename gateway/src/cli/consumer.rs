@@ -1,6 +1,7 @@
 //! `tidegate consumer`: inspect and unsubscribe the consumers of queues.
 
 use anyhow::{Context as _, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use tidegate_admin::api::topics::{Persistence, Topic, TopicConsumer, TopicWithConsumers};
@@ -33,13 +34,16 @@ enum ConsumerCommand {
     /// Show a consumer's state and backlog
     Show(ConsumerName),
     /// Unsubscribe a consumer and delete the messages that no other consumer needs
-    #[command(alias = "remove")]
     Delete(ConsumerName),
+    /// Like `delete`, but also deletes an output, as in version 0.4
+    #[command(hide = true)]
+    Remove(ConsumerName),
 }
 
 #[derive(Args, Debug)]
 struct ConsumerName {
     /// Consumer name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
     /// The consumer reads a non-persistent queue
     #[arg(long)]
@@ -56,7 +60,11 @@ pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
         Some(ConsumerCommand::List) => list(&client, &args, QueueTerm::Queue).await,
         None => list(&client, &args, QueueTerm::Topic).await,
         Some(ConsumerCommand::Show(consumer)) => show(&client, &args, consumer).await,
-        Some(ConsumerCommand::Delete(consumer)) => delete(&client, &args, consumer).await,
+        Some(ConsumerCommand::Delete(consumer)) => {
+            refuse_output(&client, &args, consumer).await?;
+            delete(&client, &args, consumer).await
+        }
+        Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer).await,
     }
 }
 
@@ -87,6 +95,17 @@ async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerNa
         return print(&[consumer]);
     }
     print(&labelled_lines(headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?))))
+}
+
+/// Unsubscribing an output would also delete its settings and dead letters.
+async fn refuse_output(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {
+    let Some(queue) = &args.queue else { return Ok(()) };
+    let path = args.scope.queue_path(&Persistence::from_flag(consumer.non_persistent), queue);
+    let queue: TopicWithConsumers = decode(&client.get_unlimited(&path).await?)?;
+    let name = &consumer.name;
+    let is_output = queue.consumers.iter().any(|found| found.name == *name && found.push);
+    ensure!(!is_output, "{name} is an output; to delete it with its dead letters, run `tidegate output delete {name}`");
+    Ok(())
 }
 
 async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {

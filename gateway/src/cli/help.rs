@@ -6,7 +6,7 @@ use clap::Command;
 pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("serve --lan", "Run the gateway, open to the local network"),
     ("input create home --discovery homeassistant", "Read the devices that announce themselves"),
-    ("device list", "See their current values"),
+    ("device list --values", "See their current values"),
     ("status", "Check that everything works"),
 ];
 

@@ -1,5 +1,6 @@
 //! `tidegate queue`: inspect queues, which the API calls topics, and change their settings.
 
+use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
@@ -8,7 +9,7 @@ use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient};
+use super::client::{ClientArgs, GatewayClient, decode_all};
 use super::terminal::{cell, labelled_lines, optional_cell, print_pages, print_response, table};
 
 /// The columns after the queue's name.
@@ -58,7 +59,7 @@ enum QueueCommand {
     List,
     /// Show a queue's settings and backlog
     Show {
-        /// Queue name
+        /// Queue name; that of an output is output.NAME
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         /// Use the non-persistent queue of this name
@@ -74,7 +75,8 @@ enum QueueCommand {
 
 #[derive(Args, Debug)]
 struct QueueChange {
-    /// Queue name
+    /// Queue name; that of an output is output.NAME
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
     /// Maximum size of the backlog
     #[arg(long, value_name = "BYTES")]
@@ -119,11 +121,7 @@ pub(crate) async fn run(QueueArgs { scope, command }: QueueArgs) -> anyhow::Resu
     match command {
         Some(QueueCommand::List) => list(&client, &scope, QueueTerm::Queue).await,
         None => list(&client, &scope, QueueTerm::Topic).await,
-        Some(QueueCommand::Show { name, non_persistent }) => {
-            let queue = client.get_unlimited(&scope.queue_path(&Persistence::from_flag(non_persistent), &name)).await?;
-            let labels = headers(QueueTerm::Queue);
-            print_response(scope.json, &queue, |queue| labelled_lines(labels.into_iter().zip(cells(queue))))
-        }
+        Some(QueueCommand::Show { name, non_persistent }) => show(&client, &scope, &name, non_persistent).await,
         Some(QueueCommand::Update(change)) => update(&client, &scope, change, QueueTerm::Queue).await,
         Some(QueueCommand::Set(change)) => update(&client, &scope, change, QueueTerm::Topic).await,
     }
@@ -133,6 +131,17 @@ async fn list(client: &GatewayClient, scope: &QueueScope, term: QueueTerm) -> an
     let queues = scope.fetch_queues(client).await?;
     let notice = format!("there are no {}s", term.word());
     print_pages(scope.json, "topics", queues, |queues| queue_table(queues, term), &notice)
+}
+
+async fn show(client: &GatewayClient, scope: &QueueScope, name: &str, non_persistent: bool) -> anyhow::Result<()> {
+    let persistence = Persistence::from_flag(non_persistent);
+    // The API answers with the default settings for any name.
+    let queues: Vec<Topic> = decode_all(&scope.fetch_queues(client).await?)?;
+    let exists = queues.iter().any(|queue| queue.name == name && queue.persistence == persistence);
+    ensure!(exists, "there is no {persistence} queue {name}; `tidegate queue list` lists them");
+    let queue = client.get_unlimited(&scope.queue_path(&persistence, name)).await?;
+    let labels = headers(QueueTerm::Queue);
+    print_response(scope.json, &queue, |queue| labelled_lines(labels.into_iter().zip(cells(queue))))
 }
 
 async fn update(

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH};
@@ -71,7 +72,7 @@ enum UserCommand {
     /// Show a user's roles
     Show {
         /// User name
-        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         /// Print JSON
         #[arg(long)]
@@ -95,6 +96,7 @@ enum UserCommand {
     #[command(alias = "roles")]
     Update {
         /// User name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         #[command(flatten)]
         change: RoleChange,
@@ -103,11 +105,13 @@ enum UserCommand {
     #[command(alias = "remove")]
     Delete {
         /// User name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
     },
     /// Set a user's password; it is read from TIDEGATE_NEW_PASSWORD, or generated and printed
     Password {
         /// User name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
     },
 }
@@ -186,7 +190,7 @@ enum TenantCommand {
     /// Show a tenant
     Show {
         /// Tenant name
-        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         /// Print JSON
         #[arg(long)]
@@ -206,6 +210,7 @@ enum TenantCommand {
     #[command(alias = "remove")]
     Delete {
         /// Tenant name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         /// Also delete the tenant's queues, pending messages and objects; works on an already deleted tenant too
         #[arg(long)]

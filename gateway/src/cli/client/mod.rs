@@ -47,6 +47,9 @@ pub(crate) mod retry;
 /// Time allowed for one request, from connecting to the last byte of the response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time allowed until the first byte of a large response, which a small machine can take long to collect.
+const LARGE_READ_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Maximum size of a response. A larger one fails with [`Error::InvalidResponse`].
 pub(crate) const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
@@ -302,9 +305,11 @@ impl GatewayClient {
         self.send(Method::GET, path, Bytes::new()).await
     }
 
-    /// Fetches `path` as JSON, without the size limit of [`GatewayClient::get`].
+    /// Fetches `path` as JSON, without the size limit of [`GatewayClient::get`], and with a longer timeout.
     pub(crate) async fn get_unlimited(&self, path: &str) -> anyhow::Result<Value> {
-        self.send_unlimited(Method::GET, path, Bytes::new()).await
+        let response = tokio::time::timeout(LARGE_READ_TIMEOUT, self.open_download(Method::GET, path, Bytes::new()));
+        let timeout = || Error::Unreachable(format!("no response within {} s", LARGE_READ_TIMEOUT.as_secs()));
+        read_json(response.await.map_err(|_| timeout())??).await
     }
 
     /// Sends a request with an optional JSON `body`. The response has no time or size limit, so the gateway can compile
@@ -315,9 +320,7 @@ impl GatewayClient {
         path: &str,
         body: Bytes,
     ) -> anyhow::Result<T> {
-        let mut response = Vec::new();
-        self.download(method, path, body, &mut response).await?;
-        serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
+        read_json(self.open_download(method, path, body).await?).await
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
@@ -376,15 +379,7 @@ impl GatewayClient {
         body: Bytes,
         out: &mut impl io::Write,
     ) -> anyhow::Result<()> {
-        let mut body = self.open_download(method, path, body).await?;
-        while let Some(frame) =
-            tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?
-        {
-            if let Ok(data) = frame.map_err(transport_error)?.into_data() {
-                out.write_all(&data)?;
-            }
-        }
-        Ok(())
+        copy_body(self.open_download(method, path, body).await?, out).await
     }
 
     /// Sends a request, and returns the unread body of a successful response. There is no timeout for the response.
@@ -513,7 +508,9 @@ impl HttpConnection {
             .header(ACCEPT, JSON)
             .header(CONTENT_TYPE, media_type)
             .body(Full::new(body))
-            .map_err(|_| Error::InvalidUrl("the path contains characters that are not allowed in a URL"))?;
+            .map_err(|_| {
+                Error::InvalidUrl("the path is too long, or contains characters that are not allowed in a URL")
+            })?;
         request.headers_mut().extend(client.authorization.clone().map(|value| (AUTHORIZATION, value)));
         request.headers_mut().extend(client.extra_header.as_deref().cloned());
         self.sender.ready().await.map_err(transport_error)?;
@@ -545,6 +542,22 @@ fn parse_base_url(url: &str) -> Result<Uri, Error> {
         (Some("http" | "https"), Some(_), None) => Ok(uri),
         _ => Err(Error::InvalidUrl("the URL must look like http://127.0.0.1:8080")),
     }
+}
+
+/// Fails if the body stalls for [`REQUEST_TIMEOUT`].
+async fn copy_body(mut body: Incoming, out: &mut impl io::Write) -> anyhow::Result<()> {
+    while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())? {
+        if let Ok(data) = frame.map_err(transport_error)?.into_data() {
+            out.write_all(&data)?;
+        }
+    }
+    Ok(())
+}
+
+async fn read_json<T: DeserializeOwned>(body: Incoming) -> anyhow::Result<T> {
+    let mut response = Vec::new();
+    copy_body(body, &mut response).await?;
+    serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
 }
 
 async fn read_response(request: String, response: Response<Incoming>) -> Result<(String, Bytes), Error> {
@@ -608,6 +621,21 @@ mod tests {
 
     fn client(url: &str) -> Result<GatewayClient, Error> {
         GatewayClient::new(&ClientArgs { url: url.to_owned(), user: Some("edge/u".to_owned()), ca: None }, "p")
+    }
+
+    #[tokio::test]
+    async fn large_read_from_a_hung_gateway_times_out() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = client(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let hang = async {
+            let (socket, _) = listener.accept().await.unwrap();
+            socket.peek(&mut [0]).await.unwrap();
+            tokio::time::pause();
+            socket
+        };
+        let (response, _socket) = tokio::join!(client.get_unlimited("/"), hang);
+        let error = response.unwrap_err().to_string();
+        assert!(error.contains("no response within 120 s"), "{error}");
     }
 
     #[test]

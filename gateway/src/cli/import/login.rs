@@ -25,5 +25,5 @@ pub(super) fn read_password(variable: &str, prompt: &str) -> anyhow::Result<Stri
         return Ok(password);
     }
     ensure!(io::stdin().is_terminal(), "{variable} is not set");
-    rpassword::prompt_password(prompt).with_context(|| format!("cannot ask for the password; set {variable} instead"))
+    rpassword::prompt_password(prompt).with_context(|| format!("cannot read the password; set {variable} instead"))
 }

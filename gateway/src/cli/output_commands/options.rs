@@ -39,7 +39,8 @@ pub(super) struct OutputOptions {
     /// Name of this gateway in the Cumulocity tenant or in Home Assistant's topics
     #[arg(long, value_name = "ID")]
     gateway_id: Option<String>,
-    /// Whether a central gateway, Cumulocity or Home Assistant may set values (default for a new output: false)
+    /// Whether a central gateway, Cumulocity or Home Assistant may set values (default for a new output: false); to
+    /// allow only some devices, use --set 'setValues=["heater"]' instead
     #[arg(long, value_name = "BOOL")]
     set_values: Option<bool>,
     /// Maximum number of publications or requests per second

@@ -14,6 +14,8 @@ fn omitted_verbs(noun: &str) -> &'static [&'static str] {
         "import" | "messaging" | "mqtt" => &VERBS,
         // An alarm is cleared, and stays in the history.
         "alarm" => &["delete"],
+        // Entries never change, and the list shows all their fields.
+        "audit" => &["show", "create", "update", "delete"],
         // A device appears with its first data.
         "device" => &["create"],
         // A consumer appears when its client connects, and has no settings.
