@@ -14,7 +14,7 @@ fn listed(gateway: &Gateway, line: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn alarms_are_listed_with_their_devices_until_they_are_cleared() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     register_device(&gateway, "Freezer", "f1").await;
     let pump = register_device(&gateway, "Pump", "p1").await;
     let warm = run_json(&gateway, "alarm create f1 Warm");
@@ -27,6 +27,7 @@ async fn alarms_are_listed_with_their_devices_until_they_are_cleared() {
     }
     assert_fails(&gateway, "alarm list --device p2", "no such device");
 
+    assert_fails(&gateway, &format!("alarm clear {id} 99999999"), "there is no alarm 99999999");
     run(&gateway, &format!("alarm update {id} --text Hot --severity critical"));
     assert_prints(&gateway, &format!("alarm acknowledge {id}"), "of Freezer: Hot");
     assert_prints(&gateway, &format!("alarm show {id}"), "severity: critical\nstatus: acknowledged");

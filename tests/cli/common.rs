@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gateway, MockEndpoint, MockReply, PASSWORD, USER, component, eventually, measurement_subscription,
+    Gateway, MockEndpoint, MockReply, PASSWORD, component, eventually, measurement_subscription, own_admin,
     tenant_subscription,
 };
 use crate::plugins::registry::upload;
@@ -21,7 +21,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[tokio::test]
 async fn subscriptions_are_listed_with_their_plugins_and_canaries() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     assert_eq!(gateway.run(&["subscriptions"], ""), (true, String::new(), "there are no subscriptions\n".to_owned()));
     let device = gateway.device("pump").await;
     for _ in 0..2 {
@@ -98,7 +98,7 @@ async fn plugin_list_shows_held_messages_and_quarantine() {
 
 #[tokio::test]
 async fn name_instead_of_an_id_error_says_where_to_find_ids() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (arguments, text) in [
         (&["plugin", "roll", "jumps", "jump", "2"][..], "`tidegate subscription list` lists them"),
         (&["plugin", "canary", "jumps"], "`tidegate subscription list` lists them"),
@@ -136,11 +136,11 @@ async fn command_exits_silently_on_a_closed_pipe() {
 
 #[tokio::test]
 async fn listing_ends_when_the_server_repeats_a_page() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let cache = MockEndpoint::start().await;
     cache.set_default(MockReply::Json(json!({"inputs": [{"name": "a"}], "messages": [], "next": "a"})));
     let url = cache.url("");
-    let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", own_admin()), ("TIDEGATE_PASSWORD", PASSWORD)];
     for arguments in [["input", "list"], ["mqtt", "retained"]] {
         let (succeeded, _, stderr) = gateway.command(&arguments, &env, arguments[0]).await;
         assert!(!succeeded && stderr.contains("the server repeats a page"), "{arguments:?}: {stderr}");

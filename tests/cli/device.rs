@@ -26,7 +26,7 @@ async fn temperatures(gateway: &Gateway, serial: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn send_publishes_rows_and_prints_replies() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let sent = run_device(&gateway, &["send", "d:pump1", "211,21.5"], "");
     assert_eq!(sent, (true, String::new(), "pump1 is a new device\n".to_owned()));
     let (succeeded, replies, stderr) = run_device(&gateway, &["send", "pump1", "123", "211,22", "602"], "");
@@ -47,7 +47,7 @@ async fn send_publishes_rows_and_prints_replies() {
 
 #[tokio::test]
 async fn send_reads_rows_from_stdin() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let lines: String = (0..250).map(|value| format!("211,{value}\n")).collect();
     assert!(run_device(&gateway, &["send", "pump1"], &lines).0);
     assert_eq!(temperatures(&gateway, "pump1").await, (0..250).map(|value| json!(value)).collect::<Vec<_>>());
@@ -169,7 +169,7 @@ async fn register_accepts_a_device_when_it_requests_credentials() {
 
 #[tokio::test]
 async fn list_supports_limits_and_filters() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     assert_eq!(run_device(&gateway, &["list"], ""), (true, String::new(), "no devices found\n".to_owned()));
     for serial in ["pump1", "pump2", "valve1"] {
         assert!(

@@ -21,7 +21,7 @@ fn table_in_terminal(gateway: &Gateway, arguments: &[&str]) -> String {
 
 #[tokio::test]
 async fn terminal_shows_values_and_a_pipe_keeps_its_columns() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let id = register_device(&gateway, "Pump", "p1").await;
     let measurement = gateway.measure(&id, "t", 7).await;
 
@@ -43,7 +43,7 @@ async fn terminal_shows_values_and_a_pipe_keeps_its_columns() {
 
 #[tokio::test]
 async fn number_from_the_list_selects_a_device_only_for_reading() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let id = register_device(&gateway, "Pump", "p1").await;
     assert_prints(&gateway, &format!("device show {id}"), "name: Pump");
 

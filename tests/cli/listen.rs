@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::harness::{
-    ChildProcess, Gateway, PASSWORD, USER, eventually, measurement, measurement_subscription, value_of,
+    ChildProcess, Gateway, PASSWORD, eventually, measurement, measurement_subscription, own_admin, own_tenant, value_of,
 };
 
 fn cli_env(gateway: &Gateway) -> Vec<(String, String)> {
     let url = format!("http://{}", gateway.addr);
-    [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)]
+    [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", own_admin()), ("TIDEGATE_PASSWORD", PASSWORD)]
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()
 }
@@ -48,8 +48,7 @@ async fn wait_for_value(process: &ChildProcess, value: u64) {
     eventually("the value is printed", async || process.stdout().contains(&field).then_some(())).await;
 }
 
-async fn start_with_topic() -> (Gateway, String) {
-    let gateway = Gateway::start().await;
+async fn set_up_topic(gateway: Gateway) -> (Gateway, String) {
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     (gateway, device)
@@ -66,7 +65,7 @@ async fn listen_over_mqtt_prints_and_acknowledges_messages() {
 }
 
 async fn prints_and_acknowledges(flags: &[&str]) {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut process = start_listening(&gateway, "listen", flags).await;
     let mut posted = Vec::new();
     for value in 1..=4 {
@@ -76,7 +75,7 @@ async fn prints_and_acknowledges(flags: &[&str]) {
     let lines = wait_for_lines(&process, 3).await;
     assert_eq!(lines.len(), 3);
     for (line, posted) in lines.iter().zip(&posted) {
-        let body = line.strip_prefix(&format!("/edge/measurements/{device} CREATE ")).unwrap();
+        let body = line.strip_prefix(&format!("/{}/measurements/{device} CREATE ", own_tenant())).unwrap();
         assert_eq!(&serde_json::from_str::<serde_json::Value>(body).unwrap(), posted);
     }
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
@@ -145,7 +144,7 @@ async fn tenant_subscription_warns_about_measurements() {
 
 #[tokio::test]
 async fn topic_without_subscriptions_gets_one_warning() {
-    let (mut gateway, device) = start_with_topic().await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     let warnings = |process: &ChildProcess, kind: &str| {
         process.stderr().matches(&format!("no subscription of the tenant sends to the {kind} topic Sub1 yet")).count()
     };
@@ -165,7 +164,7 @@ async fn topic_without_subscriptions_gets_one_warning() {
     gateway.subscribe(&measurement_subscription("sub11", &device)).await;
     let process = start_listening(&gateway, "deleted", &[]).await;
     assert_eq!(warnings(&process, "persistent"), 1, "{}", process.stderr());
-    let hint = "yet (did you mean sub11?); 'tidegate consumers remove --topic Sub1 subA' removes the new consumer";
+    let hint = "yet (did you mean sub11?); 'tidegate consumer delete --queue Sub1 subA' removes the new consumer";
     assert!(process.stderr().contains(hint), "{}", process.stderr());
     drop(process);
     // With 100 subscriptions for the non-persistent topic, the command cannot be sure and does not warn.
@@ -180,7 +179,7 @@ async fn topic_without_subscriptions_gets_one_warning() {
 
 #[tokio::test]
 async fn raw_flag_prints_whole_frames() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut process = start_listening(&gateway, "listen", &["--raw", "--count", "2"]).await;
     gateway.measure(&device, "t", 1).await;
     gateway.measure(&device, "t", 2).await;
@@ -213,7 +212,7 @@ async fn listen_over_mqtt_reconnects() {
 
 /// Runs the command across a restart and a kill of the gateway. Returns its standard error.
 async fn run_across_restarts(flags: &[&str]) -> String {
-    let (mut gateway, device) = start_with_topic().await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut process = start_listening(&gateway, "listen", flags).await;
     gateway.measure(&device, "t", 1).await;
     wait_for_value(&process, 1).await;
@@ -234,7 +233,7 @@ async fn run_across_restarts(flags: &[&str]) -> String {
 
 #[tokio::test]
 async fn listen_supports_shared_and_non_persistent_consumers() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let first = ["--shared", "--consumer", "a b", "--non-persistent"];
     let mut process =
         start_listening(&gateway, "first", &[&first[..], &["--subscribe", "--source", &device]].concat()).await;
@@ -262,7 +261,7 @@ async fn listen_supports_shared_and_non_persistent_consumers() {
 
 #[tokio::test]
 async fn listen_waits_for_a_busy_consumer_and_warns_once() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let other = gateway.consumer("Sub1", "subA").await;
     gateway.measure(&device, "t", 1).await;
     let processes = [spawn_listen(&gateway, "listen", &[]), spawn_listen(&gateway, "mqtt", &["--mqtt"])];
@@ -281,7 +280,7 @@ async fn listen_waits_for_a_busy_consumer_and_warns_once() {
 
 #[tokio::test]
 async fn unsubscribe_leaves_no_consumer_behind() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut process = start_listening(&gateway, "listen", &["--count", "1", "--unsubscribe"]).await;
     gateway.measure(&device, "t", 1).await;
     assert!(process.wait().await.success(), "{}", process.stderr());
@@ -292,7 +291,7 @@ async fn unsubscribe_leaves_no_consumer_behind() {
 // Reconnecting would recreate the consumer, and its backlog would grow.
 #[tokio::test]
 async fn listen_exits_when_unsubscribed() {
-    let (gateway, _) = start_with_topic().await;
+    let (gateway, _) = set_up_topic(Gateway::start().await).await;
     let mut process = start_listening(&gateway, "listen", &[]).await;
     let token = gateway.token("Sub1", "subA").await;
     gateway.unsubscribe(&token).await.expect(200);
@@ -304,7 +303,7 @@ async fn listen_exits_when_unsubscribed() {
 // A message that could not be printed is not acknowledged.
 #[tokio::test]
 async fn listen_exits_on_a_closed_pipe_without_acknowledging() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.measure(&device, "t", 1).await;
     let mut child = Command::new(crate::harness::binary())
@@ -324,7 +323,7 @@ async fn listen_exits_on_a_closed_pipe_without_acknowledging() {
 
 #[tokio::test]
 async fn listen_exits_immediately_on_permanent_errors() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     gateway.add_user("edge", "reader", "ROLE_INVENTORY_READ").await;
     let env_with = |name: &str, value: &str| {
         let mut env = cli_env(&gateway);

@@ -51,7 +51,7 @@ async fn queues_subscriptions_and_consumers_are_shown_and_deleted() {
     }
     run(&gateway, "queue update doors --on-full park");
     assert_prints(&gateway, "queue show doors", "on full: park");
-    assert_fails(&gateway, "queue show dors", "404");
+    assert_fails(&gateway, "queue show dors", "there is no persistent queue dors");
 
     assert_fails(&gateway, "consumer show archive", "--queue with one of doors, pumps");
     assert_eq!(run_json(&gateway, "consumer show archive --queue doors")["name"], "archive");
@@ -88,6 +88,7 @@ async fn output_with_a_hyphen_works_from_a_site_file_and_after_a_restart() {
     gateway.measure(&gateway.device("pump").await, "t", 7).await;
     gateway.restart().await;
 
+    assert_fails(&gateway, "consumer delete head-office --queue output.head-office", "is an output");
     assert_prints(&gateway, "export", "[outputs.head-office]");
     let waiting = gateway.get("/tidegate/v1/topics/persistent/output.head-office/messages").await.expect(200).json();
     assert_eq!(waiting["messages"].as_array().unwrap().len(), 1, "{waiting}");

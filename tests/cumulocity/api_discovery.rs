@@ -19,7 +19,7 @@ fn collect_links(value: &Value, base: &str, out: &mut Vec<String>) {
 // Java agents start here and follow the links.
 #[tokio::test]
 async fn platform_resource_lists_every_api() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let base = format!("http://{}", gateway.addr);
     let media = "application/vnd.com.nsn.cumulocity.platformapi+json";
     let response = gateway.get("/platform").header("Accept", media).await.expect(200);
@@ -156,7 +156,7 @@ async fn links_start_with_the_public_url() {
 
 #[tokio::test]
 async fn forwarded_headers_are_ignored() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut call = gateway.get("/platform");
     for (name, value) in [
         ("X-Forwarded-Host", "evil.example"),

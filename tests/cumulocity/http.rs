@@ -17,7 +17,7 @@ const MEASUREMENTS: &str = "/measurement/measurements";
 // Variations that some clients, proxies and editors introduce into valid requests.
 #[tokio::test]
 async fn client_quirks_are_accepted() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
@@ -54,7 +54,7 @@ async fn client_quirks_are_accepted() {
 
 #[tokio::test]
 async fn responses_use_cumulocity_media_types() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let child = gateway.device("valve").await;
     let object = format!("{OBJECTS}/{device}");
@@ -182,7 +182,7 @@ async fn all_lists_page_the_same_way() {
 
 #[tokio::test]
 async fn malformed_bodies_and_dates_get_specific_errors() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for path in [OBJECTS, EVENTS, MEASUREMENTS, "/alarm/alarms", "/devicecontrol/operations"] {
         for (body, reason) in [

@@ -12,7 +12,7 @@ fn ids_path(device: &str) -> String {
 
 #[tokio::test]
 async fn an_external_id_is_bound_found_and_unbound() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let base = format!("http://{}", gateway.addr);
 
@@ -49,7 +49,7 @@ async fn an_external_id_is_bound_found_and_unbound() {
 
 #[tokio::test]
 async fn special_characters_work_encoded_or_not() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for (value, encoded) in [
         ("device:main/service a+b", "device%3Amain%2Fservice%20a%2Bb"),

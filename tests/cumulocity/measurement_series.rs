@@ -28,7 +28,7 @@ fn times(chart: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn charts_show_values_by_time_and_series() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     let temperature = |value: f64| json!({"c8y_T": {"T": {"value": value, "unit": "C"}}});
     let both = json!({"c8y_T": {"T": {"value": 22.5, "unit": "C"}}, "c8y.H": {"H": {"value": 50, "unit": "%"}, "x": {"value": null}}});
@@ -104,7 +104,7 @@ async fn charts_show_values_by_time_and_series() {
 
 #[tokio::test]
 async fn invalid_series_queries_fail_as_on_the_platform() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let range = format!("source={device}&dateFrom=2026-03-01&dateTo=2026-03-02");
     for (query, status, error, field) in [
@@ -121,7 +121,7 @@ async fn invalid_series_queries_fail_as_on_the_platform() {
 #[tokio::test]
 async fn series_is_truncated_to_the_newest_5000_times() {
     const COUNT: usize = 5003;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let time =
         |second: usize| format!("2026-03-01T{:02}:{:02}:{:02}.000Z", second / 3600, second / 60 % 60, second % 60);

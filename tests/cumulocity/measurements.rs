@@ -48,7 +48,7 @@ async fn a_measurement_is_stored_and_found() {
 
 #[tokio::test]
 async fn bulk_is_atomic_and_ordered() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     for device in [&pump, &valve] {
         gateway.subscribe(&measurement_subscription("Sub1", device)).await;
@@ -92,7 +92,7 @@ async fn bulk_is_atomic_and_ordered() {
 
 #[tokio::test]
 async fn lists_have_pages_and_filters() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     for value in 1..=7 {
         let mut one = measurement(&pump, if value % 2 == 0 { "even" } else { "odd" }, value);
@@ -150,7 +150,7 @@ async fn lists_have_pages_and_filters() {
 // series.
 #[tokio::test]
 async fn unusual_names_and_values_are_stored_and_found() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let dotted = "example.some.value";
     let mut copied = measurement_subscription("Copied", &device);
@@ -321,7 +321,7 @@ async fn lists_are_complete_and_ordered_during_indexing() {
 
 #[tokio::test]
 async fn no_media_type_is_refused() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let body = measurement(&device, "t", 1).to_string();
     for content_type in
@@ -340,7 +340,7 @@ async fn no_media_type_is_refused() {
 // documented status and an error that names the field, and leaves the store unchanged.
 #[tokio::test]
 async fn invalid_measurement_errors_name_the_field() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
@@ -482,7 +482,7 @@ async fn chunked_bodies_work_with_a_large_limit() {
 
 #[tokio::test]
 async fn unsupported_methods_get_405_with_allow() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (method, path, allowed) in [
         ("PUT", PATH, "GET, POST"),
         ("BREW", PATH, "GET, POST"),
@@ -508,7 +508,7 @@ async fn unsupported_methods_get_405_with_allow() {
 
 #[tokio::test]
 async fn csv_text_is_never_a_formula() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("=2*21").await;
     let reading = json!({
         "source": {"id": device}, "type": "t", "time": "2026-03-01T12:00:00Z",
@@ -534,7 +534,7 @@ async fn csv_text_is_never_a_formula() {
 
 #[tokio::test]
 async fn csv_links_lead_to_every_row_once() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let reading = |value: u64| {
         let mut reading = measurement(&device, "a b", value);

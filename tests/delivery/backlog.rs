@@ -6,6 +6,7 @@ use crate::harness::{
     Consumer, Frame, Gateway, GatewayBuilder, drain_all, eventually, measurement, measurement_subscription,
     receive_shared, value_of,
 };
+use crate::storage::crash::switches::FaultSwitches;
 
 /// A gateway with a device whose measurements go to the topic `Sub1`.
 async fn start_with_topic(config: &str) -> (Gateway, String) {
@@ -169,14 +170,14 @@ async fn clock_jump_neither_causes_nor_prevents_expiry() {
     const YEARS: i64 = 10 * 365 * 86_400_000;
     let clock = tempfile::NamedTempFile::new().unwrap();
     let set_clock = |ms: i64| std::fs::write(clock.path(), ms.to_string()).unwrap();
-    let mut gateway = Gateway::builder().env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap()).start().await;
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap()).start().await;
     let device = subscribed_device(&gateway).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.measure(&device, "t", 1).await;
     for jump in [YEARS, 0, -YEARS] {
         set_clock(jump);
-        // Long enough for more than one expiry check.
-        tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
+        switches.wait_for_full_run("expiry-check").await;
         gateway.restart().await;
         assert_eq!(stored_messages(&gateway).await, 1, "{jump}");
     }

@@ -10,9 +10,8 @@ use crate::harness::{
     Frame, Gateway, eventually, measurement, measurement_subscription, open_upgrade, upgrade_status, value_of,
 };
 
-/// A gateway with a device whose measurements go to the topic `Sub1`.
-async fn start_with_topic(config: &str) -> (Gateway, String) {
-    let gateway = Gateway::with_config(config).await;
+/// Adds a device whose measurements go to the topic `Sub1`.
+async fn set_up_topic(gateway: Gateway) -> (Gateway, String) {
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     (gateway, device)
@@ -33,7 +32,7 @@ async fn measure(gateway: &Gateway, device: &str, values: std::ops::RangeInclusi
 // frame.
 #[tokio::test]
 async fn frame_has_headers_and_the_stored_object() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let mut last_id = 0;
     for value in 1..=3 {
@@ -53,7 +52,7 @@ async fn frame_has_headers_and_the_stored_object() {
 // connected, other upgrades get 409, so that clients retry.
 #[tokio::test]
 async fn an_exclusive_consumer_has_one_connection() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let first = gateway.consumer("Sub1", "subA").await;
     let token = gateway.token("Sub1", "subA").await;
     let status = upgrade_status(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
@@ -73,7 +72,7 @@ async fn an_exclusive_consumer_has_one_connection() {
 // acknowledged.
 #[tokio::test]
 async fn delivery_pauses_when_the_window_is_full() {
-    let (gateway, device) = start_with_topic("[consumer]\nwindow = 3").await;
+    let (gateway, device) = set_up_topic(Gateway::with_config("[consumer]\nwindow = 3").await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 1..=8).await;
     let first = consumer.take(3).await;
@@ -91,7 +90,7 @@ async fn delivery_pauses_when_the_window_is_full() {
 // Notifications 2.0, "Notification acknowledgments": "1000 by default".
 #[tokio::test]
 async fn default_window_is_1000_messages() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let all: Vec<_> = (1..=1010).map(|value| crate::harness::measurement(&device, "t", value)).collect();
     gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
@@ -107,7 +106,7 @@ async fn default_window_is_1000_messages() {
 // not cumulative, and unacknowledged messages are redelivered in order.
 #[tokio::test]
 async fn unacked_messages_are_redelivered_after_reconnect() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 1..=10).await;
     let frames = consumer.take(10).await;
@@ -128,7 +127,7 @@ async fn unacked_messages_are_redelivered_after_reconnect() {
 // Notifications 2.0, "Persistent and non-persistent subscriptions": backlogs and cursors are stored on disk.
 #[tokio::test]
 async fn unacked_messages_are_redelivered_after_restart_or_kill() {
-    let (mut gateway, device) = start_with_topic("").await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     for kill in [false, true] {
         let consumer_name = if kill { "killed" } else { "stopped" };
         let mut consumer = gateway.consumer("Sub1", consumer_name).await;
@@ -163,7 +162,7 @@ async fn unacked_messages_are_redelivered_after_restart_or_kill() {
 // consumer has its own cursor.
 #[tokio::test]
 async fn each_consumer_has_its_own_cursor_from_first_connect() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     gateway.token("Sub1", "subC").await;
     measure(&gateway, &device, 1..=2).await;
     let mut a = gateway.consumer("Sub1", "subA").await;
@@ -188,7 +187,7 @@ async fn each_consumer_has_its_own_cursor_from_first_connect() {
 // connection nor the store.
 #[tokio::test]
 async fn invalid_acks_are_ignored() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     let mut b = gateway.consumer("Sub1", "subB").await;
     measure(&gateway, &device, 1..=3).await;
@@ -234,7 +233,7 @@ async fn invalid_acks_are_ignored() {
 
 #[tokio::test]
 async fn oversized_frame_closes_only_that_connection() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     let mut b = gateway.consumer("Sub1", "subB").await;
     // The gateway may close the connection before the whole frame is sent.
@@ -250,7 +249,7 @@ async fn oversized_frame_closes_only_that_connection() {
 // Java client send `unsubscribe_subscriber`, with or without a newline.
 #[tokio::test]
 async fn a_consumer_unsubscribes_in_band() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     for command in ["unsubscribe_subscriber", "unsubscribe_subscriber\n"] {
         let mut consumer = gateway.consumer("Sub1", "subA").await;
         measure(&gateway, &device, 1..=2).await;
@@ -268,38 +267,12 @@ async fn a_consumer_unsubscribes_in_band() {
     assert_eq!(values(&[recreated.next().await]), [3]);
 }
 
-// Notifications 2.0, "WebSocket timeouts": text messages in either direction and the client's pings keep a connection
-// alive. So do pongs, because browsers cannot send pings.
+// Notifications 2.0, "WebSocket timeouts". The server's `consumer_websocket_tests.rs` covers what keeps a connection
+// alive.
 #[tokio::test]
 async fn idle_connections_are_closed() {
-    let (gateway, device) = start_with_topic("[consumer]\nidle_seconds = 3").await;
-    let other = gateway.device("other").await;
-    gateway.subscribe(&measurement_subscription("Busy", &other)).await;
+    let gateway = Gateway::with_config("[consumer]\nidle_seconds = 1").await;
     let idle = gateway.consumer("Sub1", "subA").await;
-    let mut pinging = gateway.consumer("Sub1", "subB").await;
-    let mut sending = gateway.consumer("Sub1", "subC").await;
-    let mut receiving = gateway.consumer("Busy", "subA").await;
-    let mut ponging = gateway.consumer("Sub1", "subD").await;
-    let mut browser = gateway.consumer("Sub1", "subE").await;
-    let activity = async {
-        for value in 1..=16 {
-            tokio::time::sleep(Duration::from_millis(250)).await;
-            pinging.ping().await;
-            sending.send("garbage").await;
-            ponging.try_pong().await;
-            gateway.measure(&other, "t", value).await;
-        }
-    };
-    // A client answers the gateway's pings only while it reads.
-    tokio::select! {
-        () = activity => {}
-        frame = browser.try_next() => panic!("a client that answers pings got {frame:?}"),
-    }
-    assert_eq!(values(&receiving.take(16).await), (1..=16).collect::<Vec<_>>());
-    measure(&gateway, &device, 1..=1).await;
-    for client in [&mut pinging, &mut sending, &mut ponging, &mut browser] {
-        assert_eq!(values(&[client.receive().await]), [1]);
-    }
     assert_eq!(idle.wait_for_close_without_pongs().await, 1001);
 }
 
@@ -316,7 +289,7 @@ async fn fill(gateway: &Gateway, device: &str) {
 // while gets the pong after the messages in flight, but before the queued ones.
 #[tokio::test]
 async fn pings_are_answered_ahead_of_queued_messages() {
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     fill(&gateway, &device).await;
     assert!(consumer.try_ping(b"?").await);
@@ -330,7 +303,7 @@ async fn pings_are_answered_ahead_of_queued_messages() {
 // receive window is full.
 #[tokio::test]
 async fn stalled_client_is_not_considered_dead() {
-    let (gateway, device) = start_with_topic("[consumer]\ndead_seconds = 1").await;
+    let (gateway, device) = set_up_topic(Gateway::with_config("[consumer]\ndead_seconds = 1").await).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     fill(&gateway, &device).await;
     tokio::time::sleep(Duration::from_secs(4)).await;
@@ -339,7 +312,7 @@ async fn stalled_client_is_not_considered_dead() {
 
 #[tokio::test]
 async fn ping_flood_uses_bounded_memory() {
-    let (gateway, _) = start_with_topic("").await;
+    let (gateway, _) = set_up_topic(Gateway::start().await).await;
     let mut flooding = gateway.consumer("Sub1", "subA").await;
     let mut other = gateway.consumer("Sub1", "subB").await;
     other.ping().await;
@@ -366,7 +339,7 @@ async fn stop_and_count_messages(gateway: &mut Gateway) -> i64 {
 // consumer, it is not stored at all.
 #[tokio::test]
 async fn messages_are_deleted_when_no_consumer_needs_them() {
-    let (mut gateway, device) = start_with_topic("").await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     measure(&gateway, &device, 1..=5).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.consumer("Sub1", "subB").await.close().await;
@@ -411,7 +384,7 @@ async fn concurrent_unsubscribe_and_close_do_not_deadlock() {
 // RFC 6455, section 4.1: an upgrade must be an HTTP/1.1 GET.
 #[tokio::test]
 async fn invalid_upgrade_requests_get_400() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let token = gateway.token("Sub1", "subA").await;
     let headers = format!(
         "Host: {}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -438,7 +411,7 @@ async fn invalid_upgrade_requests_get_400() {
 #[tokio::test]
 async fn close_code_1009_is_reported() {
     const ABRUPT_CLIENTS: usize = 10;
-    let (gateway, device) = start_with_topic("").await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let refused_bytes = async |subscriber: &str| {
         let topic = gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
         let consumers = topic["consumers"].as_array().unwrap().clone();

@@ -303,7 +303,7 @@ async fn backlog_is_listed_without_consuming_it() {
 
 #[tokio::test]
 async fn backlog_listing_ends_at_4_mib() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "idle").await.close().await;

@@ -12,9 +12,8 @@ fn non_persistent_subscription(topic: &str, device: &str) -> Value {
     subscription
 }
 
-/// Starts a gateway with a device whose measurements go to the non-persistent topic `Sub1`.
-async fn start_gateway(config: &str) -> (Gateway, String) {
-    let gateway = Gateway::with_config(config).await;
+/// Adds a device whose measurements go to the non-persistent topic `Sub1`.
+async fn set_up_topic(gateway: Gateway) -> (Gateway, String) {
     let device = gateway.device("pump").await;
     let created = gateway.subscribe(&non_persistent_subscription("Sub1", &device)).await;
     assert_eq!(created["nonPersistent"], true);
@@ -49,7 +48,7 @@ async fn stored_row_counts(gateway: &mut Gateway) -> Vec<i64> {
 // Notifications 2.0, "Persistent and non-persistent subscriptions": "only buffered in memory".
 #[tokio::test]
 async fn messages_reach_connected_consumers_and_are_not_stored() {
-    let (mut gateway, device) = start_gateway("[consumer]\nwindow = 3").await;
+    let (mut gateway, device) = set_up_topic(Gateway::with_config("[consumer]\nwindow = 3").await).await;
     let (mut a, mut b) = (connect(&gateway, "subA").await, connect(&gateway, "subB").await);
     let mut posted = Vec::new();
     for value in 1..=5 {
@@ -85,7 +84,7 @@ async fn messages_reach_connected_consumers_and_are_not_stored() {
 // […] even if other consumers are still receiving older messages".
 #[tokio::test]
 async fn returning_consumer_resumes_with_the_newest_message() {
-    let (gateway, device) = start_gateway("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     gateway.measure(&device, "t", 1).await;
     let mut other = connect(&gateway, "other").await;
     gateway.measure(&device, "t", 2).await;
@@ -106,7 +105,7 @@ async fn returning_consumer_resumes_with_the_newest_message() {
 
 #[tokio::test]
 async fn newest_message_is_kept_while_no_client_is_connected() {
-    let (gateway, device) = start_gateway("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     connect(&gateway, "subA").await.close().await;
     for value in 1..=3 {
         gateway.measure(&device, "t", value).await;
@@ -122,7 +121,7 @@ async fn newest_message_is_kept_while_no_client_is_connected() {
 // nonPersistent values forward to two different topics". So `nonPersistent` is part of a subscription's identity.
 #[tokio::test]
 async fn persistent_topic_of_the_same_name_is_separate() {
-    let (gateway, device) = start_gateway("").await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let valve = gateway.device("valve").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.subscribe(&measurement_subscription("Sub1", &valve)).await;
@@ -145,8 +144,10 @@ async fn persistent_topic_of_the_same_name_is_separate() {
 // one byte.
 #[tokio::test]
 async fn lagging_consumer_loses_the_oldest_messages_without_producer_errors() {
-    let (mut gateway, device) =
-        start_gateway("[consumer]\nwindow = 2\n[backlog]\nquota_bytes = 1\nvolatile_bytes = 2000").await;
+    let (mut gateway, device) = set_up_topic(
+        Gateway::with_config("[consumer]\nwindow = 2\n[backlog]\nquota_bytes = 1\nvolatile_bytes = 2000").await,
+    )
+    .await;
     let (mut slow, mut fast) = (connect(&gateway, "slow").await, connect(&gateway, "fast").await);
     let mut seen = Vec::new();
     for value in 1..=50 {
@@ -171,7 +172,7 @@ async fn lagging_consumer_loses_the_oldest_messages_without_producer_errors() {
 
 #[tokio::test]
 async fn message_larger_than_the_ring_buffer_is_delivered() {
-    let (gateway, device) = start_gateway("[backlog]\nvolatile_bytes = 1").await;
+    let (gateway, device) = set_up_topic(Gateway::with_config("[backlog]\nvolatile_bytes = 1").await).await;
     let mut consumer = connect(&gateway, "subA").await;
     for value in 1..=3 {
         gateway.measure(&device, "t", value).await;
@@ -182,7 +183,7 @@ async fn message_larger_than_the_ring_buffer_is_delivered() {
 // A request is atomic across its topics: if the persistent topic is full, the non-persistent one gets nothing either.
 #[tokio::test]
 async fn request_rejected_by_a_full_topic_reaches_no_other() {
-    let (gateway, device) = start_gateway("[backlog]\nquota_bytes = 1").await;
+    let (gateway, device) = set_up_topic(Gateway::with_config("[backlog]\nquota_bytes = 1").await).await;
     gateway.subscribe(&measurement_subscription("Full", &device)).await;
     let mut consumer = connect(&gateway, "subA").await;
     gateway.measure(&device, "t", 1).await;
@@ -196,7 +197,7 @@ async fn request_rejected_by_a_full_topic_reaches_no_other() {
 
 #[tokio::test]
 async fn shared_clients_divide_the_topic_and_fail_over() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut devices = Vec::new();
     for _ in 0..12 {
         let device = gateway.device("pump").await;
@@ -222,7 +223,7 @@ async fn shared_clients_divide_the_topic_and_fail_over() {
 
 #[tokio::test]
 async fn consumer_is_exclusive_and_deleted_on_disconnect() {
-    let (gateway, device) = start_gateway("[limits]\ntopics_per_tenant = 1").await;
+    let (gateway, device) = set_up_topic(Gateway::with_config("[limits]\ntopics_per_tenant = 1").await).await;
     let token = create_token(&gateway, "subA", false).await;
     assert!(gateway.unsubscribe(&token).await.status >= 500, "never connected");
     let mut consumer = gateway.consumer_with_token(&token).await.unwrap();
@@ -246,7 +247,8 @@ async fn consumer_is_exclusive_and_deleted_on_disconnect() {
 // `backlog.ttl_seconds` also applies to messages in memory.
 #[tokio::test]
 async fn messages_in_memory_expire() {
-    let (gateway, device) = start_gateway("[consumer]\nwindow = 1\n[backlog]\nttl_seconds = 1").await;
+    let (gateway, device) =
+        set_up_topic(Gateway::with_config("[consumer]\nwindow = 1\n[backlog]\nttl_seconds = 1").await).await;
     let mut slow = connect(&gateway, "slow").await;
     for value in 1..=3 {
         gateway.measure(&device, "t", value).await;

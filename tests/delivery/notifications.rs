@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{
     Frame, Gateway, alarm, drain_all, event, eventually, measurement, measurement_subscription, object_subscription,
-    operation, receive_shared, tenant_subscription, value_of,
+    operation, own_tenant, receive_shared, tenant_subscription, value_of,
 };
 
 const OBJECTS: &str = "/inventory/managedObjects";
@@ -23,13 +23,13 @@ async fn post(gateway: &Gateway, path: &str, body: Value) -> String {
 
 /// Type, source and action of a notification.
 fn summary(frame: &Frame) -> String {
-    format!("{} {}", frame.description.strip_prefix("/edge/").unwrap(), frame.action)
+    format!("{} {}", frame.description.strip_prefix(&format!("/{}/", own_tenant())).unwrap(), frame.action)
 }
 
 // Notifications 2.0, "Topics and subscriptions" and "Consumers and tokens": the setup shown in the two diagrams.
 #[tokio::test]
 async fn three_subscriptions_feed_two_topics_and_four_clients() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let left = gateway.device("left").await;
     let middle = gateway.device("middle").await;
     let outside = gateway.device("outside").await;
@@ -147,7 +147,7 @@ fn forwarding_cases(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, V
 // Notifications 2.0, "Creating subscriptions" and "Subscription filters".
 #[tokio::test]
 async fn context_apis_and_type_select_notifications_in_order() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let object = |name: &str, kind: &str| json!({"name": name, "type": kind, "c8y_IsDevice": {}});
     let d = post(&gateway, OBJECTS, object("D", "own")).await;
     let c = post(&gateway, OBJECTS, object("C", "below")).await;
@@ -276,7 +276,7 @@ async fn documentation_examples_work() {
 // subscription, and then subscribes to them.
 #[tokio::test]
 async fn an_application_discovers_new_objects_and_subscribes_to_them() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("discovery", &["managedobjects"])).await;
     let mut consumer = gateway.consumer("discovery", "app").await;
     let device = gateway.device("pump").await;
@@ -298,7 +298,7 @@ async fn an_application_discovers_new_objects_and_subscribes_to_them() {
 async fn notifications_keep_the_order_of_each_device() {
     const DEVICES: usize = 6;
     const REQUESTS: usize = 30;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("Sub1", &["measurements", "events", "alarms"])).await;
     let mut exclusive = gateway.consumer("Sub1", "alone").await;
     let token = gateway.shared_token("Sub1", "crew").await;

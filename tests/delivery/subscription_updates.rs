@@ -53,7 +53,7 @@ async fn receive_values(consumer: &mut Consumer, count: usize) -> Vec<u64> {
 #[tokio::test]
 async fn each_message_is_forwarded_once_while_updates_alternate() {
     const UPDATES: usize = 24;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let path = subscribe(&gateway, &tenant_subscription("Sub1", &["events"])).await;
     let mut consumer = gateway.consumer("Sub1", "reader").await;
@@ -94,6 +94,7 @@ async fn each_message_is_forwarded_once_while_updates_alternate() {
         seen_variants.insert(body.get("extra").is_some());
     }
     assert_eq!((received, seen_variants.len()), ([first, second, third], 2));
+    wait_for_held(&gateway, "Sub1", 0).await;
     assert_eq!(consumer.drain().await, []);
 }
 
@@ -139,6 +140,7 @@ async fn held_and_waiting_messages_survive_changes_to_the_filters() {
     }
     let mut consumer = gateway.consumer("Transformed", "reader").await;
     assert_eq!(receive_values(&mut consumer, 5).await, [1, 13, 200, 14, 2]);
+    wait_for_held(&gateway, "Transformed", 0).await;
     assert_eq!(consumer.drain().await, []);
 }
 

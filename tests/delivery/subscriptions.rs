@@ -53,7 +53,7 @@ async fn subscription_is_created_read_and_deleted() {
 // subscriptions": several subscriptions may share a topic.
 #[tokio::test]
 async fn duplicate_source_context_and_name_returns_409() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     gateway.subscribe(&measurement_subscription("Sub1", &pump)).await;
     for duplicate in [measurement_subscription("Sub1", &pump), typed_subscription("Sub1", &pump, "'t'")] {
@@ -75,7 +75,7 @@ async fn duplicate_source_context_and_name_returns_409() {
 // `next`.
 #[tokio::test]
 async fn lists_have_pages_and_filters() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     for number in 1..=7 {
         gateway.subscribe(&typed_subscription(&format!("Sub{number}"), &pump, &format!("'a' or 'b{number}'"))).await;
@@ -157,7 +157,7 @@ async fn subscription_response_is_a_valid_request() {
 // Notifications 2.0 OpenAPI: `context` defaults to `mo`, which requires a source.
 #[tokio::test]
 async fn bulk_delete_requires_a_source_or_the_tenant_context() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     let all = async || {
         let all = gateway.get(&format!("{PATH}?pageSize=100")).await.expect(200).json();
@@ -190,7 +190,7 @@ async fn bulk_delete_requires_a_source_or_the_tenant_context() {
 // clients in a third. Whichever a client uses, it must not get an unfiltered subscription by mistake.
 #[tokio::test]
 async fn all_spellings_of_the_filter_are_applied() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let spellings = [
         json!({"subscriptionFilter": {"apis": ["measurements"], "typeFilter": "'t'"}}),
@@ -248,7 +248,7 @@ async fn nulls_and_read_only_fields_are_ignored() {
 // one of them. "Subscription filters": `*` cannot be combined with other APIs, and typeFilter supports only `or`.
 #[tokio::test]
 async fn validation_errors_return_422_and_name_the_field() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let filter = |filter: Value| json!({"context": "tenant", "subscription": "S", "subscriptionFilter": filter});
     for (body, field) in [
         (json!({}), "context"),

@@ -76,7 +76,7 @@ async fn token_has_the_platform_claims_and_decodes_with_any_base64_alphabet() {
 // go-c8y reads flags in claims as strings: "true" or absent.
 #[tokio::test]
 async fn shared_and_volatile_claims_are_strings() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (shared, non_persistent, names) in [
         (true, false, "sub shared topic jti iat exp"),
         (false, true, "sub topic volatile jti iat exp"),
@@ -101,7 +101,7 @@ async fn shared_and_volatile_claims_are_strings() {
 // parameters", which "can be extracted from the token string". The Java client does so, with the same decoder as here.
 #[tokio::test]
 async fn token_can_be_refreshed_from_its_claims() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     for (shared, non_persistent) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -277,7 +277,7 @@ async fn expiry_blocks_only_new_connections() {
 // the consumer was already unsubscribed.
 #[tokio::test]
 async fn unsubscribe_deletes_only_the_consumer_and_its_backlog() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let token = gateway.token("Sub1", "subA").await;

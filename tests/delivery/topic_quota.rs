@@ -1,11 +1,10 @@
 //! A full topic: the error that producers get, and the alarm for operators. `notifications` tests that a full topic
 //! fails the requests that would publish to it.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::harness::{Gateway, event, eventually, object_subscription, tenant_subscription};
+use crate::storage::crash::switches::FaultSwitches;
 
 const EVENTS: &str = "/event/events";
 const QUOTA: &str = "[backlog]\nquota_bytes = 8192";
@@ -54,7 +53,7 @@ async fn forgotten_consumer_fills_its_topic_until_unsubscribed() {
     for part in [
         "topic 'Sub1' would be exceeded",
         "of 65536 bytes are used",
-        " s for consumer 'subA'; start that consumer, remove it (tidegate consumers remove --topic \
+        " s for consumer 'subA'; start that consumer, remove it (tidegate consumer delete --queue \
          Sub1 subA), or raise the quota",
         "PUT /tidegate/v1/topics/persistent/Sub1",
     ] {
@@ -79,7 +78,8 @@ async fn forgotten_consumer_fills_its_topic_until_unsubscribed() {
 // Under every `onFull` policy, acknowledgements can never free enough space for such a request.
 #[tokio::test]
 async fn request_larger_than_the_quota_is_reported_and_its_alarm_stays() {
-    let gateway = Gateway::with_config("[backlog]\nquota_bytes = 500").await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().config("[backlog]\nquota_bytes = 500").start().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&object_subscription("Sub1", &device, &["events"])).await;
     gateway.consumer("Sub1", "subA").await.close().await;
@@ -94,7 +94,7 @@ async fn request_larger_than_the_quota_is_reported_and_its_alarm_stays() {
         assert!(error.contains(" bytes of a quota of 500): raise the quota (PUT "), "{policy}: {error}");
     }
     eventually("the alarm", async || (quota_alarms(&gateway).await.len() == 1).then_some(())).await;
-    tokio::time::sleep(Duration::from_millis(2500)).await;
+    switches.wait_for_full_run("full-topics-checked").await;
     let alarm = &quota_alarms(&gateway).await[0];
     assert_eq!((&alarm["status"], &alarm["count"]), (&json!("ACTIVE"), &json!(1)));
     assert!(alarm["text"].as_str().unwrap().contains("the request needs "), "{alarm}");
@@ -193,7 +193,8 @@ async fn full_topic_raises_one_alarm_until_space_is_freed() {
 // Delivering a quota alarm must not cause another quota alarm.
 #[tokio::test]
 async fn quota_alarm_skips_full_topics_and_causes_no_other() {
-    let gateway = Gateway::with_config(QUOTA).await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().config(QUOTA).start().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&object_subscription("Full", &device, &["events"])).await;
     gateway.subscribe(&tenant_subscription("Full", &["alarms", "managedobjects"])).await;
@@ -204,7 +205,7 @@ async fn quota_alarm_skips_full_topics_and_causes_no_other() {
         accepted += 1;
     }
     eventually("the alarm", async || (!quota_alarms(&gateway).await.is_empty()).then_some(())).await;
-    tokio::time::sleep(Duration::from_millis(2500)).await;
+    switches.wait_for_full_run("full-topics-checked").await;
     let alarms = quota_alarms(&gateway).await;
     assert_eq!((alarms.len(), &alarms[0]["count"]), (1, &json!(1)));
     let mut consumer = gateway.reconnect("Full", "subA").await;

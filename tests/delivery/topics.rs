@@ -290,7 +290,8 @@ async fn in_band_unsubscribe_deletes_the_consumer_but_not_the_subscription() {
 #[tokio::test]
 async fn topics_are_deleted_with_their_last_consumer_and_subscription() {
     const TOPICS_AT_ONCE: usize = 500;
-    let gateway = Gateway::start().await;
+    let mut gateway = Gateway::start().await;
+    gateway.reuse_connections();
     let never = gateway.token("Never", "subA").await;
     gateway.unsubscribe(&never).await.expect_error(500, "no subscriber 'subA'");
     let device = gateway.device("pump").await;
@@ -440,7 +441,7 @@ async fn topics_and_consumers_commands_match_the_api() {
     let (succeeded, out, stderr) = run(&["consumers", "--topic", "nosuch"]).await;
     assert!(!succeeded && out.is_empty() && stderr.contains("there is no topic 'nosuch'"), "{out}{stderr}");
     let (succeeded, _, stderr) = run(&["consumers", "remove", "subA"]).await;
-    assert!(!succeeded && stderr.contains("--topic is required"), "{stderr}");
+    assert!(!succeeded && stderr.contains("--queue is required"), "{stderr}");
     let (succeeded, _, stderr) = run(&["consumers", "remove", "--topic", "pumps", "subA"]).await;
     assert!(!succeeded && stderr.contains("no subscriber 'subA'"), "{stderr}");
 

@@ -1,7 +1,6 @@
 //! A WebSocket client that consumes a topic.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use futures_util::{SinkExt, StreamExt};
@@ -19,9 +18,6 @@ use super::with_timeout;
 pub(crate) trait AsyncStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> AsyncStream for S {}
-
-/// How long to wait for unexpected notifications.
-const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// A connected consumer.
 pub(crate) struct Consumer {
@@ -114,15 +110,20 @@ impl Consumer {
         frame
     }
 
-    /// Pings, then returns all notifications that arrive until the connection goes quiet. Use it only to assert that
-    /// nothing arrives: on a busy machine, an expected notification may arrive later.
+    /// Returns all unread notifications that the gateway can send now, without acknowledging them.
+    ///
+    /// The gateway sends a due notification before it reads past a ping, so two pongs in a row prove that none is due.
+    /// This covers every request that has been answered. Inputs, processors and releases append their messages later,
+    /// so wait for them to finish first.
     pub(crate) async fn drain(&mut self) -> Vec<Frame> {
-        self.ping().await;
-        let mut frames = Vec::new();
-        while let Ok(frame) = tokio::time::timeout(QUIET_PERIOD, self.try_next()).await {
-            frames.push(frame.expect("the connection ended"));
+        loop {
+            let before = self.buffered.len();
+            self.ping().await;
+            self.ping().await;
+            if self.buffered.len() == before {
+                return self.buffered.drain(..).collect();
+            }
         }
-        frames
     }
 
     pub(crate) async fn send(&mut self, text: &str) {
@@ -160,11 +161,6 @@ impl Consumer {
     /// Sends a ping without waiting for the pong. Returns whether the write succeeded.
     pub(crate) async fn try_ping(&mut self, payload: &[u8]) -> bool {
         self.socket.send(Message::Ping(payload.to_vec().into())).await.is_ok()
-    }
-
-    /// Sends an unsolicited pong, ignoring errors.
-    pub(crate) async fn try_pong(&mut self) {
-        let _ = self.socket.send(Message::Pong("?".into())).await;
     }
 
     async fn send_message(&mut self, message: Message) {

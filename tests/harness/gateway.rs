@@ -1,13 +1,11 @@
 //! Starts and controls the gateway process under test.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::Write as _;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, Output};
 
 use hyper::Method;
 use hyper::header::ACCEPT;
@@ -17,9 +15,10 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use tempfile::TempDir;
 
 use super::http_client::{HttpClient, HttpError, basic_auth};
-use super::{Consumer, TestRequest, TestResponse, empty_database, eventually, measurement, plugin_cache};
+use super::shared_gateway::{self, TenantLease, own_admin, own_tenant};
+use super::{ChildProcess, Consumer, TestRequest, TestResponse, empty_database, eventually, measurement, plugin_cache};
 
-/// The administrator.
+/// The administrator of a gateway that a test has for itself. See also [`own_admin`].
 pub(crate) const USER: &str = "edge/admin";
 /// The administrator's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
@@ -87,7 +86,8 @@ impl GatewayBuilder {
         let configures_store = self.config.contains("store") || self.env.iter().any(|(name, _)| name.contains("STORE"));
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config.toml"), &self.config).unwrap();
-        let mut gateway = Gateway { process: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
+        let mut gateway =
+            Gateway { process: None, lease: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
         if !self.cold_cache {
             plugin_cache::restore(&gateway.data_dir());
         }
@@ -111,10 +111,13 @@ async fn compile_script_runner() {
     upload.send().await.unwrap().expect(201);
 }
 
-/// A gateway with its own data directory. Dropping it kills the process.
+/// A gateway with its own data directory, or a tenant of the shared one. Dropping it kills the process, or gives up the
+/// tenant.
 pub(crate) struct Gateway {
     /// Declared first, so that the process is killed before its directory is deleted.
     process: Option<ChildProcess>,
+    /// Set in place of the process, if the gateway is the shared one.
+    lease: Option<TenantLease>,
     dir: TempDir,
     env: Vec<(String, String)>,
     pub(crate) addr: SocketAddr,
@@ -128,6 +131,16 @@ impl Gateway {
         // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
         kinds.iter().fold(builder, |builder, kind| builder.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))
+    }
+
+    /// A new tenant of the gateway that tests share. Use it unless the test needs a restart, a setting, the operator's
+    /// role, or what belongs to the whole process: its log, files, metrics, status, or limits such as that on
+    /// concurrent trials.
+    pub(crate) async fn shared() -> Self {
+        let lease = shared_gateway::lease_tenant().await;
+        let addr = lease.gateway.addr;
+        let dir = tempfile::tempdir().unwrap();
+        Self { process: None, lease: Some(lease), dir, env: Vec::new(), addr, http: HttpClient::unpooled() }
     }
 
     pub(crate) async fn start() -> Self {
@@ -153,11 +166,15 @@ impl Gateway {
         })
         .await;
         self.process = Some(process);
+        self.http = HttpClient::unpooled();
         plugin_cache::save(&self.data_dir());
     }
 
     /// Reads a listener's address from the ready file.
     pub(crate) fn listener_addr(&self, name: &str) -> SocketAddr {
+        if let Some(lease) = &self.lease {
+            return lease.gateway.listener_addr(name);
+        }
         let ready: Value = serde_json::from_slice(&fs::read(self.path("ready.json")).unwrap()).unwrap();
         ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).parse().unwrap()
     }
@@ -214,11 +231,18 @@ impl Gateway {
 
     /// Sends SIGKILL, so the process cannot write anything more.
     pub(crate) fn kill9(&mut self) {
+        self.assert_not_shared();
         drop(self.process.take());
     }
 
-    fn running(&self) -> &ChildProcess {
+    pub(super) fn running(&self) -> &ChildProcess {
+        self.assert_not_shared();
         self.process.as_ref().expect("the gateway is not running")
+    }
+
+    #[track_caller]
+    fn assert_not_shared(&self) {
+        assert!(self.lease.is_none(), "this test needs a gateway of its own; use Gateway::start");
     }
 
     /// The standard output of the process since its last start.
@@ -266,6 +290,7 @@ impl Gateway {
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
+        self.assert_not_shared();
         self.path("data")
     }
 
@@ -299,7 +324,7 @@ impl Gateway {
         let mut command = Command::new(super::binary());
         command.args(arguments).current_dir(self.path(".")).stdin(File::open(self.path("input")).unwrap());
         let url = format!("http://{}", self.addr);
-        command.envs([("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)]);
+        command.envs([("TIDEGATE_URL", &*url), ("TIDEGATE_USER", own_admin()), ("TIDEGATE_PASSWORD", PASSWORD)]);
         command
     }
 
@@ -312,7 +337,7 @@ impl Gateway {
     /// Adds a user with the administrator's password, creating the tenant if necessary. `roles` is a comma-separated
     /// list, or `*` for all roles.
     pub(crate) async fn add_user(&self, tenant: &str, name: &str, roles: &str) {
-        let admin = if tenant == "edge" { USER.to_owned() } else { self.tenant(tenant).await };
+        let admin = if tenant == own_tenant() { own_admin().to_owned() } else { self.tenant(tenant).await };
         let roles: Vec<String> = if roles == "*" {
             let all = self.get("/user/roles").user(&admin, PASSWORD).await.expect(200).json();
             all["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap().to_owned()).collect()
@@ -333,7 +358,15 @@ impl Gateway {
 
     // --- requests ---
 
+    /// Keeps HTTP connections open until the next start, which speeds up a test with thousands of requests.
+    pub(crate) fn reuse_connections(&mut self) {
+        self.http = HttpClient::pooled();
+    }
+
     pub(crate) fn call(&self, method: &str, path: &str) -> TestRequest {
+        if shared_gateway::PROCESS_WIDE_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
+            self.assert_not_shared();
+        }
         TestRequest::new(&self.http, method, &format!("http://{}{path}", self.addr), path)
     }
 
@@ -462,7 +495,8 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        plugin_cache::save(&self.data_dir());
+        let owner = self.lease.as_ref().map_or(&*self, |lease| lease.gateway);
+        plugin_cache::save(&owner.data_dir());
     }
 }
 
@@ -476,99 +510,12 @@ pub(crate) struct Producer {
 impl Producer {
     /// Returns the response status, or an error if the gateway is down.
     pub(crate) async fn post(&self, measurement: &Value, mode: &str) -> Result<u16, HttpError> {
-        let (name, credentials) = basic_auth(USER, PASSWORD);
+        let (name, credentials) = basic_auth(own_admin(), PASSWORD);
         let json = ("Content-Type", "application/json");
         let headers = [(name, &*credentials), json, ("X-Cumulocity-Processing-Mode", mode)];
         let response = self.http.send(Method::POST, &self.url, &headers, measurement.to_string().into()).await?;
         Ok(response.status.as_u16())
     }
-}
-
-/// A child process whose output goes to files. Dropping it kills the process.
-pub(crate) struct ChildProcess {
-    child: Child,
-    stdout: PathBuf,
-    stderr: PathBuf,
-}
-
-impl ChildProcess {
-    /// Starts `tidegate` without inheriting any `TIDEGATE_*` variables.
-    pub(crate) fn spawn(
-        arguments: &[impl AsRef<OsStr>],
-        env: &[(String, String)],
-        directory: &Path,
-        name: &str,
-    ) -> Self {
-        let mut command = Command::new(super::binary());
-        command.args(arguments);
-        Self::spawn_command(command, env, directory, name)
-    }
-
-    /// Starts any command in `directory`, and redirects its output to `<name>.out` and `<name>.err` there.
-    pub(crate) fn spawn_command(mut command: Command, env: &[(String, String)], directory: &Path, name: &str) -> Self {
-        super::wait_for_cpu();
-        let (stdout, stderr) = (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TIDEGATE_")) {
-            command.env_remove(name);
-        }
-        let child = command
-            .envs(env.iter().map(|(name, value)| (name, value)))
-            .current_dir(directory)
-            .stdin(Stdio::null())
-            .stdout(File::create(&stdout).unwrap())
-            .stderr(OpenOptions::new().create(true).append(true).open(&stderr).unwrap())
-            .spawn()
-            .unwrap();
-        Self { child, stdout, stderr }
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub(crate) fn stdout(&self) -> String {
-        read_lossy(&self.stdout)
-    }
-
-    /// The standard error of all runs with this name.
-    pub(crate) fn stderr(&self) -> String {
-        read_lossy(&self.stderr)
-    }
-
-    pub(crate) fn signal(&self, signal: &str) {
-        // Use the shell builtin, because not every machine has a `kill` binary.
-        let kill = Command::new("sh").args(["-c", &format!("kill -{signal} {}", self.pid())]).status().unwrap();
-        assert!(kill.success());
-    }
-
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().unwrap()
-    }
-
-    pub(crate) async fn wait(&mut self) -> ExitStatus {
-        eventually("the process exits", async || self.exit_status()).await
-    }
-}
-
-impl Drop for ChildProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            const SHOWN_LINES: usize = 30;
-            let log = self.stderr();
-            let lines: Vec<_> = log.lines().rev().take(SHOWN_LINES).collect();
-            let mut out = std::io::stderr().lock();
-            let _ = writeln!(out, "--- last lines of {}:", self.stderr.display());
-            for line in lines.into_iter().rev() {
-                let _ = writeln!(out, "{line}");
-            }
-        }
-    }
-}
-
-fn read_lossy(file: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }
 
 /// Port 0 on a random loopback address. Nothing else binds to that address, so the port is still free after a restart.

@@ -5,7 +5,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -169,11 +168,6 @@ impl MockBroker {
     /// Returns the received messages that have not been read yet.
     pub(crate) fn drain(&mut self) -> Vec<ReceivedPublish> {
         std::iter::from_fn(|| self.published.try_recv().ok()).collect()
-    }
-
-    /// Whether no message arrives within `duration`.
-    pub(crate) async fn is_silent_for(&mut self, duration: Duration) -> bool {
-        tokio::time::timeout(duration, self.published.recv()).await.is_err()
     }
 
     /// The total number of connections accepted.

@@ -21,6 +21,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::server::Server;
 use super::with_timeout;
@@ -32,6 +33,8 @@ pub(crate) enum MockReply {
     Status(u16),
     /// 204 after this delay.
     After(Duration),
+    /// 204 once this token is cancelled.
+    OnSignal(CancellationToken),
     /// 503 with this `Retry-After` value.
     RetryAfter(String),
     /// 503 with a `Retry-After` date this far in the future.
@@ -170,11 +173,6 @@ impl MockEndpoint {
         pushed
     }
 
-    /// Whether no request arrives within `duration`.
-    pub(crate) async fn is_silent_for(&mut self, duration: Duration) -> bool {
-        tokio::time::timeout(duration, self.pushed.recv()).await.is_err()
-    }
-
     /// Returns the received requests that have not been read yet.
     pub(crate) fn drain(&mut self) -> Vec<ReceivedPush> {
         std::iter::from_fn(|| self.pushed.try_recv().ok()).collect()
@@ -229,6 +227,10 @@ async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Resu
         MockReply::Status(status) | MockReply::Text(status, _) => response.status(*status),
         MockReply::After(duration) => {
             tokio::time::sleep(*duration).await;
+            response.status(204)
+        }
+        MockReply::OnSignal(signal) => {
+            signal.cancelled().await;
             response.status(204)
         }
         MockReply::RetryAfter(value) => response.status(503).header(RETRY_AFTER, value),

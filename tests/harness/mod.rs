@@ -1,5 +1,6 @@
 //! Test support: starts gateways, and provides clients and mock servers.
 
+mod child_process;
 mod components;
 mod consumer;
 mod device_observer;
@@ -19,6 +20,7 @@ mod request;
 mod rng;
 mod scheduling;
 mod server;
+mod shared_gateway;
 mod tls;
 #[cfg(target_os = "linux")]
 mod vanishing_consumer;
@@ -26,6 +28,7 @@ mod vanishing_consumer;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+pub(crate) use child_process::ChildProcess;
 pub(crate) use components::{browser_module, component, leb128, length_prefixed, section, unique_filter};
 pub(crate) use consumer::{AsyncStream, Consumer, Frame, drain_all, receive_shared};
 pub(crate) use device_observer::DeviceObserver;
@@ -33,7 +36,7 @@ pub(crate) use fixtures::{
     TIME, alarm, event, measurement, measurement_subscription, object_subscription, operation, tenant_subscription,
     typed_subscription, value_of,
 };
-pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Producer, USER, loopback};
+pub(crate) use gateway::{Gateway, GatewayBuilder, PASSWORD, Producer, USER, loopback};
 pub(crate) use http_client::{Body, HttpClient, basic_auth};
 pub(crate) use messaging::{claims, copy_messaging_setup, share_messaging_setup};
 pub(crate) use mock_broker::{BrokerAction, MockBroker, ReceivedPublish};
@@ -46,6 +49,7 @@ pub(crate) use raw_http::{ADMIN_AUTH_HEADER, open_upgrade, raw_request, raw_requ
 pub(crate) use request::{TestRequest, TestResponse};
 pub(crate) use rng::SeededRng;
 pub(crate) use scheduling::wait_for_cpu;
+pub(crate) use shared_gateway::{own_admin, own_tenant};
 pub(crate) use tls::{ClientIdentity, TestCa};
 #[cfg(target_os = "linux")]
 pub(crate) use vanishing_consumer::VanishingConsumer;

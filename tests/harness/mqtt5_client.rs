@@ -19,7 +19,7 @@ use flowsdk::mqtt_serde::mqttv5::unsubscribe::MqttUnsubscribe;
 use flowsdk::mqtt_serde::mqttv5::will::Will;
 
 use super::mqtt_client::PacketStream;
-use super::{AsyncStream, PASSWORD, USER};
+use super::{AsyncStream, PASSWORD, own_admin};
 
 /// Builds a PUBLISH. [`Mqtt5Client::publish_packet`] gives it a packet id.
 pub(crate) fn publication(topic: &str, qos: u8, payload: impl Into<Vec<u8>>) -> MqttPublish {
@@ -32,7 +32,7 @@ pub(crate) struct Mqtt5Login(pub(crate) MqttConnect);
 
 impl Mqtt5Login {
     pub(crate) fn new(client_id: &str) -> Self {
-        Self(MqttConnect::new(client_id.to_owned(), None, None, None, 0, true, Vec::new())).user(USER, PASSWORD)
+        Self(MqttConnect::new(client_id.to_owned(), None, None, None, 0, true, Vec::new())).user(own_admin(), PASSWORD)
     }
 
     pub(crate) fn user(mut self, user: &str, password: &str) -> Self {

@@ -7,8 +7,9 @@ use hyper::Method;
 use hyper::header::HeaderMap;
 use serde_json::Value;
 
-use super::gateway::{PASSWORD, USER};
+use super::gateway::PASSWORD;
 use super::http_client::{Body, HttpClient, HttpError, basic_auth};
+use super::shared_gateway::own_admin;
 use super::with_timeout;
 
 /// An HTTP request that `.await` sends. It uses the administrator's credentials by default.
@@ -31,7 +32,7 @@ impl TestRequest {
             headers: Vec::new(),
             body: Body::from(""),
             name: format!("{method} {path}"),
-            credentials: Some((USER.to_owned(), PASSWORD.to_owned())),
+            credentials: Some((own_admin().to_owned(), PASSWORD.to_owned())),
         }
     }
 

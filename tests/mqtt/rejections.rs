@@ -8,7 +8,9 @@ use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
 use serde_json::{Value, json};
 use sqlx::Connection as _;
 
-use crate::harness::{Consumer, Gateway, MqttClient, PASSWORD, TIME, USER, eventually, operation, tenant_subscription};
+use crate::harness::{
+    Consumer, Gateway, MqttClient, PASSWORD, TIME, USER, eventually, operation, own_admin, tenant_subscription,
+};
 
 const TEMPERATURE: &str = "c8y_TemperatureMeasurement";
 
@@ -204,7 +206,7 @@ async fn full_topic_causes_no_loss_in_other_topics() {
     let gateway = Gateway::start().await;
     let apis = ["managedobjects", "measurements", "events", "alarms", "operations"];
     let mut live = full_and_live_topic(&gateway, &apis, &json!({"quotaBytes": 1})).await;
-    let mut client = connect(&gateway, "pump1", USER).await;
+    let mut client = connect(&gateway, "pump1", own_admin()).await;
     // Skips unrelated notifications, such as the alarm about the full topic.
     let mut send_and_expect = async |topic: &str, payload: &str, api: &str, action: &str, text: &str| {
         send(&mut client, topic, payload).await;
@@ -396,7 +398,7 @@ async fn client_cannot_forge_log_lines_or_control_the_terminal() {
 
 #[tokio::test]
 async fn removing_subscriptions_by_topic_spares_other_topics() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
     gateway.subscribe(&tenant_subscription("valves", &["measurements"])).await;
     let remove = || gateway.run(&["subscriptions", "remove", "--topic", "pumps"], "");

@@ -11,8 +11,8 @@ use crate::harness::{
     ADMIN_AUTH_HEADER, Gateway, alarm, component, event, eventually, measurement, measurement_subscription, operation,
     raw_request, raw_request_over, typed_subscription, value_of, with_timeout,
 };
-use crate::plugins::faults::start_with_faulty_plugin;
 use crate::plugins::registry::{PATH, upload};
+use crate::storage::crash::switches::FaultSwitches;
 
 const MEASUREMENTS: &str = "/measurement/measurements";
 
@@ -146,8 +146,22 @@ async fn no_frame_is_larger_than_a_mib_by_default() {
 #[tokio::test]
 async fn slow_requests_time_out() {
     let gateway = Gateway::with_config("[limits]\nrequest_seconds = 1").await;
-    let silent = raw_request(gateway.addr, b"").await;
-    let half = raw_request(gateway.addr, b"GET /health/live HTTP/1.1\r\nHost: x\r\n").await;
+    let mut consumer = gateway.consumer("Sub1", "subA").await;
+    // A client may keep an idle connection open, and may send each request in several writes.
+    let mut keep_alive = TcpStream::connect(gateway.addr).await.unwrap();
+    let mut use_keep_alive = async || {
+        for piece in ["GET /health/live HTTP/1.1\r\n", "Host: x\r\n\r\n"] {
+            keep_alive.write_all(piece.as_bytes()).await.unwrap();
+        }
+        let mut response = [0; 1024];
+        let length = with_timeout("a response", keep_alive.read(&mut response)).await.unwrap();
+        assert!(response[..length].starts_with(b"HTTP/1.1 200 "), "{length} bytes");
+    };
+    use_keep_alive().await;
+    let (silent, half) = tokio::join!(
+        raw_request(gateway.addr, b""),
+        raw_request(gateway.addr, b"GET /health/live HTTP/1.1\r\nHost: x\r\n")
+    );
     for response in [silent, half] {
         assert!(response.is_empty() || response.starts_with("HTTP/1.1 408 "), "{response}");
     }
@@ -157,17 +171,8 @@ async fn slow_requests_time_out() {
     );
     let response = raw_request(gateway.addr, request.as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 408 ") && response.contains("general/requestTimeout"), "{response}");
-    // A client may keep an idle connection open, and may send each request in several writes.
-    let mut keep_alive = TcpStream::connect(gateway.addr).await.unwrap();
-    for _ in 0..2 {
-        for piece in ["GET /health/live HTTP/1.1\r\n", "Host: x\r\n\r\n"] {
-            keep_alive.write_all(piece.as_bytes()).await.unwrap();
-        }
-        let mut response = [0; 1024];
-        let length = with_timeout("a response", keep_alive.read(&mut response)).await.unwrap();
-        assert!(response[..length].starts_with(b"HTTP/1.1 200 "), "{length} bytes");
-        tokio::time::sleep(Duration::from_millis(2500)).await;
-    }
+    // The timeout has passed twice since the last request on this connection.
+    use_keep_alive().await;
     keep_alive.write_all(b"GET /health/live HTTP/1.1\r\n").await.unwrap();
     assert_eq!(
         with_timeout("the connection closes", keep_alive.read(&mut [0; 16])).await.unwrap_or(0),
@@ -175,8 +180,6 @@ async fn slow_requests_time_out() {
         "an unfinished request times out"
     );
     // The timeout does not apply to a consumer's WebSocket.
-    let mut consumer = gateway.consumer("Sub1", "subA").await;
-    tokio::time::sleep(Duration::from_millis(1500)).await;
     consumer.ping().await;
 }
 
@@ -185,16 +188,19 @@ async fn slow_requests_time_out() {
 async fn connections_over_the_limit_wait() {
     let gateway = Gateway::with_config("[limits]\nconnections = 2").await;
     let token = gateway.token("Sub1", "subA").await;
-    let consumer = gateway.consumer_with_token(&token).await.unwrap();
+    let mut consumer = gateway.consumer_with_token(&token).await.unwrap();
     let held = TcpStream::connect(gateway.addr).await.unwrap();
-    let request = b"GET /health/live HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    let head = format!("/inventory/managedObjects HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{ADMIN_AUTH_HEADER}");
     let mut waiting = TcpStream::connect(gateway.addr).await.unwrap();
-    waiting.write_all(request).await.unwrap();
-    let early = tokio::time::timeout(Duration::from_millis(500), waiting.read(&mut [0; 1])).await;
-    assert!(early.is_err(), "a third connection was served: {early:?}");
-    drop(held);
+    waiting.write_all(format!("GET {head}\r\n").as_bytes()).await.unwrap();
+    consumer.ping().await;
+    // The waiting request lists this object only if it is served after the later one.
+    let body = json!({"name": "marker"}).to_string();
+    let creation = format!("POST {head}Content-Length: {}\r\n\r\n{body}", body.len());
+    let response = raw_request_over(held, creation.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
     let response = raw_request_over(waiting, b"").await;
-    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("marker"), "{response}");
     consumer.close().await;
 }
 
@@ -253,11 +259,10 @@ async fn lowered_limit_does_not_block_queued_messages() {
 // waits for admission has no effect.
 #[tokio::test]
 async fn requests_over_the_admission_limit_wait() {
-    let (gateway, _components) =
-        start_with_faulty_plugin("type-filter", "loop", "call_ms = 3000\n[limits]\nadmission = 2\n").await;
-    let (slow, plain) = (gateway.device("slow").await, gateway.device("plain").await);
-    gateway.subscribe(&typed_subscription("Sub1", &slow, "'t'")).await;
-    let _consumer = gateway.consumer("Sub1", "subA").await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().config("[limits]\nadmission = 2").start().await;
+    let slow = gateway.device("slow").await;
+    let plain = gateway.device("plain").await;
     let send = async |device: &str, value: u64| {
         let body = measurement(device, "t", value).to_string();
         let length = body.len();
@@ -268,17 +273,24 @@ async fn requests_over_the_admission_limit_wait() {
         socket.write_all(request.as_bytes()).await.unwrap();
         socket
     };
+    switches.hold("admitted");
     let mut slow_request = send(&slow, 0).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    switches.reached("admitted").await;
     let mut sockets = Vec::new();
     for value in 1..=6 {
         sockets.push(send(&plain, value).await);
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    drop(sockets);
+    let is_full = async || (gateway.metric("tidegate_admission_queue_requests").await >= 2.0).then_some(());
+    eventually("the queue is full", is_full).await;
+    for mut socket in sockets {
+        socket.shutdown().await.unwrap();
+        let closed = with_timeout("the gateway drops the request", socket.read_u8()).await;
+        assert!(closed.is_err(), "a queued request was answered");
+    }
+    switches.release("admitted");
     let mut response = [0; 13];
     with_timeout("the response to the slow request", slow_request.read_exact(&mut response)).await.unwrap();
-    assert_eq!(&response, b"HTTP/1.1 201 ", "the plugin was stopped, and the message is held");
+    assert_eq!(&response, b"HTTP/1.1 201 ");
     gateway.measure(&plain, "t", 7).await;
     let list = gateway.get(&format!("{MEASUREMENTS}?source={plain}&pageSize=100")).await.expect(200).json();
     let values: Vec<_> = list["measurements"].as_array().unwrap().iter().map(value_of).collect();

@@ -3,7 +3,7 @@
 mod console_files;
 mod json_trees;
 mod limits;
-mod link;
+pub(crate) mod link;
 pub(crate) mod monitoring;
 pub(crate) mod observability;
 mod overview;

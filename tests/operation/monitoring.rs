@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use regex_lite::Regex;
 use serde_json::{Value, json};
@@ -309,7 +309,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
     picky.set_default(MockReply::Text(500, "quoted reading".to_owned()));
     gateway.measure(&device, "t", 4).await;
     let resume =
-        format!("archive of Pumps: messages wait until they expire; continue with `tidegate output resume {archive}`");
+        format!("archive of Pumps: messages wait until they expire; continue with `tidegate output enable {archive}`");
     let failing = [("failing", "quoted reading"), ("failing", "uplink of Idle: cannot exchange operations")];
     wait_for_lines(&[failing[0], failing[1], dropped, ("paused", &resume)]).await;
     let (is_healthy, output) = run_status(&gateway);
@@ -363,12 +363,12 @@ async fn status_is_fast_with_10000_lagging_consumers() {
     }
     database.close().await.unwrap();
     gateway.start_process().await;
-    let started = Instant::now();
+    let cpu_before = cpu_time(&gateway);
     let (is_healthy, output) = run_status(&gateway);
-    let took = started.elapsed();
+    let took = cpu_time(&gateway) - cpu_before;
     assert!(!is_healthy && output.contains("logger of Topic") && output.contains("the oldest is 1 d 11 h"), "{output}");
     assert!(output.contains(&format!("and {} more", CONSUMERS - 5)) && output.lines().count() < 20, "{output}");
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < Duration::from_secs(5), "{took:?} of CPU time");
 }
 
 #[tokio::test]
@@ -418,4 +418,14 @@ async fn metrics_role_grants_only_statistics() {
         .await
         .expect_error(403, "ROLE_TENANT_STATISTICS_READ");
     gateway.get("/tidegate/v1/status").user(&plant, PASSWORD).await.expect(200);
+}
+
+/// The CPU time that the gateway has used. Unlike wall time, it does not grow while other tests occupy the machine.
+pub(crate) fn cpu_time(gateway: &Gateway) -> Duration {
+    const TICK: Duration = Duration::from_millis(10);
+    /// The position of `utime` after the program's name. `stime` follows it.
+    const USER_TIME_FIELD: usize = 11;
+    let statistics = std::fs::read_to_string(format!("/proc/{}/stat", gateway.pid())).unwrap();
+    let (_, fields) = statistics.rsplit_once(") ").unwrap();
+    fields.split(' ').skip(USER_TIME_FIELD).take(2).map(|ticks| TICK * ticks.parse::<u32>().unwrap()).sum()
 }

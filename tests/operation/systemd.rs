@@ -191,8 +191,9 @@ async fn only_visible_commands_have_man_pages_and_completions() {
     assert!(page("tidegate.1").contains("/etc/tidegate/tidegate.toml") && page("tidegate.1").contains("EXIT STATUS"));
     let synopsis = page("tidegate-listen.1").split(".SH ").find(|part| part.starts_with("SYNOPSIS")).map(str::to_owned);
     assert!(synopsis.as_ref().is_some_and(|synopsis| synopsis.contains("<NAME>")), "{synopsis:?}");
-    assert!(page("tidegate-topics-set.1").contains("\\-\\-quota\\-bytes"));
-    for hidden in ["man-pages", "compile-plugin"] {
+    assert!(page("tidegate-queue-update.1").contains("\\-\\-quota\\-bytes"));
+    assert_eq!(page("tidegate-queue-set.1"), "");
+    for hidden in ["man-pages", "compile-plugin", "problem-alarms"] {
         assert_eq!(page(&format!("tidegate-{hidden}.1")), "");
         for shell in ["bash", "zsh", "fish"] {
             let (_, script, _) = gateway.run(&["completions", shell], "");

@@ -15,7 +15,7 @@ const PATH: &str = "/measurement/measurements";
 // Two subscriptions with equal settings do not share plugin state.
 #[tokio::test]
 async fn built_in_filters_keep_state_per_source_and_subscription() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let [one, two] = [gateway.device("one").await, gateway.device("two").await];
     let value = "/c8y_Reading/R/value";
     let filters = json!([
@@ -114,7 +114,7 @@ async fn stateful_filters_are_limited_by_plugin_instances() {
 // unquoted, as in the OpenAPI document.
 #[tokio::test]
 async fn type_filters_pass_matching_types() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut consumers = Vec::new();
     for (topic, filter, expected) in [
@@ -145,7 +145,7 @@ async fn type_filters_pass_matching_types() {
 // not match, and do not make the request fail.
 #[tokio::test]
 async fn objects_without_a_type_match_no_type_filter() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut subscription = typed_subscription("Sub1", &device, "'c8y_Pump'");
     subscription["subscriptionFilter"]["apis"] = json!(["managedobjects"]);
@@ -166,7 +166,7 @@ async fn objects_without_a_type_match_no_type_filter() {
 // filter. Fields that are not fragments are kept.
 #[tokio::test]
 async fn fragments_to_copy_keeps_named_fragments_and_standard_fields() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut subscription = measurement_subscription("Sub1", &device);
     subscription["subscriptionFilter"]["apis"] = json!(["measurements", "managedobjects"]);
@@ -207,7 +207,7 @@ async fn fragments_to_copy_keeps_named_fragments_and_standard_fields() {
 // with its own transform.
 #[tokio::test]
 async fn overlapping_subscriptions_each_produce_a_message() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut device_subscription = typed_subscription("Sub1", &device, "'t'");
     device_subscription["fragmentsToCopy"] = json!(["c8y_A"]);
@@ -246,7 +246,7 @@ async fn overlapping_subscriptions_each_produce_a_message() {
 // single line, because clients split at every Unicode line break. The decoded text is unchanged.
 #[tokio::test]
 async fn body_is_always_a_single_line() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Plain", &device)).await;
     let mut projected = measurement_subscription("Projected", &device);
@@ -285,7 +285,7 @@ async fn body_is_always_a_single_line() {
 // The transform copies text, so it preserves key order and the digits of numbers.
 #[tokio::test]
 async fn key_order_and_number_text_are_preserved() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Plain", &device)).await;
     let mut projected = measurement_subscription("Projected", &device);

@@ -22,7 +22,7 @@ async fn upload_old(gateway: &Gateway, version: &str, name: &str) {
 
 #[tokio::test]
 async fn plugins_built_for_contract_1_0_0_still_run() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for name in ["threshold", "unit-conversion"] {
         upload_old(&gateway, "1.0.0", name).await;
     }
@@ -65,7 +65,7 @@ async fn plugins_built_for_contract_1_1_0_still_run() {
 
 #[tokio::test]
 async fn plugins_built_for_contract_1_2_0_still_run() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     upload_old(&gateway, "1.2.0", "senml").await;
     create_input(&gateway, "packs", &input("senml/+", "old-senml")).await;
     let pack = json!([{"bn": "pump1:", "n": "temp", "u": "Cel", "v": 61.5}]);

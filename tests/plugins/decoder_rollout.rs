@@ -13,7 +13,7 @@ use crate::devices::inputs::{
     put_input, register_device, upload_script, wait_for_measurements, wait_for_status, wait_for_values, with_fields,
 };
 use crate::harness::{
-    Gateway, PASSWORD, TestRequest, USER, binary, eventually, loopback, measurement, tenant_subscription,
+    Gateway, PASSWORD, TestRequest, binary, eventually, loopback, measurement, own_admin, tenant_subscription,
 };
 use crate::plugins::registry::PATH as PLUGINS;
 
@@ -398,7 +398,7 @@ pub(crate) fn run_readme(gateway: &Gateway, project: &Path, heading: &str) -> St
     shell.args(["-ec", &script, binary()]).current_dir(project).env("XDG_CACHE_HOME", shared_cache(gateway));
     let url = format!("http://{}", gateway.addr);
     let (succeeded, out, error) =
-        output(shell.envs([("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)]));
+        output(shell.envs([("TIDEGATE_URL", &*url), ("TIDEGATE_USER", own_admin()), ("TIDEGATE_PASSWORD", PASSWORD)]));
     assert!(succeeded, "{commands:?}: {out}{error}");
     out
 }

@@ -12,6 +12,7 @@ use crate::harness::{
     tenant_subscription, typed_subscription, value_of,
 };
 use crate::plugins::faults::start_with_faulty_plugin;
+use crate::plugins::processors::wait_for_held;
 
 const TRANSFORM: &str = "fragments-to-copy";
 
@@ -180,6 +181,7 @@ async fn new_messages_follow_held_ones_during_a_release() {
         }
     };
     tokio::join!(produce, consume);
+    wait_for_held(&gateway, "Sub1", 0).await;
     assert_eq!(consumer.drain().await, [], "no duplicates");
 }
 
@@ -384,6 +386,7 @@ mod ended {
             assert_eq!(value_of(&body), value);
             assert!(body.get("time").is_some() && body.get("type").is_some(), "{body}");
         }
+        wait_for_held(&fixture.gateway, "Sub1", 0).await;
         assert_eq!(fixture.consumer.drain().await, []);
         eventually("all messages are acknowledged", async || {
             (fixture.topic().await["figures"]["messages"] == 0).then_some(())

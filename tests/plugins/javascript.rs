@@ -71,7 +71,7 @@ async fn scripts_run_in_the_interpreter() {
 
 #[tokio::test]
 async fn script_errors_are_reported_with_their_location() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (text, found) in [
         ("(message) => {\n  return message.body +;\n}", "SyntaxError: unexpected token"),
         ("(message) => {\n  return message.body +;\n}", "(line 2, column "),
@@ -90,7 +90,7 @@ async fn script_errors_are_reported_with_their_location() {
 
 #[tokio::test]
 async fn script_can_reject_settings_with_its_own_message() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let text = "export function configure({ limit }) {
         if (typeof limit !== 'number') throw new Error('limit: a number is expected');
     }
@@ -302,7 +302,7 @@ async fn plugin_usage_is_reported_per_subscription() {
 // Subscriptions with the same type filter share one evaluation.
 #[tokio::test]
 async fn type_filter_drops_are_reported_per_subscription() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let subscribe = async |topic: &str, filter: &str| {
         let mut subscription = tenant_subscription(topic, &["measurements"]);
@@ -334,7 +334,7 @@ async fn type_filter_drops_are_reported_per_subscription() {
 
 #[tokio::test]
 async fn script_has_state_per_source() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let devices = [gateway.device("a").await, gateway.device("b").await];
     // Passes the first of every `settings.of` messages.
     let text = "(message, settings, state) => (state.seen = (state.seen ?? 0) + 1) % settings.of === 1";
@@ -363,7 +363,7 @@ async fn script_has_state_per_source() {
 // A stateful instance belongs to one subscription, and is not shared even if the settings are equal.
 #[tokio::test]
 async fn subscriptions_with_equal_settings_have_separate_rate_limits() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut consumers = Vec::new();
     for topic in ["Sub1", "Sub2"] {
@@ -387,7 +387,7 @@ async fn subscriptions_with_equal_settings_have_separate_rate_limits() {
 // 36.6 °C is exactly 97.88 °F, and a long serial number stays intact although JavaScript would round it.
 #[tokio::test]
 async fn plugins_preserve_the_digits_of_numbers() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let settings = json!({"series": "/c8y_Temperature/T", "factor": 1.8, "offset": 32, "unit": "F"});
     let extension = json!({"transforms": [{"plugin": "unit-conversion", "settings": settings}]});

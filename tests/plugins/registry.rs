@@ -10,6 +10,7 @@ use crate::harness::{
     measurement_subscription, section, tenant_subscription, unique_filter, value_of,
 };
 use crate::plugins::faults::start_with_faulty_plugin;
+use crate::plugins::processors::wait_for_held;
 
 pub(crate) const PATH: &str = "/tidegate/v1/plugins";
 const WASM: &str = "application/wasm";
@@ -467,6 +468,7 @@ async fn messages_are_held_while_plugins_compile_at_startup() {
         for value in (20..30).filter(|value| expected(topic, value)) {
             assert_eq!(value_of(&consumer.receive().await.json()), value, "{}", TOPICS[topic]);
         }
+        wait_for_held(&gateway, TOPICS[topic], 0).await;
         assert_eq!(consumer.drain().await, [], "{}: no message is delivered twice", TOPICS[topic]);
     }
     let canary_state = gateway.get(&canary).await.expect(200).json();

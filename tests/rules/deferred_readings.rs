@@ -5,7 +5,7 @@ use super::*;
 use crate::delivery::live_stream::LiveStream;
 use crate::devices::inputs::{input, measurements_of, register_device, upload_script, wait_for_measurements};
 use crate::harness::{MockEndpoint, USER, measurement_subscription};
-use crate::operation::small_machines::{commit_count, expect_no_wait};
+use crate::operation::small_machines::{DELAY_POINT, commit_count, expect_no_wait};
 use crate::storage::crash::switches::FaultSwitches;
 
 struct Site {
@@ -16,8 +16,8 @@ struct Site {
 
 impl Site {
     /// Has a fan that is off, a room with one reading, and a rule that switches the fan on above 30 degrees.
-    async fn start() -> Self {
-        Self::set_up(Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await).await
+    async fn start(switches: &FaultSwitches) -> Self {
+        Self::set_up(switches.gateway().config("[push]\nallowed_networks = '127.0.0.1'").start().await).await
     }
 
     async fn set_up(gateway: Gateway) -> Self {
@@ -49,17 +49,20 @@ impl Site {
 
 #[tokio::test]
 async fn an_idle_rule_a_batching_output_and_a_live_view_force_no_commit() {
-    let mut site = Site::start().await;
+    let switches = FaultSwitches::new();
+    let mut site = Site::start(&switches).await;
     site.set_output(json!({"format": "influx", "includeStates": true})).await;
     let mut view = LiveStream::open(&site.gateway, USER, "values=true").await;
     let started = Instant::now();
     let before = commit_count(&site.gateway).await;
+    // The rule must see each reading without its commit.
+    switches.hold(DELAY_POINT);
     for degrees in 1..=30 {
         site.report("fan", json!({"power": false})).await;
         site.report("room", json!({"motion": degrees % 2 == 0})).await;
         site.report_temperature(degrees).await;
     }
-    assert!(started.elapsed() < Duration::from_secs(20), "the rule waited for each commit");
+    switches.release(DELAY_POINT);
     wait_for_measurements(&site.gateway, "room", 31).await;
     let commits = commit_count(&site.gateway).await - before;
     assert!(commits <= started.elapsed().as_secs() + 6, "{commits} commits in {:?}", started.elapsed());
@@ -69,9 +72,10 @@ async fn an_idle_rule_a_batching_output_and_a_live_view_force_no_commit() {
 
 #[tokio::test]
 async fn a_command_is_prompt_and_committed_with_the_readings_before_it() {
-    let mut site = Site::start().await;
+    let switches = FaultSwitches::new();
+    let mut site = Site::start(&switches).await;
     let mut readings = 1;
-    expect_no_wait("a prompt command and confirmation", async || {
+    expect_no_wait(&switches, "a prompt command and confirmation", async || {
         site.report("fan", json!({"power": false})).await;
         site.report_temperature(20).await;
         site.report("room", json!({"t": 31})).await;
@@ -85,7 +89,7 @@ async fn a_command_is_prompt_and_committed_with_the_readings_before_it() {
 
     // The next command must not find an outdated value in the store.
     let mut is_on = true;
-    expect_no_wait("a prompt manual change", async || {
+    expect_no_wait(&switches, "a prompt manual change", async || {
         is_on = !is_on;
         site.report("fan", json!({"power": is_on})).await;
         wait_for_json(&site.gateway, "/tidegate/v1/devices/fan", "/values/power", &json!({"value": is_on})).await;
@@ -95,7 +99,8 @@ async fn a_command_is_prompt_and_committed_with_the_readings_before_it() {
 
 #[tokio::test]
 async fn a_new_rule_knows_a_deferred_reading_and_sees_each_one_once() {
-    let mut site = Site::start().await;
+    let switches = FaultSwitches::new();
+    let mut site = Site::start(&switches).await;
     site.report_temperature(7).await;
     let values = json!({"t": "room/t", "armed": "room/armed"});
     let echo = json!([{"publish": "down/echo", "payload": "{t}"}]);
@@ -142,11 +147,12 @@ async fn alarms_and_outputs_without_a_delay_do_not_wait() {
         const payload = { type: 'smoke', severity: 'MAJOR', text: 'Smoke', time: msg.time };
         return [{ cumulocityType: 'alarm', payload, externalSource: [{ externalId: 'room', type: 'c8y_Serial' }] }];
     }";
-    let mut site = Site::start().await;
+    let switches = FaultSwitches::new();
+    let mut site = Site::start(&switches).await;
     let mut count = 0;
     for (output, is_text) in [(json!({"includeStates": true}), true), (json!({"batch": {"maxDelayMs": 0}}), false)] {
         site.set_output(output).await;
-        expect_no_wait("a prompt request", async || {
+        expect_no_wait(&switches, "a prompt request", async || {
             count += 1;
             let value = if is_text { json!("eco") } else { json!(1) };
             let name = format!("value{count}");
@@ -160,7 +166,7 @@ async fn alarms_and_outputs_without_a_delay_do_not_wait() {
     upload_script(&site.gateway, "raise", RAISE).await.expect(201);
     create_input(&site.gateway, "smoke", &input("smoke", "raise")).await;
     count = 0;
-    expect_no_wait("a prompt alarm", async || {
+    expect_no_wait(&switches, "a prompt alarm", async || {
         count += 1;
         site.devices.publish("smoke", 0, "1").await;
         wait_for_alarm(&site.gateway, "smoke", &json!({"count": count})).await;

@@ -5,7 +5,7 @@ use crate::devices::inputs::register_device;
 
 #[tokio::test]
 async fn rules_return_to_the_newest_remaining_reading() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut devices = connect_devices(&gateway).await;
     let room = register_device(&gateway, "room", "room").await;
     let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);
@@ -36,7 +36,7 @@ async fn rules_return_to_the_newest_remaining_reading() {
 
 #[tokio::test]
 async fn rules_forget_measurements_that_are_deleted_through_the_cumulocity_api() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut devices = connect_devices(&gateway).await;
     let room = register_device(&gateway, "room", "room").await;
     let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);
@@ -63,7 +63,7 @@ async fn rules_forget_measurements_that_are_deleted_through_the_cumulocity_api()
 
 #[tokio::test]
 async fn active_rule_that_has_lost_a_value_shows_a_problem() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut devices = connect_devices(&gateway).await;
     let room = register_device(&gateway, "room", "room").await;
     let report = async |name, number| post_number(&gateway, &room, name, number, Timestamp::now()).await.expect(201);

@@ -56,7 +56,7 @@ async fn a_heater_that_was_offline_is_switched_off_when_it_returns() {
 
 #[tokio::test]
 async fn a_manual_command_overrides_a_rule_and_deleting_a_rule_cancels_its_command() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_plug_input(&gateway).await;
     let mut plugs = connect_devices(&gateway).await;
     for plug in ["lamp", "pump"] {

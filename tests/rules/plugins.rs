@@ -47,7 +47,7 @@ async fn a_rust_plugin_keeps_its_state_and_timer_across_a_crash() {
 #[tokio::test]
 async fn a_rule_keeps_its_version_until_it_is_written_again() {
     const PLUGIN: &str = "/tidegate/v1/plugins/count";
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let upload_version = |label: &str| {
         let script = "export function decide({ action }, { state }) {
             state.count = (state.count ?? 0) + 1;

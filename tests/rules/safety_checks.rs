@@ -57,7 +57,7 @@ async fn warnings_of(gateway: &Gateway, rule: &Value) -> String {
 
 #[tokio::test]
 async fn what_cannot_be_repeated_or_would_fight_is_refused_and_doubtful_rules_get_a_warning() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     // The site's own inputs count, although no device has appeared.
     let refused = apply(&gateway, &format!("{PLUGS}{LEASED}"), &[]).unwrap_err();
     assert_contains(&refused, &["site.toml:11: rules.heat.then[0].lease: the value 'power' has no timer"]);

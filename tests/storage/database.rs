@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -347,19 +347,18 @@ async fn shutdown_does_not_wait_for_the_lock_once_per_request() {
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut tokens = Vec::new();
-    for number in 0..12 {
+    // Five seconds for each of these would be twice the timeout of the test.
+    for number in 0..24 {
         let subscriber = format!("sub{number}");
         gateway.consumer("Sub1", &subscriber).await.close().await;
         tokens.push(gateway.token("Sub1", &subscriber).await);
     }
     let other = lock_database(&gateway).await;
-    let started = Instant::now();
     let (responses, ()) = tokio::join!(join_all(tokens.iter().map(|token| gateway.unsubscribe(token))), async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         gateway.signal("TERM");
     });
     gateway.wait_for_exit().await;
-    assert!(started.elapsed() < Duration::from_secs(30), "the shutdown took {:?}", started.elapsed());
     for response in responses {
         response.expect_error(503, "another program has locked the database");
     }

@@ -108,7 +108,16 @@ async fn flood_of_wrong_passwords_locks_nobody_out() {
     }
     // On a new connection from the same address, a correct password is queued like a wrong one.
     let mut queued = std::pin::pin!(gateway.get("/platform").into_future());
-    assert!(tokio::time::timeout(Duration::from_millis(300), &mut queued).await.is_err());
+    let mut count_unanswered = || {
+        waiting.retain(|socket| socket.try_read(&mut [0]).is_err());
+        waiting.len()
+    };
+    let before = count_unanswered();
+    let refusals = eventually("three more refusals", async || (count_unanswered() + 3 <= before).then_some(()));
+    tokio::select! {
+        response = &mut queued => panic!("the login overtook the queue, and got {}", response.status),
+        () = refusals => {}
+    }
     drop(waiting);
     queued.await.expect(200);
 }

@@ -1,7 +1,7 @@
 //! Access control. Every operation of the OpenAPI document needs an entry in [`TABLE`], and is tried with each role
 //! alone, with no role, as the administrator of another tenant, and without a login.
 //!
-//! A route cannot be served without being in the document: a unit test in `admin/openapi.rs` compares the document
+//! A route cannot be served without being in the document: a unit test in `admin/openapi/mod.rs` compares the document
 //! with the route tables, and a test here checks that routes come from these tables only.
 
 mod logins;
@@ -436,6 +436,7 @@ async fn every_operation_admits_exactly_the_callers_in_the_table() {
     let foreign_roles = all_roles(&gateway, &foreign).await.join(",");
     users.push((&foreign, &foreign_roles));
 
+    gateway.reuse_connections();
     let table = table();
     let mut mismatches = Vec::new();
     for user in users.iter().map(Some).chain([None]) {
@@ -469,7 +470,8 @@ async fn every_operation_admits_exactly_the_callers_in_the_table() {
 
 #[tokio::test]
 async fn path_parameters_cannot_give_a_reader_write_access() {
-    let gateway = Gateway::start().await;
+    let mut gateway = Gateway::start().await;
+    gateway.reuse_connections();
     let mut roles = all_roles(&gateway, "edge/admin").await;
     roles.retain(|role| role.ends_with("_READ"));
     gateway.add_user("edge", "reader", &roles.join(",")).await;

@@ -3,7 +3,6 @@
 pub(crate) mod local_ca;
 
 use std::fs;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -262,8 +261,11 @@ async fn printed_commands_use_https_if_the_plain_listener_is_off() {
 // A slow peer cannot block the shutdown.
 #[tokio::test]
 async fn half_open_handshake_does_not_delay_shutdown() {
-    let (_authority, mut gateway) = start_with_tls().await;
+    let ca = TestCa::new();
+    // The handshake's timeout must not be what ends the wait.
+    let mut gateway =
+        Gateway::builder().config(&ca.config()).env("TIDEGATE_LIMITS__REQUEST_SECONDS", "3600").start().await;
     let _silent = TcpStream::connect(gateway.listener_addr("https")).await.unwrap();
     gateway.get("/health/ready").await.expect(200);
-    tokio::time::timeout(Duration::from_secs(20), gateway.stop()).await.expect("the shutdown took too long");
+    gateway.stop().await;
 }

@@ -158,7 +158,7 @@ async fn nothing_is_imported_that_would_not_be_kept() {
     import(&gateway, "- --into db", &old, false, &["deleted after 730 days", "more than 801 days", "--from 729d"]);
     import(&gateway, "- --into db", "m f=1 1700000000", false, &["check --precision"]);
     import(&gateway, "-", &export(5000, 1), false, &["would be full", "store.max_bytes"]);
-    import(&gateway, "-", &export(3200, 1), false, &["older than 60 days", "retention set 730"]);
+    import(&gateway, "-", &export(3200, 1), false, &["older than 60 days", "retention update 730"]);
     import(&gateway, "- --dry-run --ignore-size", &export(3200, 1), true, &["warning: the points need"]);
     assert_eq!(rows(&gateway, "SHOW SERIES").await, Value::Null);
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use super::*;
+use crate::rules::StoppedClock;
 
 #[tokio::test]
 async fn throttling_passes_one_request_and_coalesces_later_ones() {
@@ -106,24 +107,26 @@ async fn expiry_drops_the_queue_whether_active_or_paused() {
 
 #[tokio::test]
 async fn periodic_notifications_survive_frequent_restarts() {
-    const PERIOD: Duration = Duration::from_secs(3);
-    let started = Instant::now();
-    let (mut gateway, mut endpoint) = start_with_subscription("", &json!({"timeInterval": PERIOD.as_secs()})).await;
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().config(PUSH_CONFIG).start().await;
+    let mut endpoint = MockEndpoint::start().await;
+    subscribe(&gateway, &endpoint.url("/"), &json!({"timeInterval": 3})).await;
     let mut hourly = MockEndpoint::start().await;
     subscribe(&gateway, &hourly.url("/"), &json!({"id": "urn:a:hourly", "timeInterval": 3_600})).await;
     upsert(&gateway, [1], 1).await;
-    let mut ids = std::collections::HashSet::new();
-    for _ in 0..30 {
-        tokio::time::sleep(PERIOD / 6).await;
-        gateway.restart().await;
-        // A delivery that the restart interrupts is repeated with the same id.
-        ids.extend(endpoint.drain().iter().map(|pushed| pushed.json()["id"].to_string()));
-        if ids.len() >= 2 {
-            break;
+    for temperature in [2, 3] {
+        // No run of the gateway lasts for a whole period.
+        for _ in 0..2 {
+            clock.advance(1_000);
+            gateway.restart().await;
         }
+        // An early notification would have the previous temperature.
+        upsert(&gateway, [1], temperature).await;
+        clock.advance(1_000);
+        assert_eq!(temperatures(&endpoint.next().await.json()), [temperature]);
+        wait_for_queued(&gateway, 0).await;
     }
-    assert!(ids.len() >= 2, "{} notifications in {:?}", ids.len(), started.elapsed());
-    assert!(started.elapsed() >= 2 * PERIOD && hourly.drain().is_empty(), "a restart must not make a notification due");
+    assert!(hourly.drain().is_empty(), "a restart must not make a notification due");
 }
 
 #[tokio::test]

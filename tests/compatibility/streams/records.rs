@@ -211,9 +211,7 @@ async fn follower_receives_new_records() {
     // Followers delay neither the deletion of the stream nor the shutdown.
     gateway.delete(STREAM).await.expect(204);
     while from_start.next_line().await.unwrap().is_some() {}
-    let stopping = std::time::Instant::now();
     gateway.stop().await;
-    assert!(stopping.elapsed() < std::time::Duration::from_secs(30));
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ async fn silence_raises_an_alarm_that_the_next_message_clears() {
 
 #[tokio::test]
 async fn each_message_updates_last_message_time() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let path = format!("/inventory/managedObjects/{device}");
     let availability = format!("{path}/availability");

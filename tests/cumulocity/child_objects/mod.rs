@@ -384,7 +384,7 @@ async fn changes_are_stored_even_if_the_backlog_is_full() {
 
 #[tokio::test]
 async fn processing_modes_are_respected() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (parent, child) = (gateway.device("parent").await, gateway.device("child").await);
     let subscription =
         json!({"context": "tenant", "subscription": "S", "subscriptionFilter": {"apis": ["managedobjects"]}});
@@ -558,7 +558,7 @@ async fn events_below_too_many_ancestors_are_refused() {
 // devices.
 #[tokio::test]
 async fn lists_can_include_descendants() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut ids = Vec::new();
     for name in ["agent", "device", "asset", "stranger"] {
         ids.push(gateway.device(name).await);

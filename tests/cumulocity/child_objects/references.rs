@@ -7,7 +7,7 @@ use crate::harness::{Gateway, TestRequest, eventually};
 
 #[tokio::test]
 async fn links_update_timestamps_and_show_all_ancestors() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let part = gateway.device("valve").await;
     let group = create_object(&gateway, json!({"type": "c8y_DeviceGroup", "name": "hall"})).await;

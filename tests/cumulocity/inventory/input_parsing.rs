@@ -6,7 +6,7 @@ const OBJECTS: &str = "/inventory/managedObjects";
 
 #[tokio::test]
 async fn queries_compare_numbers_at_full_precision() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (name, iccid) in [
         ("c", "8949020000012345686.0"),
         ("b", "8949020000012345678.5"),
@@ -32,7 +32,7 @@ async fn queries_compare_numbers_at_full_precision() {
 
 #[tokio::test]
 async fn a_json_syntax_error_names_its_line_and_cause() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let response = gateway.call("POST", OBJECTS).body("application/json", "{\"a\": 1,\n}").await;
     let error = response.expect_error(400, "a comma before a closing bracket");
     assert!(error.contains("line 2"), "{error}");
@@ -40,7 +40,7 @@ async fn a_json_syntax_error_names_its_line_and_cause() {
 
 #[tokio::test]
 async fn go_c8y_cli_can_page_by_id() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (first, second) = (gateway.device("pump 1").await, gateway.device("pump 2").await);
     let query = format!("$filter=(_id%20gt%20'{first}')%20$orderby=_id%20asc");
     let found = gateway.get(&format!("{OBJECTS}?query={query}")).await.expect(200).json();

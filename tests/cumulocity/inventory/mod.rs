@@ -11,7 +11,7 @@ const NOT_FOUND: &str = "Finding device data from database failed";
 
 #[tokio::test]
 async fn object_can_be_created_read_updated_and_deleted() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let body = json!({"name": "pump", "type": "c8y_Pump", "c8y_IsDevice": {}, "c8y_Hardware": {"model": "P1"}});
     let created = gateway.post("/inventory/managedObjects", &body).await.expect(201);
     let object = created.json();
@@ -107,7 +107,7 @@ async fn accept_header_controls_the_response_body() {
 
 #[tokio::test]
 async fn put_with_only_the_id_is_a_heartbeat() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let path = format!("/inventory/managedObjects/{device}");
     let before = gateway.get(&path).await.expect(200).json();
@@ -126,7 +126,7 @@ async fn put_with_only_the_id_is_a_heartbeat() {
 
 #[tokio::test]
 async fn invalid_object_errors_name_the_field() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let object = format!("/inventory/managedObjects/{device}");
     let before = gateway.get(&object).await.expect(200).json();
@@ -275,7 +275,7 @@ async fn bulk_create_and_update_are_atomic() {
 
 #[tokio::test]
 async fn unknown_and_malformed_ids_get_404() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for id in ["1", "0", "-1", "abc", "99999999999999999999999", "%00", "1001%2F", "1e3"] {
         let refused = gateway.get(&format!("/inventory/managedObjects/{id}")).await;
         assert_eq!(refused.json()["error"], "inventory/Not Found", "{id}");
@@ -385,7 +385,7 @@ async fn find_names(gateway: &Gateway, path: &str, query: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn queries_of_common_clients_work() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for name in ["b 1", "a 1", "Kim's pump 2"] {
         gateway.device(name).await;
     }
@@ -412,7 +412,7 @@ async fn queries_of_common_clients_work() {
 
 #[tokio::test]
 async fn queries_compare_and_sort_any_property() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut ids = Vec::new();
     for body in [
         json!({"name": "a", "size": 10, "on": true, "at": {"time": "2026-01-01T12:00:00+01:00"}, "tags": [3, 8]}),
@@ -477,7 +477,7 @@ async fn queries_compare_and_sort_any_property() {
 
 #[tokio::test]
 async fn text_search_matches_words() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut ids = Vec::new();
     for body in [
         json!({"name": "Purge valve", "type": "acme_Valve", "note": "hidden"}),
@@ -522,7 +522,7 @@ async fn text_search_matches_words() {
 // c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and changes them at `/alarm/alarms//1`.
 #[tokio::test]
 async fn empty_path_segments_are_ignored_except_in_external_ids() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let created = gateway.post("//inventory/managedObjects/", &json!({"name": "pump"})).await.expect(201);
     let id = created.json()["id"].as_str().unwrap().to_owned();
     let link = format!("http://{}/inventory/managedObjects/{id}", gateway.addr);

@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::harness::{
-    Gateway, MqttClient, PASSWORD, TIME, USER, eventually, measurement_subscription, tenant_subscription,
+    Gateway, MqttClient, PASSWORD, TIME, eventually, measurement_subscription, own_admin, tenant_subscription,
 };
 
 async fn connect_device(gateway: &Gateway, id: &str) -> MqttClient {
-    MqttClient::connect(gateway.listener_addr("mqtt"), id, USER, PASSWORD).await.unwrap()
+    MqttClient::connect(gateway.listener_addr("mqtt"), id, own_admin(), PASSWORD).await.unwrap()
 }
 
 /// Publishes JSON and waits until it is acknowledged.
@@ -81,7 +81,7 @@ async fn json_over_mqtt_matches_the_rest_api() {
 
 #[tokio::test]
 async fn burst_is_stored_and_invalid_messages_are_reported() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect_device(&gateway, "pump1").await;
     assert_eq!(client.subscribe("error", 0).await, 0);
     publish_json(&mut client, "measurement/measurements/create", &measurement(0)).await;
@@ -116,7 +116,7 @@ async fn burst_is_stored_and_invalid_messages_are_reported() {
 // Many devices disconnect as soon as everything is acknowledged.
 #[tokio::test]
 async fn errors_are_published_before_the_puback() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect_device(&gateway, "pump1").await;
     for (errors, topic, payload, count) in [
         ("error", "measurement/measurements/create", "{}", 100),
@@ -142,7 +142,7 @@ async fn errors_are_published_before_the_puback() {
 
 #[tokio::test]
 async fn operations_are_queued_and_delivered_in_order() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect_device(&gateway, "d:pump1").await;
     publish_json(&mut client, "event/events/create", &json!({"type": "e", "text": "x", "time": TIME})).await;
     client.disconnect().await;
@@ -169,14 +169,14 @@ async fn operations_are_queued_and_delivered_in_order() {
 
 #[tokio::test]
 async fn last_message_and_will_are_processed() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     // One client disconnects without waiting. Another has a will and drops its connection.
     let mut client = connect_device(&gateway, "pump1").await;
     client.publish("measurement/measurements/create", 0, measurement(1).to_string()).await;
     client.disconnect().await;
     let id = object_id(&gateway, "pump1").await;
     let mut connect = MqttConnect::new("pump1".into(), 0, true);
-    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
+    (connect.username, connect.password) = (Some(own_admin().into()), Some(PASSWORD.into()));
     connect.will = Some(Will {
         retain: false,
         qos: 1,
@@ -248,7 +248,7 @@ async fn acknowledged_messages_survive_a_kill_in_order() {
 #[tokio::test]
 async fn order_is_kept_when_the_device_is_deleted_mid_burst() {
     const EVENTS: u16 = 600;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("all", &["events"])).await;
     let mut consumer = gateway.consumer("all", "me").await;
     let mut client = connect_device(&gateway, "pump1").await;
@@ -301,9 +301,13 @@ async fn only_the_message_for_a_foreign_device_is_refused() {
 
 #[tokio::test]
 async fn invalid_and_unknown_ids_are_reported() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for id in ["d:", ":", &"x".repeat(300)] {
-        assert_eq!(MqttClient::connect(gateway.listener_addr("mqtt"), id, USER, PASSWORD).await.err(), Some(2), "{id}");
+        assert_eq!(
+            MqttClient::connect(gateway.listener_addr("mqtt"), id, own_admin(), PASSWORD).await.err(),
+            Some(2),
+            "{id}"
+        );
     }
     let mut client = connect_device(&gateway, "pump1").await;
     assert_eq!(client.subscribe("error", 0).await, 0);
@@ -375,10 +379,10 @@ async fn messages_are_not_acknowledged_when_the_store_is_full() {
 // MQTT allows clients to publish before they receive CONNACK, and paho-mqtt does so.
 #[tokio::test]
 async fn device_may_publish_before_connack() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for number in 0..10 {
         let mut connect = MqttConnect::new(format!("pump{number}"), 0, true);
-        (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
+        (connect.username, connect.password) = (Some(own_admin().into()), Some(PASSWORD.into()));
         let body = measurement(1).to_string().into_bytes();
         let publish = MqttPublish::new("measurement/measurements/create".into(), 1, body, Some(7), false, false);
         let mut client = MqttClient::open_socket(gateway.listener_addr("mqtt")).await;

@@ -13,7 +13,7 @@ fn alarm_counts(counts: &[(&str, u64)]) -> Value {
 // Cumulocity OpenAPI, "Alarm de-duplication".
 #[tokio::test]
 async fn open_alarm_of_the_same_type_is_deduplicated() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["alarms"]).await;
     let mut new = alarm(&device, "hot", "MAJOR");
     (new["count"], new["firstOccurrenceTime"]) = (json!(7), json!("2020-01-01"));
     let first = gateway.post(ALARMS, &new).await.expect(201).json();
@@ -57,7 +57,7 @@ async fn open_alarm_of_the_same_type_is_deduplicated() {
 // A device that was offline sends the alarms that it buffered.
 #[tokio::test]
 async fn late_occurrence_does_not_move_the_time_back() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for (time, count, first, last) in [
         ("10:00", 1, None, "10:00"),
@@ -77,7 +77,7 @@ async fn late_occurrence_does_not_move_the_time_back() {
 // Sixteen clients raise the same alarm concurrently. The result is one alarm that counts every request.
 #[tokio::test]
 async fn concurrent_occurrences_are_all_counted() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let new = alarm(&device, "hot", "MAJOR");
     let raise = async || gateway.post(ALARMS, &new).await.expect(201);
@@ -95,7 +95,7 @@ async fn concurrent_occurrences_are_all_counted() {
 async fn client_disconnects_do_not_corrupt_the_count() {
     const CLIENTS: usize = 12;
     const REQUESTS: usize = 15;
-    let (gateway, device, mut consumer) = start_with_consumer(&["alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["alarms"]).await;
     let body = alarm(&device, "hot", "MAJOR").to_string();
     let request = format!(
         "POST {ALARMS} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\
@@ -120,7 +120,7 @@ async fn client_disconnects_do_not_corrupt_the_count() {
 
 #[tokio::test]
 async fn device_alarm_counts_are_notified_before_the_alarm() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["managedobjects", "alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::shared().await, &["managedobjects", "alarms"]).await;
     let object = format!("/inventory/managedObjects/{device}");
     let created = gateway.get(&object).await.expect(200).json();
     let mut expect = async |status: Option<&[(&str, u64)]>, action: &str| {
@@ -311,7 +311,7 @@ async fn update_changes_only_mutable_fields() {
 
 #[tokio::test]
 async fn upsert_updates_the_open_alarm_or_creates_one() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["alarms"]).await;
     let upsert = async |query: &str, status: u16, fields: Value| {
         let mut alarm = fields;
         (alarm["source"], alarm["type"]) = (json!({"id": device}), json!("hot"));
@@ -358,7 +358,7 @@ async fn upsert_updates_the_open_alarm_or_creates_one() {
 // Cumulocity sends a notification for each alarm that a bulk update changes.
 #[tokio::test]
 async fn bulk_update_notifies_each_changed_alarm() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["alarms"]).await;
     let mut created = Vec::new();
     for kind in ["a", "b", "c"] {
         created.push(gateway.post(ALARMS, &alarm(&device, kind, "MAJOR")).await.expect(201).json());
@@ -383,7 +383,7 @@ async fn bulk_update_notifies_each_changed_alarm() {
 // Uses more alarms than one commit updates, spread over several devices.
 #[tokio::test]
 async fn bulk_clear_and_delete_span_several_commits() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let devices = [gateway.device("pump").await, gateway.device("valve").await, gateway.device("fan").await];
     let alarms_of = |device: &str| (0..60).map(|n| alarm(device, &format!("t{n}"), "MINOR")).collect::<Vec<_>>();
     let many: Vec<_> = devices.iter().flat_map(|device| alarms_of(device)).collect();

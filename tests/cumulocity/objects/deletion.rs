@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn measurements_are_deleted_by_id_and_by_filter() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["measurements"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["measurements"]).await;
     let other = gateway.device("valve").await;
     for kind in ["t", "t", "u"] {
         gateway.measure(&device, kind, 1).await;
@@ -37,7 +37,7 @@ async fn measurements_are_deleted_by_id_and_by_filter() {
 
 #[tokio::test]
 async fn bulk_delete_requires_a_source_or_time_range() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for (path, new) in [
         (MEASUREMENTS, measurement(&device, "t", 1)),
@@ -64,7 +64,7 @@ async fn bulk_delete_requires_a_source_or_time_range() {
 // A type filter is evaluated against the type that the object had before it was deleted.
 #[tokio::test]
 async fn type_filter_applies_to_deletions() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let mut subscription = object_subscription("Sub1", &device, &["events", "measurements"]);
     subscription["subscriptionFilter"]["typeFilter"] = json!("'a'");
@@ -85,7 +85,7 @@ async fn type_filter_applies_to_deletions() {
 
 #[tokio::test]
 async fn deleting_a_device_silently_deletes_its_objects() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["*"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["*"]).await;
     let other = gateway.device("valve").await;
     let objects = [
         (MEASUREMENTS, measurement(&device, "t", 1), measurement(&other, "t", 1)),
@@ -117,11 +117,11 @@ async fn deleting_a_device_silently_deletes_its_objects() {
             break;
         }
     }
-    assert_eq!(consumer.drain().await, []);
     eventually("the rows are deleted", async || {
         (gateway.metric("tidegate_objects_deleted_total").await >= 4.0).then_some(())
     })
     .await;
+    assert_eq!(consumer.drain().await, []);
 }
 
 // `retention.*_days`: expired objects are deleted without notifications, and the others stay.

@@ -11,7 +11,7 @@ async fn texts(gateway: &Gateway, path: &str, query: &str) -> String {
 
 #[tokio::test]
 async fn empty_and_misspelled_filters_behave_as_on_the_platform() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let at = |mut object: Value, text: &str, day: u32| {
         object["text"] = json!(text);
@@ -67,7 +67,7 @@ async fn empty_and_misspelled_filters_behave_as_on_the_platform() {
 
 #[tokio::test]
 async fn with_source_parameters_include_children_by_kind() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut ids = Vec::new();
     for name in ["top", "device", "below", "asset", "addition"] {
         let device = gateway.device(name).await;
@@ -110,7 +110,7 @@ async fn with_source_parameters_include_children_by_kind() {
 
 #[tokio::test]
 async fn numbers_and_booleans_are_coerced_to_strings() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let number: u64 = device.parse().unwrap();
     for (path, new) in [(EVENTS, event(&device, "", "")), (ALARMS, alarm(&device, "", "MAJOR"))] {

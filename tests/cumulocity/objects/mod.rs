@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::harness::{
     Consumer, Gateway, GatewayBuilder, PASSWORD, TIME, alarm, event, eventually, measurement, object_subscription,
-    operation,
+    operation, own_tenant,
 };
 
 const EVENTS: &str = "/event/events";
@@ -34,7 +34,7 @@ fn ids<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
 /// Receives and acknowledges the next notification. Returns its description (without the tenant), action and body.
 async fn next_notification(consumer: &mut Consumer) -> (String, String, Value) {
     let frame = consumer.receive().await;
-    let description = frame.description.strip_prefix("/edge/").unwrap().to_owned();
+    let description = frame.description.strip_prefix(&format!("/{}/", own_tenant())).unwrap().to_owned();
     (description, frame.action.clone(), frame.json())
 }
 
@@ -43,9 +43,8 @@ fn assert_notification(notification: &(String, String, Value), api: &str, source
     assert_eq!((&*notification.0, &*notification.1), (&*format!("{api}/{source}"), action), "{}", notification.2);
 }
 
-/// Starts a gateway with one device and a consumer of the device's `apis`.
-async fn start_with_consumer(apis: &[&str]) -> (Gateway, String, Consumer) {
-    let gateway = Gateway::start().await;
+/// Adds one device and a consumer of the device's `apis`.
+async fn set_up_consumer(gateway: Gateway, apis: &[&str]) -> (Gateway, String, Consumer) {
     let device = gateway.device("pump").await;
     gateway.subscribe(&object_subscription("Sub1", &device, apis)).await;
     let consumer = gateway.consumer("Sub1", "subA").await;
@@ -54,7 +53,7 @@ async fn start_with_consumer(apis: &[&str]) -> (Gateway, String, Consumer) {
 
 #[tokio::test]
 async fn event_is_created_read_updated_and_deleted() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["events"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["events"]).await;
     let mut new = event(&device, "c8y_Door", "open");
     new["c8y_Position"] = json!({"lat": 1.50});
     let response = gateway.post(EVENTS, &new).await.expect(201);
@@ -111,7 +110,7 @@ async fn event_is_created_read_updated_and_deleted() {
 
 #[tokio::test]
 async fn validation_errors_name_the_field() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let good =
         [(EVENTS, event(&device, "t", "x")), (ALARMS, alarm(&device, "t", "MAJOR")), (OPERATIONS, operation(&device))];
@@ -149,7 +148,7 @@ async fn validation_errors_name_the_field() {
 
 #[tokio::test]
 async fn bulk_creation_of_events_and_alarms_is_atomic() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["events", "alarms"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::shared().await, &["events", "alarms"]).await;
     let batch: Vec<_> = ["a", "b", "c"].iter().map(|text| event(&device, "t", text)).collect();
     let mut invalid_batch = json!({"events": batch});
     invalid_batch["events"][1]["time"] = json!("noon");
@@ -182,7 +181,7 @@ async fn bulk_creation_of_events_and_alarms_is_atomic() {
 
 #[tokio::test]
 async fn operation_lifecycle() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["operations"]).await;
+    let (gateway, device, mut consumer) = set_up_consumer(Gateway::start().await, &["operations"]).await;
     let mut new = operation(&device);
     new["status"] = json!("SUCCESSFUL");
     let response = gateway.post(OPERATIONS, &new).await.expect(201);
@@ -226,7 +225,7 @@ async fn operation_lifecycle() {
 
 #[tokio::test]
 async fn lists_have_the_documented_filters_and_order() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     let post = async |path: &str, object: Value| id(&gateway.post(path, &object).await.expect(201).json()).to_owned();
     let with = |mut object: Value, name: &str, value: Value| {
@@ -301,7 +300,8 @@ async fn lists_have_the_documented_filters_and_order() {
 #[tokio::test]
 async fn processing_mode_decides_whether_an_object_is_stored() {
     let (gateway, device, mut consumer) =
-        start_with_consumer(&["events", "measurements", "alarms", "operations", "managedobjects"]).await;
+        set_up_consumer(Gateway::shared().await, &["events", "measurements", "alarms", "operations", "managedobjects"])
+            .await;
     let object = format!("/inventory/managedObjects/{device}");
     let objects = [
         (MEASUREMENTS, measurement(&device, "t", 1), "measurements"),
@@ -383,7 +383,8 @@ async fn wildcard_delivers_alarms_and_events_twice() {
 // break.
 #[tokio::test]
 async fn line_breaks_are_escaped_in_notifications() {
-    let (gateway, device, mut consumer) = start_with_consumer(&["events", "alarms", "operations"]).await;
+    let (gateway, device, mut consumer) =
+        set_up_consumer(Gateway::shared().await, &["events", "alarms", "operations"]).await;
     let text = "a\u{2028}b\u{85}c\nd\u{2029}e\rf\u{b}g\u{1c}h";
     gateway.post(EVENTS, &event(&device, "t", text)).await.expect(201);
     let mut new_alarm = alarm(&device, "t", "MAJOR");
@@ -406,7 +407,7 @@ async fn line_breaks_are_escaped_in_notifications() {
 // Cumulocity OpenAPI: a POST or PUT without an `Accept` header gets no response body, in every API.
 #[tokio::test]
 async fn response_has_no_body_without_accept() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for (path, new, patch) in [
         (EVENTS, event(&device, "t", "x"), json!({"text": "y"})),

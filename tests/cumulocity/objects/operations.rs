@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn failure_reason_is_kept_only_while_failed() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     let number: u64 = device.parse().unwrap();
     let new = json!({"deviceId": number, "description": 5, "c8y_Restart": {}});
@@ -41,7 +41,7 @@ async fn failure_reason_is_kept_only_while_failed() {
 // A device below two agents belongs to the nearer one.
 #[tokio::test]
 async fn agent_lists_only_its_own_operations() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let (mut devices, mut names_by_id) = (Vec::new(), std::collections::HashMap::new());
     for (name, is_agent) in [("agent", true), ("child", false), ("inner", true), ("deep", false), ("other", true)] {
         let mut object = json!({"name": name, "c8y_IsDevice": {}});

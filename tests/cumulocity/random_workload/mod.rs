@@ -10,7 +10,6 @@ mod model;
 mod verify;
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::Barrier;
@@ -145,8 +144,9 @@ async fn notifications_and_lists_match_the_model() {
         })
         .await;
     }
-    // Give unexpected messages time to arrive.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    // A consumer records each message before it acknowledges it, so this includes any unexpected ones.
+    let are_acknowledged = async || (gateway.metric("tidegate_backlog_messages").await == 0.0).then_some(());
+    eventually("all messages are acknowledged", are_acknowledged).await;
     stop.cancel();
     consumers.join_all().await;
     topics.iter().for_each(|topic| topic.verify(&workload_clients, seed));

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{Device, start_gateway};
-use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
+use super::{Device, set_up_device_user};
+use crate::harness::{Gateway, MqttClient, PASSWORD, own_admin};
 
 const NOTHING: [&str; 0] = [];
 
@@ -40,7 +40,7 @@ async fn assert_nothing_is_stored(gateway: &Gateway, device: &Device, before: &V
 
 #[tokio::test]
 async fn control_characters_in_names_are_rejected() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let before = get_field(&gateway, &device, "/inventory/managedObjects/@", "").await;
     let with_nul = ["114,c8y_Restart\0", "301,overheat\0", "301,\"overheat\"\0", "211,5\0", "400,t,x\0", "\0"];
@@ -69,7 +69,7 @@ async fn control_characters_in_names_are_rejected() {
 
 #[tokio::test]
 async fn decimal_comma_is_rejected() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     let mut device = Device::connect(&gateway).await;
     let before = get_field(&gateway, &device, "/inventory/managedObjects/@", "").await;
     let rows = [
@@ -98,7 +98,7 @@ async fn decimal_comma_is_rejected() {
 
 #[tokio::test]
 async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     let mut device = Device::connect(&gateway).await;
     let measurements =
         "200,f,s,21,1/min\n200,f,s,21,100ms\n200,f,s,0.95,1\n200,f,s,21,\"5\"\n200,f,s,21.0,5\n210,-90,5";
@@ -119,7 +119,7 @@ async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
 
 #[tokio::test]
 async fn alarm_is_matched_by_its_exact_type() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let rows = "301,\"a,b\"\n301,\" a\"\n301,a\n301,b\n305,\" a\",MINOR\n306,\"a,b\"";
     assert_eq!(device.publish("s/us", rows).await, NOTHING);
@@ -137,7 +137,7 @@ async fn alarm_is_matched_by_its_exact_type() {
 
 #[tokio::test]
 async fn backslashes_in_plain_csv_are_kept() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     for (kind, field, text) in [
         ("json", r#""{""p"":""a\""b""}""#, r#"{"p":"a\"b"}"#),
@@ -152,7 +152,7 @@ async fn backslashes_in_plain_csv_are_kept() {
 
 #[tokio::test]
 async fn quoted_result_can_end_with_a_backslash() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let command = json!({"deviceId": device.id, "c8y_Command": {"text": "cd"}});
     let operation = gateway.post("/devicecontrol/operations", &command).await.expect(201).json();
@@ -167,7 +167,7 @@ async fn quoted_result_can_end_with_a_backslash() {
 #[tokio::test]
 async fn file_with_hundreds_of_rows_is_stored() {
     const LIMIT: usize = 128 << 10;
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     let mut device = Device::connect(&gateway).await;
     let rows: String =
         (0..400).map(|index| format!("200,c8y_Temperature,T,{index}.5,C,2026-01-01T00:00:00.000Z\n")).collect();
@@ -185,7 +185,7 @@ async fn file_with_hundreds_of_rows_is_stored() {
 
 #[tokio::test]
 async fn late_row_does_not_replace_newer_values() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let rows = |value: u8, time: &str| {
         format!(
@@ -213,7 +213,7 @@ async fn late_row_does_not_replace_newer_values() {
 
 #[tokio::test]
 async fn position_with_a_time_needs_no_event_read_role() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     let owner = Device::connect(&gateway).await;
     gateway.add_user("edge", "writer", "ROLE_IDENTITY_READ,ROLE_EVENT_ADMIN,ROLE_INVENTORY_ADMIN").await;
     let mut writer =
@@ -225,7 +225,7 @@ async fn position_with_a_time_needs_no_event_read_role() {
 
 #[tokio::test]
 async fn settings_are_compared_and_stored_with_all_their_digits() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     for (setting, events) in [
         ("sim.iccid,NUMBER,89490200000123456780", 1),
@@ -242,8 +242,8 @@ async fn settings_are_compared_and_stored_with_all_their_digits() {
 
 #[tokio::test]
 async fn operations_and_csv_exports_keep_all_digits() {
-    let gateway = Gateway::start().await;
-    let mut mqtt = MqttClient::connect(gateway.listener_addr("mqtt"), "dev1", USER, PASSWORD).await.unwrap();
+    let gateway = Gateway::shared().await;
+    let mut mqtt = MqttClient::connect(gateway.listener_addr("mqtt"), "dev1", own_admin(), PASSWORD).await.unwrap();
     mqtt.publish("s/us", 1, "200,sim,iccid,89490200000123456781").await;
     mqtt.next().await;
     mqtt.subscribe("devicecontrol/notifications", 0).await;

@@ -6,7 +6,7 @@ mod templates;
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
+use crate::harness::{Gateway, MqttClient, PASSWORD, USER, own_tenant};
 
 /// A device with the permissions of a registered device.
 struct Device {
@@ -17,8 +17,14 @@ struct Device {
 impl Device {
     /// Connects as `dev1`, which its first message creates.
     async fn connect(gateway: &Gateway) -> Self {
-        let mqtt =
-            MqttClient::connect(gateway.listener_addr("mqtt"), "d:dev1", "edge/device_dev1", PASSWORD).await.unwrap();
+        let mqtt = MqttClient::connect(
+            gateway.listener_addr("mqtt"),
+            "d:dev1",
+            &format!("{}/device_dev1", own_tenant()),
+            PASSWORD,
+        )
+        .await
+        .unwrap();
         let mut device = Self { mqtt, id: String::new() };
         for topic in ["s/ds", "s/e"] {
             assert_eq!(device.mqtt.subscribe(topic, 0).await, 0, "{topic}");
@@ -53,9 +59,8 @@ impl Device {
     }
 }
 
-async fn start_gateway() -> Gateway {
-    let gateway = Gateway::start().await;
-    gateway.add_user("edge", "device_dev1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
+async fn set_up_device_user(gateway: Gateway) -> Gateway {
+    gateway.add_user(own_tenant(), "device_dev1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
     gateway
 }
 
@@ -81,7 +86,7 @@ async fn child_is_linked_while_it_is_still_connecting() {
 
 #[tokio::test]
 async fn failing_row_does_not_stop_the_others() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let long = "x".repeat(300);
     let rows = format!(
@@ -110,7 +115,7 @@ async fn failing_row_does_not_stop_the_others() {
 
 #[tokio::test]
 async fn row_that_would_lose_its_value_or_child_is_rejected() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     for (topic, row, error) in [
         ("s/us", "200,id,a,5", "s/e: 41,200,fragment: 'id' is set by the gateway"),
@@ -126,7 +131,7 @@ async fn row_that_would_lose_its_value_or_child_is_rejected() {
 async fn replies_per_publication_are_limited() {
     // The row that exceeds a limit, 1 MiB or 4,096 replies, is the last one that is served.
     for (operations, bytes, requested, served) in [(1, 100_000, 20, 11), (64, 1, 70, 64)] {
-        let gateway = start_gateway().await;
+        let gateway = set_up_device_user(Gateway::start().await).await;
         let mut device = Device::connect(&gateway).await;
         let operation = json!({"deviceId": device.id, "c8y_Configuration": {"config": "x".repeat(bytes)}});
         for _ in 0..operations {
@@ -146,7 +151,7 @@ async fn replies_per_publication_are_limited() {
 
 #[tokio::test]
 async fn only_the_first_row_can_name_a_device() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     for (serial, rows, name) in [("dev2", "100,a,t\n100,b,t", "a"), ("dev3", "211,5\n100,b,t", "MQTT Device dev3")] {
         let mut mqtt =
             MqttClient::connect(gateway.listener_addr("mqtt"), serial, "edge/device_dev1", PASSWORD).await.unwrap();
@@ -162,7 +167,7 @@ async fn only_the_first_row_can_name_a_device() {
 // PowerShell writes UTF-16, and Notepad adds a byte order mark.
 #[tokio::test]
 async fn windows_encodings_are_accepted() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::shared().await).await;
     let mut device = Device::connect(&gateway).await;
     let text = "\u{feff}200,f,s,1,\u{b0}C\r\n200,f,s,2\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -177,7 +182,7 @@ async fn windows_encodings_are_accepted() {
 
 #[tokio::test]
 async fn device_processes_its_pending_operations() {
-    let gateway = start_gateway().await;
+    let gateway = set_up_device_user(Gateway::start().await).await;
     let mut device = Device::connect(&gateway).await;
     let id = std::mem::take(&mut device.id);
     device.mqtt.disconnect().await;

@@ -16,7 +16,7 @@ struct TemplateFixture {
 
 impl TemplateFixture {
     async fn new() -> Self {
-        let gateway = start_gateway().await;
+        let gateway = set_up_device_user(Gateway::start().await).await;
         let device = Device::connect(&gateway).await;
         let observer = DeviceObserver::new(&gateway, &device.id).await;
         Self { gateway, device, observer }

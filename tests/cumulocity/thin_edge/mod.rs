@@ -5,7 +5,7 @@ mod recovery;
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, MqttClient, PASSWORD, TIME};
+use crate::harness::{Gateway, MqttClient, PASSWORD, TIME, own_tenant};
 
 const PUBLICATIONS: &str = include_str!("publications.txt");
 /// The topics that its bridge subscribes to.
@@ -20,9 +20,15 @@ impl ThinEdgeDevice {
     /// Connects a thin-edge.io device with the permissions of a registered device, and sends all of [`PUBLICATIONS`].
     async fn start() -> Self {
         let gateway = Gateway::start().await;
-        gateway.add_user("edge", "device_edge1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
-        let mut mqtt =
-            MqttClient::connect(gateway.listener_addr("mqtt"), "edge1", "edge/device_edge1", PASSWORD).await.unwrap();
+        gateway.add_user(own_tenant(), "device_edge1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
+        let mut mqtt = MqttClient::connect(
+            gateway.listener_addr("mqtt"),
+            "edge1",
+            &format!("{}/device_edge1", own_tenant()),
+            PASSWORD,
+        )
+        .await
+        .unwrap();
         for topic in TOPICS {
             assert_eq!(mqtt.subscribe(topic, 1).await, 1, "{topic}");
         }

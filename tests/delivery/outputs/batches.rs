@@ -30,7 +30,6 @@ async fn batches_end_by_count_bytes_and_delay() {
     assert_eq!(pushed[0].message_id(), pushed[1].message_id());
     assert!(pushed[1].message_id() + 2 <= last_id && last_id < pushed[2].message_id(), "{pushed:?}");
     gateway.wait_for_backlog("Sub1", "count", 1).await;
-    assert!(endpoint.is_silent_for(QUIET_PERIOD).await);
     measure(&gateway, &device, 8..=9).await;
     assert_eq!(take_batches(&mut endpoint, 1).await, [[7, 8, 9]]);
     gateway.delete(&path).await.expect(204);

@@ -58,7 +58,7 @@ async fn messages_are_published_in_each_version_and_qos() {
     assert!(!gateway.stderr().contains("p@s") && !gateway.stderr().contains("p%40s"));
     gateway.restart().await;
     assert_eq!(broker.disconnects(), 4);
-    assert!(broker.is_silent_for(QUIET_PERIOD).await, "acknowledged messages are not redelivered");
+    // A redelivered message would arrive before these.
     measure(&gateway, &device, 2..=100).await;
     let all = broker.take(99 * 6).await;
     for (subscriber, ..) in &subscribers {

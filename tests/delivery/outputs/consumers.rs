@@ -7,6 +7,18 @@ async fn count_rows(database: &mut SqliteConnection, table: &str) -> i64 {
     count.fetch_one(database).await.unwrap()
 }
 
+/// Asserts that the endpoint gets no other request until a new output has delivered a message and committed its
+/// acknowledgement.
+async fn assert_only_a_marker_arrives(gateway: &Gateway, device: &str, endpoint: &mut MockEndpoint) {
+    endpoint.set_default(MockReply::Status(204));
+    let path = create_push_consumer(gateway, "marker", &endpoint.url("/marker")).await;
+    gateway.measure(device, "t", 0).await;
+    gateway.wait_for_backlog("Sub1", "marker", 0).await;
+    gateway.delete(&path).await.expect(204);
+    let paths: Vec<_> = endpoint.drain().into_iter().map(|pushed| pushed.path).collect();
+    assert_eq!(paths, ["/marker"]);
+}
+
 #[tokio::test]
 async fn consumer_is_listed_with_masked_headers() {
     let gateway =
@@ -125,7 +137,8 @@ async fn push_consumer_blocks_other_clients_until_deleted() {
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 2..=2).await;
     assert_eq!(value_of(&consumer.next().await.json()), 2, "a new consumer does not inherit the backlog");
-    while !endpoint.is_silent_for(QUIET_PERIOD).await {}
+    endpoint.drain();
+    assert_only_a_marker_arrives(&gateway, &device, &mut endpoint).await;
 }
 
 #[tokio::test]
@@ -139,7 +152,7 @@ async fn deleting_a_consumer_cancels_its_request_in_flight() {
     assert_eq!(endpoint.in_flight(), 1);
     gateway.delete(&path).await.expect(204);
     eventually("the request is cancelled", async || (endpoint.in_flight() == 0).then_some(())).await;
-    assert!(endpoint.is_silent_for(QUIET_PERIOD).await);
+    assert_only_a_marker_arrives(&gateway, &device, &mut endpoint).await;
 }
 
 #[tokio::test]
@@ -160,7 +173,7 @@ async fn unsubscribing_with_a_token_deletes_a_push_consumer() {
         gateway.unsubscribe(&token).await.expect(200);
     }
     measure(&gateway, &device, 1..=1).await;
-    assert!(endpoint.is_silent_for(QUIET_PERIOD).await);
+    assert_only_a_marker_arrives(&gateway, &device, &mut endpoint).await;
     gateway.stop().await;
     let mut database = gateway.database().await;
     assert_eq!(count_rows(&mut database, "push").await, 0);

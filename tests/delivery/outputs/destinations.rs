@@ -64,7 +64,7 @@ async fn destination_works_until_it_is_removed_or_locked() {
     assert_eq!(offer_for(&gateway, &uri).await, Value::Null);
     measure(&gateway, &device, 3..=3).await;
     let error = wait_for_error(&gateway, &output).await;
-    assert!(error.contains("may not be reached") && !error.contains("destination allow"), "{error}");
+    assert!(error.contains("may not be reached") && !error.contains("destination create"), "{error}");
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn site_allows_the_destination_of_its_own_output_up_to_the_limit() {
     let mut endpoint = MockEndpoint::start().await;
     let destination = format!("localhost:{}", endpoint.addr.port());
     let mut site = json!({"outputs": {"local": {"uri": format!("http://{destination}/"), "apis": ["measurements"]}}});
-    gateway.put(SITE, &site).await.expect_error(422, &format!("tidegate destination allow {destination}"));
+    gateway.put(SITE, &site).await.expect_error(422, &format!("tidegate destination create {destination}"));
     site["destinations"][&destination] = json!({});
     gateway.put(&format!("{SITE}?dryRun=true"), &site).await.expect(200);
     assert_eq!(gateway.get(DESTINATIONS).await.expect(200).json()["destinations"], json!([]));

@@ -32,7 +32,6 @@ async fn editing_pausing_and_testing_keep_the_position() {
     gateway.start_process().await;
     let shown = describe(&gateway, &path).await;
     assert_eq!(shown["paused"], true);
-    assert!(new.is_silent_for(QUIET_PERIOD).await);
 
     assert_eq!(send_test(&gateway, &path).await, json!({"delivered": true}));
     let test = new.next().await;

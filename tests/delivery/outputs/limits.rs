@@ -41,5 +41,9 @@ async fn rate_window_and_size_are_limited() {
     set_paused(&gateway, &window, false).await;
     let published = silent_broker.take(3).await;
     assert_eq!(Vec::from_iter(published.iter().map(|published| value_of(&published.message["body"]))), [1, 2, 3]);
-    assert!(silent_broker.is_silent_for(QUIET_PERIOD).await, "three messages are unacknowledged");
+    // This output shares the connection, so a fourth message would arrive before its marker.
+    create_output(&gateway, "marker", json!({"uri": format!("mqtt://{}/marker", silent_broker.addr)})).await;
+    measure(&gateway, &device, 12..=12).await;
+    assert_eq!(silent_broker.next().await.topic, "marker", "three messages are unacknowledged");
+    assert_eq!(silent_broker.connections(), 1);
 }

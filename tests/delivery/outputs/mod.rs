@@ -20,14 +20,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sqlx::SqliteConnection;
+use tokio_util::sync::CancellationToken;
 
 use crate::harness::{
     Gateway, MockEndpoint, MockReply, PASSWORD, ReceivedPush, TestCa, TestResponse, eventually, measurement,
     measurement_subscription, value_of,
 };
-
-/// How long to wait when checking that nothing arrives.
-const QUIET_PERIOD: Duration = Duration::from_millis(500);
+use crate::rules::StoppedClock;
 
 const PATH: &str = "/tidegate/v1/consumers";
 
@@ -153,7 +152,7 @@ async fn each_message_is_posted_and_acknowledged_by_2xx() {
     let consumer = gateway.get(&path).await.expect(200).json();
     assert_eq!((&consumer["attempts"], consumer.get("lastError")), (&json!(0), None));
     gateway.restart().await;
-    assert!(endpoint.is_silent_for(QUIET_PERIOD).await, "acknowledged messages are not redelivered");
+    // A redelivered message would arrive before this one.
     measure(&gateway, &device, 4..=4).await;
     let next = endpoint.next().await;
     assert!(value_of(&next.json()) == 4 && next.message_id() > last_id);
@@ -183,24 +182,36 @@ async fn failed_requests_are_retried_in_order() {
 
 #[tokio::test]
 async fn expired_message_is_not_retried() {
-    let (gateway, device) = start_gateway("[backlog]\nttl_seconds = 3").await;
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().config(&settings("[backlog]\nttl_seconds = 3")).start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut endpoint = MockEndpoint::start().await;
     endpoint.set_default(MockReply::Status(500));
     let path = create_push_consumer(&gateway, "subA", &endpoint.url("/")).await;
     measure(&gateway, &device, 1..=1).await;
     assert_eq!(value_of(&endpoint.next().await.json()), 1);
+    wait_for_error(&gateway, &path).await;
+    clock.advance(5_000);
     eventually("the message is dropped", async || {
         (gateway.metric("tidegate_messages_dropped_total").await >= 1.0).then_some(())
     })
     .await;
-    while !endpoint.is_silent_for(2 * QUIET_PERIOD).await {}
+    endpoint.drain();
+    let response = CancellationToken::new();
+    let held = MockReply::OnSignal(response.clone());
+    endpoint
+        .respond_with(move |pushed| if value_of(&pushed.json()) == 2 { held.clone() } else { MockReply::Status(500) });
+    measure(&gateway, &device, 2..=2).await;
+    // One attempt may have been in flight when the first message expired.
+    if value_of(&endpoint.next().await.json()) == 1 {
+        assert_eq!(value_of(&endpoint.next().await.json()), 2);
+    }
     assert!(
         gateway.get(&path).await.expect(200).json()["attempts"].as_u64().unwrap() > 0,
         "the failure is still reported"
     );
-    endpoint.set_default(MockReply::Status(200));
-    measure(&gateway, &device, 2..=2).await;
-    assert_eq!(value_of(&endpoint.next().await.json()), 2);
+    response.cancel();
     wait_until_acknowledged(&gateway, 1.0).await;
 }
 
@@ -241,7 +252,7 @@ async fn rejection_is_reported_and_retried_until_fixed() {
         (&consumer["attempts"], consumer.get("lastError"), consumer.get("failingSince")),
         (&json!(0), None, None)
     );
-    assert!(elsewhere.is_silent_for(QUIET_PERIOD).await, "redirects are not followed");
+    assert!(elsewhere.drain().is_empty(), "redirects are not followed");
 }
 
 #[tokio::test]
@@ -352,22 +363,20 @@ async fn pushing_resumes_after_a_restart_and_a_kill() {
 
 #[tokio::test]
 async fn shutdown_waits_briefly_for_requests_in_flight() {
-    let (mut gateway, device) = start_gateway("").await;
+    // The request's timeout must not be what ends the wait.
+    let (mut gateway, device) = start_gateway("timeout_seconds = 600").await;
     let mut endpoint = MockEndpoint::start().await;
     endpoint.script([MockReply::After(Duration::from_millis(700))]);
     create_push_consumer(&gateway, "subA", &endpoint.url("/")).await;
     measure(&gateway, &device, 1..=1).await;
     endpoint.next().await;
     gateway.restart().await;
-    assert!(endpoint.is_silent_for(QUIET_PERIOD).await, "the message was acknowledged before the shutdown");
     // Shutdown does not wait indefinitely for an endpoint that never responds.
     endpoint.set_default(MockReply::NoReply);
     measure(&gateway, &device, 2..=2).await;
-    endpoint.next().await;
+    assert_eq!(value_of(&endpoint.next().await.json()), 2, "the first message was acknowledged before the shutdown");
     endpoint.set_default(MockReply::After(Duration::from_millis(50)));
-    let started = std::time::Instant::now();
     gateway.restart().await;
-    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
     assert_eq!(value_of(&endpoint.next().await.json()), 2);
     // Shutdown does not wait for the rest of the backlog either.
     measure(&gateway, &device, 3..=100).await;
@@ -445,7 +454,7 @@ async fn tls_endpoints_must_be_trusted() {
         } else {
             let error = wait_for_error(&gateway, &path).await;
             assert!(error.contains("certificate"), "{error}");
-            assert!(endpoint.is_silent_for(QUIET_PERIOD).await);
+            assert!(endpoint.drain().is_empty());
         }
     }
 }

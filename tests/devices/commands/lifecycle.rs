@@ -38,7 +38,7 @@ async fn lost_value_is_repeated_and_a_toggle_is_not() {
 
 #[tokio::test]
 async fn offline_device_gets_only_what_is_still_pending() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     Fan::install(&gateway).await.0.disconnect().await;
     let replaced = set(&gateway, "White", json!(5)).await;
     let cancelled = set(&gateway, "POWER", json!(true)).await;

@@ -102,7 +102,7 @@ async fn action_runs_once_unless_the_node_was_offline() {
 
 #[tokio::test]
 async fn value_that_the_node_has_succeeds_and_a_change_by_hand_stands() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut node = Node::install(&gateway).await;
     // Neither number is on a step.
     for (name, payload, value) in

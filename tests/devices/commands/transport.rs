@@ -99,7 +99,7 @@ async fn session_gets_only_commands_that_are_still_wanted() {
 
 #[tokio::test]
 async fn retained_message_of_a_reconnecting_bridge_confirms_and_triggers_nothing() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_input(&gateway, "lamps", &lamps()).await;
     let mut lamp = resume_lamp(&gateway).await;
     publish(&mut lamp, "home/lamp", r#"{"level":0}"#).await;

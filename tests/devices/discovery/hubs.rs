@@ -1,6 +1,7 @@
 //! What hubs need that announce other devices: wildcards, availability and the birth message.
 
 use super::*;
+use crate::harness::own_admin;
 
 const STATUS: &str = "homeassistant/status";
 
@@ -118,8 +119,8 @@ async fn each_hub_gets_one_birth_message_if_the_author_may_publish_it() {
 
 #[tokio::test]
 async fn states_that_answer_the_birth_message_are_read() {
-    let gateway = Gateway::start().await;
-    let mut hub = connect(&gateway, USER).await;
+    let gateway = Gateway::shared().await;
+    let mut hub = connect(&gateway, own_admin()).await;
     hub.retain(LEVEL, sensor(&device("tank"), "tank/level", "cm")).await;
     hub.subscribe(STATUS, 1).await;
     let answer = async {

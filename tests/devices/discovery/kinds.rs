@@ -1,6 +1,7 @@
 //! Thermostats, covers, locks and buttons, as Zigbee2MQTT announces them.
 
 use super::*;
+use crate::harness::own_admin;
 
 /// Announces an entity of the device `name`, whose state is on `z/NAME`.
 async fn announce(hub: &mut Mqtt5Client, name: &str, kind: &str, object: &str, mut options: Value) {
@@ -33,8 +34,8 @@ async fn set(gateway: &Gateway, hub: &mut Mqtt5Client, target: &str, value: Valu
 
 #[tokio::test]
 async fn radiator_vent_and_lock_can_be_set_and_each_press_toggles_a_lamp_once() {
-    let gateway = Gateway::start().await;
-    let mut hub = connect(&gateway, USER).await;
+    let gateway = Gateway::shared().await;
+    let mut hub = connect(&gateway, own_admin()).await;
     let climate = json!({
         "min_temp": "5", "max_temp": "30", "temp_step": 0.5, "temperature_state_topic": "~",
         "temperature_state_template": "{{ value_json.setpoint }}", "temperature_command_topic": "~/set/setpoint",

@@ -10,7 +10,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::devices::inputs::{assert_notice, create_input, has_fields, input_status, put_input, wait_for_status};
-use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, TestRequest, USER, eventually};
+use crate::harness::{
+    Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, TestRequest, USER, eventually, own_admin,
+};
 use crate::storage::crash::switches::FaultSwitches;
 
 const HOME: &str = "/tidegate/v1/inputs/home";
@@ -229,10 +231,10 @@ async fn bridged_announcements_wait_for_one_approval() {
 
 #[tokio::test]
 async fn values_get_their_class_and_expiry_and_a_lost_probe_keeps_its_last_reading() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
     create_input(&gateway, "relays", &json!({"discovery": "shelly"})).await;
-    let mut hub = connect(&gateway, USER).await;
+    let mut hub = connect(&gateway, own_admin()).await;
     let level = json!({"stat_t": "tank/level", "stat_cla": "total_increasing", "exp_aft": 600, "dev": device("tank")});
     hub.retain(LEVEL, level.to_string()).await;
     let described = json!({"descriptions": {"level": {"class": "counter", "maxAgeSeconds": 600}}});
@@ -251,9 +253,9 @@ async fn values_get_their_class_and_expiry_and_a_lost_probe_keeps_its_last_readi
 /// The plugin's own tests run natively, without the sandbox's limits on time, memory and stack.
 #[tokio::test]
 async fn costly_templates_do_not_hold_the_message() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
-    let mut hub = connect(&gateway, USER).await;
+    let mut hub = connect(&gateway, own_admin()).await;
     let deepest = format!("{{{{ {}value{}{} }}}}", "[".repeat(15), "|d".repeat(84), "]".repeat(15));
     let templates = [
         ("level", "{{ value | int * 2 }}"),
@@ -277,7 +279,7 @@ async fn costly_templates_do_not_hold_the_message() {
 
 #[tokio::test]
 async fn site_file_needs_only_the_format() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let site = "[inputs.plugs]\ndiscovery = \"tasmota\"\n[inputs.relays]\ndiscovery = \"shelly\"\n";
     fs::write(gateway.path("site.toml"), site).unwrap();
     assert_prints(&gateway, "apply site.toml", "relays");
@@ -294,7 +296,7 @@ async fn site_file_needs_only_the_format() {
         put_input(&gateway, name, &input).await.expect_error(422, error);
     }
 
-    let mut fan = connect(&gateway, USER).await;
+    let mut fan = connect(&gateway, own_admin()).await;
     fan.subscribe("cmnd/fan/STATE", 0).await;
     let config = json!({
         "dn": "Fan", "mac": "A1B2C3D4E5F6", "md": "Plug", "t": "fan", "ft": "%prefix%/%topic%/", "rl": [1, 0],

@@ -6,7 +6,7 @@ use super::{
     DEVICES, HOME, allow, assert_prints, connect, device, sensor, switch_on, wait_for_counts, wait_for_device,
 };
 use crate::devices::inputs::{create_input, input_status, wait_for_status};
-use crate::harness::{Gateway, Mqtt5Client, USER, eventually};
+use crate::harness::{Gateway, Mqtt5Client, USER, eventually, own_admin};
 
 /// Adds a user that may publish its own announcements, and to `USER/state`.
 async fn add_client(gateway: &Gateway, user: &str, subscribe: &str) -> Mqtt5Client {
@@ -109,7 +109,7 @@ async fn device_stays_with_its_publisher() {
 async fn command_topic_stays_with_its_device() {
     let gateway = Gateway::start().await;
     create_home(&gateway).await;
-    let mut admin = connect(&gateway, USER).await;
+    let mut admin = connect(&gateway, own_admin()).await;
 
     // A site with one login needs no approval, even if that login may only subscribe to its command topics.
     let mut panel = add_client(&gateway, "panel", "#").await;

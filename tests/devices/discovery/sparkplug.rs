@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::devices::inputs::{measurements_of, register_device, with_fields};
-use crate::harness::publication;
+use crate::harness::{own_admin, publication};
 use crate::rules::put_rule;
 
 const NODE: &str = "plant%2Fline";
@@ -76,7 +76,7 @@ fn input(fields: &Value) -> Value {
 async fn start(config: &str) -> (Gateway, Mqtt5Client) {
     let gateway = Gateway::with_config(config).await;
     create_input(&gateway, "home", &input(&json!({}))).await;
-    let node = connect_node(&gateway, USER).await;
+    let node = connect_node(&gateway, own_admin()).await;
     (gateway, node)
 }
 

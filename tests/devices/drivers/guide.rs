@@ -10,8 +10,8 @@ use crate::harness::{Gateway, MockEndpoint, MockReply, eventually, tenant_subscr
 use crate::rules::wait_for_json;
 
 const GUIDE: &str = include_str!(concat!(repository_root!(), "/docs/guide/equipment.md"));
-const RATED_WATTS: u16 = 5000;
-const POWER_REGISTER: u16 = 40016;
+pub(crate) const RATED_WATTS: u16 = 5000;
+pub(crate) const POWER_REGISTER: u16 = 40016;
 pub(super) const LIMIT_REGISTER: u16 = 40059;
 pub(super) const LIMIT_ENABLED_REGISTER: u16 = 40063;
 
@@ -58,20 +58,20 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte), shift))
 }
 
-pub(super) fn telegram(watts: i32) -> String {
+pub(crate) fn telegram(watts: i32) -> String {
     let [import, export] = [watts, -watts].map(|watts| f64::from(watts.max(0)) / 1000.0);
     let text = format!("/TST5\r\n\r\n1-0:1.7.0({import:06.3}*kW)\r\n1-0:2.7.0({export:06.3}*kW)\r\n!");
     format!("{text}{:04X}\r\n", crc16(text.as_bytes()))
 }
 
 /// A house whose inverter obeys its limit, and whose meter shows the difference from the consumption.
-pub(super) struct House {
-    pub(super) inverter: ModbusMock,
-    pub(super) meter: PseudoTerminal,
+pub(crate) struct House {
+    pub(crate) inverter: ModbusMock,
+    pub(crate) meter: PseudoTerminal,
 }
 
 impl House {
-    pub(super) async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let inverter = ModbusMock::start().await;
         inverter.set(1, 40000, &[0; 82]);
         // "SunS", the inverter model, the controls model, and the end marker.
@@ -87,7 +87,7 @@ impl House {
         writes.filter(|(_, address, _)| *address == register).map(|(_, _, values)| values[0]).collect()
     }
 
-    pub(super) fn limit(&self) -> u16 {
+    pub(crate) fn limit(&self) -> u16 {
         let is_enabled = self.written(LIMIT_ENABLED_REGISTER).last() == Some(&1);
         self.written(LIMIT_REGISTER).pop().filter(|_| is_enabled).unwrap_or(100)
     }

@@ -5,7 +5,7 @@ mod credentials;
 mod definitions;
 mod disabled;
 mod failsafe;
-mod guide;
+pub(crate) mod guide;
 mod javascript;
 mod lost_sources;
 mod modbus;

@@ -45,7 +45,7 @@ async fn one_line_each_gives_an_http_device_and_the_machine() {
     let device = MockEndpoint::start().await;
     device.set_default(MockReply::Json(json!({"flow": 35.5})));
     let url = device.url("/status");
-    put_input(&gateway, "heatpump", &json!({"poll": {"url": url}})).await.expect_error(422, "destination allow");
+    put_input(&gateway, "heatpump", &json!({"poll": {"url": url}})).await.expect_error(422, "destination create");
     gateway.add_user("edge", "ann", "ROLE_TIDEGATE_INPUT_ADMIN").await;
     let by_input_admin = put_input(&gateway, "box", &json!({"host": {}})).user("ann", PASSWORD);
     by_input_admin.await.expect_error(403, "ROLE_TIDEGATE_OPERATOR");

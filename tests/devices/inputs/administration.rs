@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use super::*;
 use crate::harness::tenant_subscription;
+use crate::rules::StoppedClock;
 use crate::storage::recover::recover;
 
 /// Runs `tidegate input` with the words of `line`. Returns whether it succeeded, and its standard output and error with
@@ -217,7 +218,7 @@ async fn set_changes_any_field_and_the_kind() {
 #[tokio::test]
 async fn commands_show_held_messages_and_decode_them_with_an_uploaded_file() {
     const SETTINGS: &str = r#"{"id":89490200000123456781}"#;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let write_decoder = |pattern: &str| {
         let script = format!(
             "export function onMessage(msg) {{
@@ -329,7 +330,8 @@ async fn status_and_metrics_report_problems_without_showing_payloads_to_everybod
 
 #[tokio::test]
 async fn messages_for_a_processor_are_reported_only_after_some_seconds() {
-    let gateway = Gateway::start().await;
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().start().await;
     let script = "export function onMessage() { throw new Error('broken') }";
     upload_script(&gateway, "broken&world=processor", script).await.expect(201);
     let mut subscription = tenant_subscription("Sums", &["measurements"]);
@@ -343,7 +345,7 @@ async fn messages_for_a_processor_are_reported_only_after_some_seconds() {
         let topic = gateway.get("/tidegate/v1/topics/persistent/Sums").await.expect(200).json();
         let age = topic["held"][0]["oldestAgeSeconds"].as_u64().unwrap();
         assert!(age >= 5 || reported == [false; 2], "{reported:?} after {age} s");
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        clock.advance(1_000);
         (reported == [true; 2]).then_some(())
     })
     .await;

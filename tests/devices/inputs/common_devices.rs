@@ -166,8 +166,10 @@ async fn common_devices_reach_a_consumer_and_an_ngsi_ld_subscriber() {
     publish(&mut porch, "meters/raw", [0xff, 0xfe, 0, 17, 0, 0, 0xc4, 0x4a]).await;
     site.expect("meter17", ("water", "volume"), 50.25).await;
 
-    assert_eq!(site.consumer.drain().await, []);
     for input in list(&site.gateway, &format!("{INPUTS}?"), "inputs").await {
-        assert_eq!(input["status"]["faults"], 0, "{input}");
+        let name = input["name"].as_str().unwrap();
+        let status = wait_for_status(&site.gateway, name, &json!({"waitingMessages": 0})).await;
+        assert_eq!(status["faults"], 0, "{name}: {status}");
     }
+    assert_eq!(site.consumer.drain().await, []);
 }

@@ -1,6 +1,7 @@
 //! One sender's crashes, garbage, flood or invented devices do not harm the other senders of an input.
 
 use super::*;
+use crate::harness::own_admin;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
@@ -109,7 +110,7 @@ async fn garbage_evicts_only_the_messages_of_its_sender() {
         })
         .await;
         assert!(holds_topic(&gateway, "rooms", "rooms/kitchen").await);
-        let lines = status_lines(&gateway, "inputs", USER).await;
+        let lines = status_lines(&gateway, "inputs", own_admin()).await;
         assert!(lines.contains("dropped: rooms: ") && lines.contains(sender), "{lines}");
     }
 }

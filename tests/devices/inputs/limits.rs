@@ -5,7 +5,7 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 
 use super::*;
-use crate::harness::{MqttClient, event, publication};
+use crate::harness::{MqttClient, event, own_admin, publication};
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
@@ -17,7 +17,7 @@ fn garbage(number: u64) -> String {
 #[tokio::test]
 async fn a_full_input_evicts_or_rejects() {
     const QUOTA: u64 = 4096;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect(&gateway, "sensors").await;
     let held_texts = async |name: &str| -> Vec<String> {
         held_messages(&gateway, name).await.iter().map(|held| held["payload"].as_str().unwrap().to_owned()).collect()
@@ -55,7 +55,7 @@ async fn a_full_input_evicts_or_rejects() {
         assert!(accepted < 9, "the quota is never reached");
     }
     assert_eq!(client.publish("reject/b", 2, garbage(0)).await, QUOTA_EXCEEDED);
-    let mut old = MqttClient::connect(gateway.listener_addr("mqtt"), "old", USER, PASSWORD).await.unwrap();
+    let mut old = MqttClient::connect(gateway.listener_addr("mqtt"), "old", own_admin(), PASSWORD).await.unwrap();
     old.try_publish("reject/b", garbage(0)).await;
     assert_eq!(old.next().await, None, "MQTT 3 has no reason codes");
     let counts = json!({"heldMessages": accepted, "refused": 3, "dropped": {"quota": 0}});

@@ -39,7 +39,7 @@ async fn a_pointer_that_never_matches_is_shown_until_a_message_matches_it() {
 
 #[tokio::test]
 async fn a_near_miss_is_shown_until_a_message_matches() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "root": "/params"}))).await;
     let mut client = connect(&gateway, "plug").await;
     for _ in 0..2 {
@@ -84,7 +84,7 @@ async fn a_damaged_sample_is_reported() {
 
 #[tokio::test]
 async fn topics_that_feed_one_series_are_shown_until_the_input_changes() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     create_input(&gateway, "rooms", &json_with("house/+/+", &json!({"device": "{1}"}))).await;
     let mut client = connect(&gateway, "sensors").await;
     let publish_both = async |client: &mut _| {

@@ -2,7 +2,7 @@
 //! wrong. The plugins' own tests have many more spellings.
 
 use super::*;
-use crate::harness::{USER, tenant_subscription};
+use crate::harness::{own_admin, tenant_subscription};
 
 /// The rows of the table of recipes in the manual: the devices, the topic filter and the settings.
 fn recipes() -> Vec<(&'static str, &'static str, Value)> {
@@ -27,7 +27,7 @@ fn time_of(measurement: &Value) -> jiff::Timestamp {
 
 #[tokio::test]
 async fn recipes_store_the_readings_of_all_usual_topics_and_nothing_else() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("All", &["measurements", "events"])).await;
     let mut consumer = gateway.consumer("All", "reader").await;
     let mut client = connect(&gateway, "client").await;
@@ -77,7 +77,7 @@ async fn recipes_store_the_readings_of_all_usual_topics_and_nothing_else() {
 
 #[tokio::test]
 async fn odd_times_and_numbers_cost_no_reading() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let settings = json!({"device": "{1}", "time": "/ts", "numericStrings": true});
     create_input(&gateway, "odd", &with_settings("odd/+/t", "json", &settings)).await;
     let mut client = connect(&gateway, "client").await;
@@ -110,7 +110,7 @@ async fn odd_times_and_numbers_cost_no_reading() {
 
 #[tokio::test]
 async fn notices_name_the_setting_that_mends_them() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let settings = json!({"device": "{/name}", "time": "/time", "exclude": ["PERIOD"], "units": {"Volts": "V"}});
     create_input(&gateway, "plugs", &with_settings("plugs", "json", &settings)).await;
     let payload = json!({
@@ -144,12 +144,12 @@ async fn notices_name_the_setting_that_mends_them() {
 
 #[tokio::test]
 async fn neither_client_id_nor_base_name_chooses_a_device_that_is_named_after_the_user() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect(&gateway, "pump").await;
     for (plugin, payload) in [("json", r#"{"t":1}"#), ("senml", r#"[{"bn":"pump","n":"t","v":1}]"#)] {
         create_input(&gateway, plugin, &with_settings(plugin, plugin, &json!({"device": "{user}"}))).await;
         publish(&mut client, plugin, payload).await;
     }
-    wait_for_measurements(&gateway, USER.rsplit('/').next().unwrap(), 2).await;
+    wait_for_measurements(&gateway, own_admin().rsplit('/').next().unwrap(), 2).await;
     assert_eq!(find_device(&gateway, "pump").await, None);
 }

@@ -90,7 +90,7 @@ async fn a_late_release_sets_neither_the_state_nor_the_inventory_back() {
 
 #[tokio::test]
 async fn changing_on_fault_frees_waiting_messages_and_blocks_behind_no_old_one() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     deploy_meter(&gateway, false, &json!({"onFault": "hold"})).await;
     let mut client = connect(&gateway, "meters").await;
     for payload in ["1 kg", "2", "3 kg", "4"] {
@@ -109,7 +109,7 @@ async fn changing_on_fault_frees_waiting_messages_and_blocks_behind_no_old_one()
 #[tokio::test]
 async fn an_omitted_on_fault_keeps_its_value_and_export_writes_it() {
     const SITE: &str = "/tidegate/v1/site";
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     for (name, on_fault) in [("a", "hold"), ("b", "drop")] {
         create_input(&gateway, name, &with_fields(json_input("old/+"), &json!({"onFault": on_fault}))).await;
         assert_eq!(put_input(&gateway, name, &json_input("put/+")).await.expect(200).json()["onFault"], on_fault);

@@ -5,6 +5,7 @@ use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use super::durability::COUNTER;
 use super::*;
 use crate::harness::{publication, tenant_subscription};
+use crate::operation::small_machines::DELAY_POINT;
 use crate::rules::put_rule;
 use crate::storage::crash::switches::FaultSwitches;
 
@@ -290,12 +291,11 @@ async fn qos_0_takes_one_commit_a_second_unless_a_consumer_is_connected() {
 
     let mut consumer = site.gateway.consumer("All", "reader").await;
     consumer.take(20).await;
-    let started = Instant::now();
+    site.faults.hold(DELAY_POINT);
     for value in 21..=40 {
         site.client.publish("in/a", 0, value.to_string()).await;
         assert_eq!(value_of(&consumer.next().await.json()), value);
     }
-    assert!(started.elapsed() < Duration::from_secs(15), "each message waited for the next second");
 }
 
 #[tokio::test]
@@ -315,12 +315,11 @@ async fn deferred_messages_do_not_fill_a_small_quota() {
     let mut site = Site::start().await;
     let small = with_fields(input("in/+", "counter"), &json!({"quotaBytes": 4_096, "onFull": "reject"}));
     put_input(&site.gateway, "in", &small).await.expect(200);
-    let started = Instant::now();
+    site.faults.hold(DELAY_POINT);
     for value in 1..=20 {
         site.client.publish("in/a", 0, format!("{value:2100}")).await;
         wait_for_status(&site.gateway, "in", &json!({"decoded": value + 1})).await;
     }
-    assert!(started.elapsed() < Duration::from_secs(15), "each message waited for the next second");
 }
 
 #[tokio::test]

@@ -58,7 +58,7 @@ async fn pins_keep_their_order_and_belong_to_their_tenant_and_device() {
 
 #[tokio::test]
 async fn devices_are_sorted_by_area_and_can_be_hidden() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let run = |command: &str| {
         let (succeeded, stdout, stderr) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
         assert!(succeeded, "{stderr}");

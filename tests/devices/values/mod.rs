@@ -128,7 +128,7 @@ async fn rare_value_is_found_behind_more_rows_than_one_request_reads() {
 
 #[tokio::test]
 async fn odd_names_are_addressed_searched_and_never_guessed() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let kitchen = create_device(&gateway, "A", SERIAL, "haus//küche 1").await;
     let by_mac = create_device(&gateway, "B", "mac", "twin").await;
     let by_imei = create_device(&gateway, "C", "imei", "twin").await;
@@ -206,7 +206,7 @@ async fn roles_owners_and_tenants_limit_access() {
 
 #[tokio::test]
 async fn rename_and_delete_notify_like_the_inventory() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let id = create_device(&gateway, "Pump", SERIAL, "pump").await;
     gateway.subscribe(&object_subscription("Changes", &id, &["managedobjects"])).await;
     let mut consumer = gateway.consumer("Changes", "reader").await;
@@ -233,7 +233,7 @@ async fn rename_and_delete_notify_like_the_inventory() {
 
 #[tokio::test]
 async fn commands_show_values_from_smartrest_and_inputs() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let run = |arguments: &[&str]| {
         let (succeeded, stdout, stderr) = gateway.run(&[&["device"], arguments].concat(), "");
         assert!(succeeded, "{stderr}");
@@ -277,7 +277,7 @@ async fn commands_show_values_from_smartrest_and_inputs() {
 
 #[tokio::test]
 async fn values_of_other_objects_are_shown_on_request_but_never_listed() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let asset = create_object(&gateway, &json!({"name": "Tank"})).await;
     send(&gateway, &asset, "level", 3, 0).await;
     let shown = gateway.get(&format!("{DEVICES}/id:{asset}?anyObject=true")).await.expect(200).json();

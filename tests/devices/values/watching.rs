@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::delivery::live_stream::LiveStream;
-use crate::harness::{ChildProcess, USER};
+use crate::harness::{ChildProcess, own_admin};
 
 const LIVE: &str = "/tidegate/v1/live";
 
 #[tokio::test]
 async fn every_report_is_shown_however_it_arrives() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let id = create_device(&gateway, "Knob", SERIAL, "knob").await;
     create_input(&gateway, "z", &json_input("z/+")).await;
-    let mut all = LiveStream::open(&gateway, USER, "values=true").await;
-    let mut one = LiveStream::open(&gateway, USER, "values=true&device=knob").await;
+    let mut all = LiveStream::open(&gateway, own_admin(), "values=true").await;
+    let mut one = LiveStream::open(&gateway, own_admin(), "values=true&device=knob").await;
 
     publish(&mut connect(&gateway, "d:pump").await, "s/us", "200,flow,flow,21.5,l").await;
     send(&gateway, &id, "battery", 90, 0).await;

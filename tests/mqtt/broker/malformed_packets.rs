@@ -78,7 +78,7 @@ async fn a_malformed_packet_closes_only_its_connection() {
 
 #[tokio::test]
 async fn a_client_that_breaks_a_rule_learns_why() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     // The QoS of a message, and the first byte of an acknowledgement that does not fit it.
     for (qos, first_byte) in [(1, 0x50), (1, 0x70), (2, 0x40), (2, 0x70)] {
         let mut client = broker.subscriber("confused", "a", qos).await;

@@ -29,7 +29,7 @@ use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Connection as _};
 
-use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, USER, eventually};
+use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, eventually, own_admin};
 
 /// A session expiry interval that outlasts every test.
 const HOUR: u32 = 3_600;
@@ -53,7 +53,14 @@ impl TestBroker {
     }
 
     async fn with_config(config: &str) -> Self {
-        let gateway = Gateway::with_config(config).await;
+        Self::connect_to(Gateway::with_config(config).await).await
+    }
+
+    async fn shared() -> Self {
+        Self::connect_to(Gateway::shared().await).await
+    }
+
+    async fn connect_to(gateway: Gateway) -> Self {
         let publisher = Mqtt5Login::new("publisher").connect(gateway.listener_addr("mqtt")).await;
         Self { gateway, publisher, markers: 0 }
     }
@@ -216,7 +223,7 @@ impl TestBroker {
 /// An MQTT 3.1.1 CONNECT of the administrator.
 fn mqtt3_login(id: &str, clean_session: bool) -> mqttv3::connect::MqttConnect {
     let mut connect = mqttv3::connect::MqttConnect::new(id.to_owned(), 0, clean_session);
-    (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
+    (connect.username, connect.password) = (Some(own_admin().to_owned()), Some(PASSWORD.into()));
     connect
 }
 

@@ -5,7 +5,7 @@ use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::json;
 
 use super::{TestBroker, raw_packet, raw_string};
-use crate::harness::{Mqtt5Login, PASSWORD, USER};
+use crate::harness::{Mqtt5Login, PASSWORD, own_admin};
 
 async fn received(broker: &TestBroker) -> u64 {
     let input = broker.gateway.get("/tidegate/v1/inputs/rooms").await.expect(200).json();
@@ -15,7 +15,7 @@ async fn received(broker: &TestBroker) -> u64 {
 /// Connects with Mosquitto's bridge flag in the protocol level, and retains one message with QoS 1.
 async fn retain_as_bridge(broker: &TestBroker, payload: &str) {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let login = [raw_string("bridge"), raw_string(USER), raw_string(PASSWORD)].concat();
+    let login = [raw_string("bridge"), raw_string(own_admin()), raw_string(PASSWORD)].concat();
     let connect = raw_packet(0x10, &[&raw_string("MQTT")[..], &[0x84, 0xC2, 0, 0], &login].concat());
     let publish = raw_packet(0x33, &[&raw_string("rooms/hall")[..], &[0, 1], payload.as_bytes()].concat());
     let mut socket = tokio::net::TcpStream::connect(broker.addr()).await.unwrap();

@@ -14,7 +14,7 @@ fn retained_publication(topic: &str, qos: u8, payload: &str) -> MqttPublish {
 
 #[tokio::test]
 async fn a_new_subscription_receives_the_last_retained_message() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     let mut live = broker.subscriber("live", "hall/#", 1).await;
     broker.retain("hall/temp", "20").await;
     broker.retain("hall/temp", "21").await;

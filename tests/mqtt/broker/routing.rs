@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::{NOTHING, TestBroker, UNMATCHED, line, mqtt3_publish};
 use crate::harness::{
-    AsyncStream, Mqtt5Login, MqttClient, PASSWORD, TestCa, USER, measurement_subscription, publication,
+    AsyncStream, Mqtt5Login, MqttClient, PASSWORD, TestCa, measurement_subscription, own_admin, publication,
 };
 
 async fn managed_objects(broker: &TestBroker) -> Vec<Value> {
@@ -67,7 +67,7 @@ async fn filters_match_within_a_tenant_and_create_no_device() {
 
 #[tokio::test]
 async fn delivery_uses_the_lower_qos_and_happens_once() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     for granted in 0..=2 {
         let mut client = broker.subscriber("reader", "qos", granted).await;
         for published in 0..=2 {
@@ -107,7 +107,7 @@ async fn delivery_uses_the_lower_qos_and_happens_once() {
 
     // MQTT 3.1 and 3.1.1 clients use the same topics, also with QoS 2.
     for protocol in [("MQIsdp", 3), ("MQTT", 4)] {
-        let connect = MqttClient::connect_packet(protocol, 0xC2, &["old", USER, PASSWORD]);
+        let connect = MqttClient::connect_packet(protocol, 0xC2, &["old", own_admin(), PASSWORD]);
         let mut old = MqttClient::connect_with_bytes(broker.addr(), &connect).await.unwrap();
         mqtt3_publish(&mut old, "hall/door", protocol.0).await;
         assert_eq!(client.receive().await.payload, protocol.0.as_bytes());
@@ -259,7 +259,7 @@ async fn one_connection_uses_reserved_and_ordinary_topics() {
 
 #[tokio::test]
 async fn a_leading_wildcard_does_not_match_topics_that_start_with_a_dollar() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     let mut watcher = broker.subscriber("watcher", "#", 1).await;
     assert_eq!(watcher.subscribe("+/things/pump", 1).await, 1);
     let mut shadow = broker.subscriber("shadow", "$aws/#", 1).await;

@@ -211,7 +211,7 @@ async fn subscriptions_survive_a_crash_with_their_options() {
 
 #[tokio::test]
 async fn a_client_that_has_stopped_reading_can_be_disconnected() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     let _stalled = broker.new_session("stalled", "bulk", 0).await;
     // More than the socket buffers hold, so that messages stay in the queue.
     for _ in 0..30 {

@@ -23,7 +23,7 @@ async fn publish_jobs(broker: &mut TestBroker, numbers: std::ops::Range<u8>) {
 
 #[tokio::test]
 async fn members_take_turns() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     broker.retain("jobs/retained", [99]).await;
     let mut members = Vec::new();
     for id in ["a", "b", "c"] {

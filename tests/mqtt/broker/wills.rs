@@ -27,7 +27,7 @@ fn login_with_delay(id: &str, seconds: u32) -> Mqtt5Login {
 
 #[tokio::test]
 async fn a_will_is_published_unless_the_client_disconnects_normally() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     let (addr, mut watcher) = (broker.addr(), broker.subscriber("watcher", "status/+", 2).await);
     login("polite").connect(addr).await.disconnect().await;
     assert_eq!(broker.drain(&mut watcher, "status/marker").await, NOTHING);
@@ -85,7 +85,7 @@ async fn a_will_that_cannot_be_retained_still_reaches_subscribers() {
 
 #[tokio::test]
 async fn a_delayed_will_waits_for_its_delay_or_the_end_of_the_session() {
-    let mut broker = TestBroker::start().await;
+    let mut broker = TestBroker::shared().await;
     let (addr, mut watcher) = (broker.addr(), broker.subscriber("watcher", "status/+", 1).await);
     let client = login_with_delay("late", 1).persistent(HOUR).connect(addr).await;
     let dropped_at = Instant::now();

@@ -196,7 +196,7 @@ async fn sighup_reloads_the_client_cas() {
 #[tokio::test]
 async fn invalid_client_ca_file_stops_startup() {
     let authority = TestCa::new();
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let file = |name: &str| authority.file(name).display().to_string();
     let (cert, key) = (file("cert.pem"), file("key.pem"));
     let env =

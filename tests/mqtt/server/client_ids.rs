@@ -1,11 +1,13 @@
 //! Consumers whose client id contains characters other than letters and digits. They honour the clean-session flag.
 
 use super::*;
+use crate::harness::own_admin;
 
 const TOPIC: &str = "notification2/pumps";
 
 async fn connect_and_subscribe(gateway: &Gateway, id: &str, clean_session: bool) -> MqttClient {
-    let connect = MqttClient::connect_packet(V3_1_1, if clean_session { 0xC2 } else { 0xC0 }, &[id, USER, PASSWORD]);
+    let connect =
+        MqttClient::connect_packet(V3_1_1, if clean_session { 0xC2 } else { 0xC0 }, &[id, own_admin(), PASSWORD]);
     let mut client = MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.unwrap();
     assert_eq!(client.subscribe(TOPIC, 1).await, 1, "{id:?}");
     client
@@ -26,7 +28,7 @@ pub(super) async fn wait_for_consumers(gateway: &Gateway, expected: &[&str]) {
 
 #[tokio::test]
 async fn default_client_ids_consume_and_leave_no_consumer() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let mut clients = Vec::new();
     for id in ["me", "mqttjs_ab12cd34", "auto-1234", "dash-1", "", "", "mosqsub|17-box", "paho/k\u{fc}che\n~"] {
         clients.push(connect_and_subscribe(&gateway, id, true).await);
@@ -57,7 +59,7 @@ async fn default_client_ids_consume_and_leave_no_consumer() {
 
 #[tokio::test]
 async fn a_crash_leaves_no_consumer_of_a_clean_session() {
-    let (mut gateway, device) = start_with_topic().await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     let _clients = [
         connect_and_subscribe(&gateway, "me", true).await,
         connect_and_subscribe(&gateway, "dash-1", false).await,
@@ -73,7 +75,7 @@ async fn a_crash_leaves_no_consumer_of_a_clean_session() {
 
 #[tokio::test]
 async fn a_persistent_session_lasts_until_a_clean_one_or_its_removal() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     for id in ["me", "dash-1", "d:box.local@2"] {
         connect_and_subscribe(&gateway, id, false).await.disconnect().await;
     }

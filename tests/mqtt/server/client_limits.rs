@@ -14,7 +14,7 @@ const ORDINARY: &str = "hall/door";
 
 #[tokio::test]
 async fn subscription_whose_response_is_too_large_ends_the_connection() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let addr = gateway.listener_addr("mqtt");
     let login = Mqtt5Login::new("tiny").persistent(60).property(Property::MaximumPacketSize(30));
     let filters = |count: usize| (0..count).map(|number| format!("f/{number}"));
@@ -44,7 +44,7 @@ async fn subscription_whose_response_is_too_large_ends_the_connection() {
 
 #[tokio::test]
 async fn client_too_small_for_a_connack_does_not_replace_its_connection() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let addr = gateway.listener_addr("mqtt");
     let mut first = Mqtt5Login::new("pump").connect(addr).await;
     let second = Mqtt5Login::new("pump").property(Property::MaximumPacketSize(8));
@@ -62,7 +62,7 @@ struct MixedSubscriber {
 
 impl MixedSubscriber {
     async fn start(receive_maximum: u16) -> Self {
-        let (gateway, device) = start_with_topic().await;
+        let (gateway, device) = set_up_topic(Gateway::start().await).await;
         let addr = gateway.listener_addr("mqtt");
         let publisher = Mqtt5Login::new("publisher").connect(addr).await;
         let mut client = Mqtt5Login::new("me").property(Property::ReceiveMaximum(receive_maximum)).connect(addr).await;

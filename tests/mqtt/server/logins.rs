@@ -1,12 +1,10 @@
 //! The variants of CONNECT that real clients send, and the log messages for refused ones.
 
-use std::time::{Duration, Instant};
-
 use super::*;
 
 #[tokio::test]
 async fn harmless_variants_of_connect_are_accepted() {
-    let (gateway, _) = start_with_topic().await;
+    let (gateway, _) = set_up_topic(Gateway::start().await).await;
     let token = gateway.shared_token("pumps", "team").await;
     let (from_file, from_c) = (format!("{token}\r\n"), format!("{token}\0"));
     let variants: [(&str, u8, &[&str]); 7] = [
@@ -48,7 +46,8 @@ async fn incomplete_credentials_are_refused_with_the_reason() {
 
 #[tokio::test]
 async fn a_malformed_first_packet_is_closed_at_once_and_logged() {
-    let gateway = Gateway::with_config("[limits]\nrequest_seconds = 25").await;
+    // The login timeout must not be what closes the connections.
+    let gateway = Gateway::with_config("[limits]\nrequest_seconds = 3600").await;
     let connect = |flags, fields: &[&str]| MqttClient::connect_packet(V3_1_1, flags, fields);
     for (packet, reason) in [
         (b"\x10\x00".to_vec(), "too short for the protocol name"),
@@ -65,10 +64,9 @@ async fn a_malformed_first_packet_is_closed_at_once_and_logged() {
         (b"\x16\x03\x01\x02\x00".to_vec(), "the client started a TLS handshake"),
         (b"GET /mqtt HTTP/1.1\r\n".to_vec(), "the client sent HTTP"),
     ] {
-        let (mut client, started) = (MqttClient::open_socket(gateway.listener_addr("mqtt")).await, Instant::now());
+        let mut client = MqttClient::open_socket(gateway.listener_addr("mqtt")).await;
         client.send_bytes(&packet).await;
         assert_eq!(client.next().await, None, "{reason}");
-        assert!(started.elapsed() < Duration::from_secs(20), "{reason}: closed only by the timeout");
         wait_for_log(&gateway, reason).await;
     }
 }

@@ -21,7 +21,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::harness::{
-    Gateway, Mqtt5Login, MqttClient, PASSWORD, TestCa, USER, eventually, measurement_subscription, with_timeout,
+    Gateway, Mqtt5Login, MqttClient, PASSWORD, TestCa, USER, eventually, measurement_subscription, own_admin,
+    with_timeout,
 };
 
 /// Protocol names and levels.
@@ -32,16 +33,15 @@ async fn wait_for_log(gateway: &Gateway, text: &str) {
     eventually(text, async || gateway.stderr().contains(text).then_some(())).await;
 }
 
-/// Starts a gateway with a device whose measurements go to the topic `pumps`.
-async fn start_with_topic() -> (Gateway, String) {
-    let gateway = Gateway::start().await;
+/// Adds a device whose measurements go to the topic `pumps`.
+async fn set_up_topic(gateway: Gateway) -> (Gateway, String) {
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("pumps", &device)).await;
     (gateway, device)
 }
 
 async fn connect_as_admin(gateway: &Gateway, id: &str) -> MqttClient {
-    MqttClient::connect(gateway.listener_addr("mqtt"), id, USER, PASSWORD).await.unwrap()
+    MqttClient::connect(gateway.listener_addr("mqtt"), id, own_admin(), PASSWORD).await.unwrap()
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn refused_logins_get_the_right_return_code() {
 
 #[tokio::test]
 async fn client_id_names_a_durable_consumer() {
-    let (mut gateway, device) = start_with_topic().await;
+    let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut client = connect_as_admin(&gateway, "me").await;
     assert_eq!(client.subscribe("notification2/pumps", 2).await, 1, "QoS 2 is downgraded to 1");
     gateway.measure(&device, "t", 1).await;
@@ -112,7 +112,7 @@ async fn client_id_names_a_durable_consumer() {
 
 #[tokio::test]
 async fn refused_subscriptions_are_logged_with_a_reason() {
-    let (gateway, _) = start_with_topic().await;
+    let (gateway, _) = set_up_topic(Gateway::start().await).await;
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ").await;
     let addr = gateway.listener_addr("mqtt");
     let mut reader = MqttClient::connect(addr, "me", "edge/reader", PASSWORD).await.unwrap();
@@ -142,7 +142,7 @@ async fn refused_subscriptions_are_logged_with_a_reason() {
 
 #[tokio::test]
 async fn same_client_id_takes_over_and_others_are_refused() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let (addr, token) = (gateway.listener_addr("mqtt"), gateway.token("pumps", "billing").await);
     let mut first = MqttClient::connect(addr, "one", "", &token).await.unwrap();
     assert_eq!(first.subscribe("notification2/pumps", 1).await, 1);
@@ -168,7 +168,7 @@ async fn same_client_id_takes_over_and_others_are_refused() {
 
 #[tokio::test]
 async fn shared_member_without_subscription_blocks_nothing() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let (addr, token) = (gateway.listener_addr("mqtt"), &gateway.shared_token("pumps", "team").await);
     let _idle = MqttClient::connect(addr, "idle", "", token).await.unwrap();
     let mut busy = MqttClient::connect(addr, "busy", "", token).await.unwrap();
@@ -181,7 +181,7 @@ async fn shared_member_without_subscription_blocks_nothing() {
 
 #[tokio::test]
 async fn qos_0_messages_count_as_acknowledged_when_sent() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let mut client = connect_as_admin(&gateway, "me").await;
     assert_eq!(client.subscribe("notification2/pumps", 0).await, 0);
     gateway.measure(&device, "t", 1).await;
@@ -203,7 +203,7 @@ async fn qos_0_messages_count_as_acknowledged_when_sent() {
 // As with a token, a disconnected client misses the messages of a non-persistent topic.
 #[tokio::test]
 async fn user_can_consume_non_persistent_topics() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::shared().await).await;
     let mut non_persistent = measurement_subscription("live", &device);
     non_persistent["nonPersistent"] = true.into();
     gateway.subscribe(&non_persistent).await;
@@ -286,7 +286,7 @@ async fn websocket_answers_pings_and_the_closing_handshake() {
     use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
     use futures_util::{SinkExt as _, StreamExt as _};
 
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let stream = TcpStream::connect(gateway.addr).await.unwrap();
     let (mut socket, _) = client_async(format!("ws://{}/mqtt", gateway.addr), stream).await.unwrap();
     socket.send(Message::binary(Mqtt5Login::new("browser").0.to_bytes().unwrap())).await.unwrap();

@@ -16,13 +16,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
-use crate::harness::{TIME, tenant_subscription, with_timeout};
+use crate::harness::{TIME, own_admin, tenant_subscription, with_timeout};
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 
-/// Starts a gateway, and connects a device and a consumer of all measurements.
-async fn start_with_clients() -> (Gateway, MqttClient, MqttClient) {
-    let gateway = Gateway::start().await;
+/// Connects a device and a consumer of all measurements.
+async fn connect_clients(gateway: Gateway) -> (Gateway, MqttClient, MqttClient) {
     gateway.subscribe(&tenant_subscription("all", &["measurements"])).await;
     let device = connect_as_admin(&gateway, "pump1").await;
     let consumer = connect_consumer(&gateway, "first").await;
@@ -47,7 +46,7 @@ async fn next_value(consumer: &mut MqttClient) -> Value {
 // MQTT 3.1.1, section 4.3: the packet exchange for each QoS level.
 #[tokio::test]
 async fn each_qos_level_is_acknowledged_correctly() {
-    let (_gateway, mut device, mut consumer) = start_with_clients().await;
+    let (_gateway, mut device, mut consumer) = connect_clients(Gateway::shared().await).await;
     device.publish(MEASUREMENTS, 0, measurement(0)).await;
     let id = device.publish(MEASUREMENTS, 1, measurement(1)).await;
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(ack)) if Some(ack.message_id) == id));
@@ -69,7 +68,7 @@ async fn each_qos_level_is_acknowledged_correctly() {
 
 #[tokio::test]
 async fn retain_flag_is_ignored() {
-    let (gateway, mut device, mut first) = start_with_clients().await;
+    let (gateway, mut device, mut first) = connect_clients(Gateway::shared().await).await;
     device.send(&MqttPublish::new(MEASUREMENTS.into(), 1, measurement(1).into(), Some(1), true, false)).await;
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))));
     let message = first.message().await;
@@ -87,7 +86,7 @@ async fn retain_flag_is_ignored() {
 
 #[tokio::test]
 async fn empty_client_ids_do_not_take_over_each_other() {
-    let (gateway, mut device, _) = start_with_clients().await;
+    let (gateway, mut device, _) = connect_clients(Gateway::start().await).await;
     let addr = gateway.listener_addr("mqtt");
     let token = gateway.shared_token("all", "team").await;
     for (name, password) in [(USER, PASSWORD), ("", &*token)] {
@@ -116,7 +115,7 @@ async fn empty_client_ids_do_not_take_over_each_other() {
 
 #[tokio::test]
 async fn subscribe_grants_only_supported_topics() {
-    let (gateway, _, mut consumer) = start_with_clients().await;
+    let (gateway, _, mut consumer) = connect_clients(Gateway::start().await).await;
     // This user has no permission for ordinary topics.
     gateway.add_user("edge", "pump", "ROLE_INVENTORY_CREATE").await;
     let mut device = MqttClient::connect(gateway.listener_addr("mqtt"), "pump2", "edge/pump", PASSWORD).await.unwrap();
@@ -140,7 +139,7 @@ async fn subscribe_grants_only_supported_topics() {
 
 #[tokio::test]
 async fn ack_just_before_unsubscribe_prevents_redelivery() {
-    let (gateway, mut device, _) = start_with_clients().await;
+    let (gateway, mut device, _) = connect_clients(Gateway::shared().await).await;
     let mut consumer = connect_as_admin(&gateway, "me").await;
     assert_eq!(consumer.subscribe("notification2/all", 1).await, 1);
     device.publish(MEASUREMENTS, 0, measurement(1)).await;
@@ -155,7 +154,7 @@ async fn ack_just_before_unsubscribe_prevents_redelivery() {
 
 #[tokio::test]
 async fn unsubscribe_affects_only_that_topic() {
-    let (gateway, mut device, _) = start_with_clients().await;
+    let (gateway, mut device, _) = connect_clients(Gateway::shared().await).await;
     gateway.subscribe(&tenant_subscription("again", &["measurements"])).await;
     let mut consumer = connect_as_admin(&gateway, "me").await;
     for topic in ["notification2/all", "notification2/again"] {
@@ -183,7 +182,7 @@ async fn unsubscribe_affects_only_that_topic() {
 async fn acknowledged_rows_arrive_after_devices_drop_their_connections() {
     const DEVICES: usize = 50;
     const ROWS: usize = 10;
-    let (gateway, device, mut consumer) = start_with_clients().await;
+    let (gateway, device, mut consumer) = connect_clients(Gateway::start().await).await;
     device.disconnect().await;
     let mut sending = JoinSet::new();
     for number in 0..DEVICES {
@@ -225,7 +224,7 @@ async fn takeover_loses_no_messages_beyond_the_connection_buffer() {
 }
 
 async fn send_and_reconnect(times: u32, messages: u32, padding: usize) {
-    let (gateway, mut device, mut consumer) = start_with_clients().await;
+    let (gateway, mut device, mut consumer) = connect_clients(Gateway::start().await).await;
     let padding = " ".repeat(padding);
     for time in 0..times {
         let mut sent = Vec::new();
@@ -266,7 +265,7 @@ async fn connect_with_small_buffers(gateway: &Gateway, keep_alive: u16) -> TcpSt
     socket.set_send_buffer_size(4096).unwrap();
     let mut stream = socket.connect(gateway.listener_addr("mqtt")).await.unwrap();
     let mut connect = MqttConnect::new("me".into(), keep_alive, true);
-    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
+    (connect.username, connect.password) = (Some(own_admin().into()), Some(PASSWORD.into()));
     stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
     stream
 }
@@ -275,7 +274,7 @@ async fn connect_with_small_buffers(gateway: &Gateway, keep_alive: u16) -> TcpSt
 #[tokio::test]
 async fn backpressure_applies_to_a_client_that_does_not_read() {
     const MAX_BYTES: usize = 16 << 20;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut stream = connect_with_small_buffers(&gateway, 0).await;
     let pings = [0xC0, 0].repeat(2048);
     let mut sent = 0;
@@ -321,7 +320,7 @@ async fn client_that_publishes_without_acknowledging_is_disconnected() {
 
 #[tokio::test]
 async fn client_is_limited_to_100_topics() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let mut client = connect_as_admin(&gateway, "me").await;
     let topic = |number| SubscriptionTopic { topic_filter: format!("notification2/topic{number}"), qos: 1 };
     client.send(&MqttSubscribe::new(1, (0..101).map(topic).collect())).await;

@@ -139,7 +139,7 @@ async fn device_gets_replies_and_operations_and_leaves_a_will() {
 
 #[tokio::test]
 async fn consumer_gets_no_more_than_it_accepts() {
-    let (gateway, device) = start_with_topic().await;
+    let (gateway, device) = set_up_topic(Gateway::start().await).await;
     let login =
         Mqtt5Login::new("me").property(Property::ReceiveMaximum(2)).property(Property::MaximumPacketSize(2_000));
     let mut consumer = login.connect(gateway.listener_addr("mqtt")).await;

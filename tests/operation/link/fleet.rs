@@ -1,7 +1,6 @@
 //! Three sites from one file, each with a device of the same name, and a centre whose clock is wrong.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -54,11 +53,13 @@ async fn three_sites_lose_no_reading_switch_nothing_late_and_are_missed_when_dea
     south.publish(json!({"POWER": "ON", "Heat": 95})).await;
     assert_eq!(south.fan.receive().await, "POWER OFF");
     south.publish(json!({"POWER": "OFF"})).await;
-    let asked = Instant::now();
+    let earlier = south.set(&centre, "POWER", json!(true), "10m").await;
     let missed = south.set(&centre, "White", json!(13), "1s").await;
     let failure = expect_result(&centre, &missed, "failed").await;
     assert!(text(&failure["reason"]).starts_with("timed out: the site has not fetched it"), "{failure}");
-    assert!(asked.elapsed() < Duration::from_secs(15), "{:?}", asked.elapsed());
+    assert_eq!(centre.get(&earlier).await.json()["state"], "pending", "each command has its own deadline");
+    centre.delete(&earlier).await.expect(200);
+    expect_result(&centre, &earlier, "cancelled").await;
 
     sites.iter().for_each(|site| site.network.set(Condition::Up));
     for (index, site) in (0..).zip(&sites) {

@@ -2,7 +2,7 @@
 
 mod commands;
 mod fleet;
-mod network;
+pub(crate) mod network;
 mod protocol;
 mod values;
 

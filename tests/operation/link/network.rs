@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::harness::eventually;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     Up,
     /// Closes all connections.
     Down,
@@ -24,8 +24,8 @@ pub(super) enum Condition {
 
 /// A TCP proxy.
 #[derive(Clone)]
-pub(super) struct Network {
-    pub(super) addr: SocketAddr,
+pub(crate) struct Network {
+    pub(crate) addr: SocketAddr,
     condition: watch::Sender<Condition>,
     traffic: Arc<Mutex<Traffic>>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Traffic {
 }
 
 impl Network {
-    pub(super) async fn start(centre: SocketAddr) -> Self {
+    pub(crate) async fn start(centre: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let network = Self { addr, condition: watch::Sender::new(Condition::Up), traffic: Arc::default() };
@@ -53,7 +53,7 @@ impl Network {
         network
     }
 
-    pub(super) fn set(&self, condition: Condition) {
+    pub(crate) fn set(&self, condition: Condition) {
         *self.traffic.lock() = Traffic::default();
         self.condition.send_replace(condition);
     }

@@ -70,7 +70,7 @@ async fn bad_input_names_its_cause() {
     let centre = Gateway::with_config("[limits]\nobjects_per_tenant = 500").await;
     let north = MockSite::enrol(&centre, "north").await;
     for (line, reason) in [
-        ("enrol NORTH", "tidegate site enrol north --replace"),
+        ("enrol NORTH", "tidegate site create north --replace"),
         ("enrol north:device", "name: must have 1 to 48"),
         ("enrol ..", "begin with a letter"),
         ("enrol south --central central.example", "give a URL"),

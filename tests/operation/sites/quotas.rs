@@ -24,7 +24,7 @@ async fn limits_of_devices_and_values_stop_only_what_is_new() {
         if has_restarted {
             centre.restart().await;
         }
-        north.reading(&centre, "c", "flow").await.expect_error(422, "tidegate site set north --max-devices");
+        north.reading(&centre, "c", "flow").await.expect_error(422, "tidegate site update north --max-devices");
         north.reading(&centre, "a", "heat").await.expect_error(422, "limit of values (3)");
         north.data(&centre, "a", "states", &state("mode", "eco")).await.expect_error(422, "limit of values (3)");
         north.reading(&centre, "a", "flow").await.expect(204);

@@ -8,6 +8,7 @@ use super::*;
 use crate::devices::inputs::register_device;
 use crate::harness::{MockEndpoint, MockReply, eventually, with_timeout};
 use crate::operation::small_machines::{commit_count, expect_no_wait};
+use crate::storage::crash::switches::FaultSwitches;
 
 fn batch(id: u64, api: &str, body: &Value, can_wait: bool) -> Value {
     let item = json!({"id": id, "device": "pump", "api": api, "waitedSeconds": 0, "body": body});
@@ -51,7 +52,8 @@ async fn a_held_response_does_not_add_to_the_delay_of_the_next_batch() {
 
 #[tokio::test]
 async fn only_measurements_that_can_wait_are_deferred() {
-    let centre = Gateway::start().await;
+    let switches = FaultSwitches::new();
+    let centre = switches.gateway().start().await;
     let mut sites = Vec::new();
     for number in 0..10 {
         let site = MockSite::enrol(&centre, &format!("site{number}")).await;
@@ -74,7 +76,7 @@ async fn only_measurements_that_can_wait_are_deferred() {
     let alarm = json!({"type": "smoke", "severity": "MAJOR", "text": "Smoke"});
     let mut id = 0;
     for (api, body, can_wait) in [("alarms", alarm, true), ("measurements", measurement, false)] {
-        expect_no_wait("a prompt response", async || {
+        expect_no_wait(&switches, "a prompt response", async || {
             id += 1;
             sites[0].send(&centre, &batch(id, api, &body, can_wait)).await.expect(204);
         })

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{MockSite, device};
 use crate::harness::{Gateway, eventually};
 use crate::rules::StoppedClock;
+use crate::storage::crash::switches::FaultSwitches;
 
 /// The gateway looks at its clock once a second.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,7 +73,8 @@ async fn devices_of_a_silent_site_have_no_alarms() {
 #[tokio::test]
 async fn heartbeats_write_nothing() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
-    let centre = clock.gateway().start().await;
+    let switches = FaultSwitches::new();
+    let centre = switches.attach(clock.gateway()).start().await;
     let north = MockSite::enrol(&centre, "north").await;
     north.heartbeat(&centre).await.expect(204);
     let mut database = centre.database().await;
@@ -87,7 +89,7 @@ async fn heartbeats_write_nothing() {
     for backlog in 0..5 {
         north.report(&centre, &json!({"backlogMessages": backlog})).await.expect(204);
         clock.advance(60_000);
-        tokio::time::sleep(STEP_INTERVAL).await;
     }
+    switches.wait_for_full_run("site-snapshots-checked").await;
     assert_eq!(version().fetch_one(&mut database).await.unwrap(), before);
 }

@@ -7,7 +7,7 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::json;
 
-use super::{commit_count, expect_no_wait, stored_count};
+use super::{DELAY_POINT, commit_count, expect_no_wait, stored_count};
 use crate::harness::{
     Gateway, MockEndpoint, Mqtt5Login, MqttClient, PASSWORD, USER, eventually, measurement, measurement_subscription,
     publication,
@@ -68,27 +68,51 @@ async fn qos_0_measurements_and_records_share_commits() {
     assert_eq!(stored_count(&gateway).await, 2 + 2 * ROUNDS);
 }
 
+// This also shows that `expect_no_wait` holds the point at which a deferred commit waits.
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn deferred_measurement_is_stored_when_its_delay_ends() {
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().start().await;
+    let (mut device, _) = connect_device(&gateway).await;
+    switches.hold(DELAY_POINT);
+    let mut sent = 1;
+    // The commit of a background job can take a measurement along.
+    eventually("a measurement waits", async || {
+        if stored_count(&gateway).await == sent {
+            device.publish("s/us", 0, ROW).await;
+            sent += 1;
+        }
+        (switches.is_reached(DELAY_POINT) && stored_count(&gateway).await < sent).then_some(())
+    })
+    .await;
+    switches.release(DELAY_POINT);
+    eventually("it is stored", async || (stored_count(&gateway).await == sent).then_some(())).await;
+}
+
 #[tokio::test]
 async fn later_packets_do_not_wait_for_a_deferred_measurement() {
-    let gateway = Gateway::start().await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().start().await;
     let (mut device, _) = connect_device(&gateway).await;
     for topic in ["s/us", "home/ordinary"] {
-        expect_no_wait("a prompt PUBACK", async || {
+        expect_no_wait(&switches, "a prompt PUBACK", async || {
             device.publish("s/us", 0, ROW).await;
             publish_acknowledged(&mut device, topic, ROW).await;
         })
         .await;
     }
-    for (reply_topic, row) in [("s/ds", "123"), ("s/e", "211,warm")] {
-        expect_no_wait("a prompt reply", async || {
+    // On `s/us`, the invalid measurement could join the batch of the valid one, and be deferred with it.
+    for (topic, row, reply_topic) in [("s/us", "123", "s/ds"), ("q/us", "211,warm", "s/e")] {
+        expect_no_wait(&switches, "a prompt reply", async || {
             device.publish("s/us", 0, ROW).await;
             device.subscribe(reply_topic, 0).await;
-            device.publish("s/us", 0, row).await;
+            device.publish(topic, 0, row).await;
             assert_eq!(device.message().await.topic_name, reply_topic);
         })
         .await;
     }
-    expect_no_wait("a prompt takeover", async || {
+    expect_no_wait(&switches, "a prompt takeover", async || {
         device.publish("s/us", 0, ROW).await;
         device = MqttClient::connect(gateway.listener_addr("mqtt"), "d:pump", USER, PASSWORD).await.unwrap();
     })
@@ -97,13 +121,14 @@ async fn later_packets_do_not_wait_for_a_deferred_measurement() {
 
 #[tokio::test]
 async fn consumers_get_qos_0_measurements_at_once() {
-    let gateway = Gateway::start().await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().start().await;
     let (mut device, id) = connect_device(&gateway).await;
     gateway.subscribe(&measurement_subscription("Sub1", &id)).await;
     let mut consumer = gateway.consumer("Sub1", "c").await;
-    expect_no_wait("a prompt notification", async || {
+    expect_no_wait(&switches, "a prompt notification", async || {
         device.publish("s/us", 0, ROW).await;
-        consumer.receive().await;
+        consumer.next().await;
     })
     .await;
 }

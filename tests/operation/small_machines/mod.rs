@@ -8,14 +8,21 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::json;
 
-use crate::harness::{Gateway, eventually, measurement, with_timeout};
+use crate::harness::{Gateway, GatewayBuilder, eventually, measurement, with_timeout};
+use crate::storage::crash::switches::FaultSwitches;
 
 const COMMIT_DELAY: Duration = Duration::from_secs(5);
 
-/// Starts a gateway with a long commit delay, and creates a device.
-async fn start_with_commit_delay() -> (Gateway, String) {
-    let gateway = Gateway::with_config(&format!("[store]\nmax_commit_delay_ms = {}", COMMIT_DELAY.as_millis())).await;
-    let device = with_timeout("a device", gateway.device("pump")).await;
+/// While this point is held, a delayed or deferred commit waits for ever, unless a further change ends its wait.
+pub(crate) const DELAY_POINT: &str = "commit-delay";
+
+/// Starts a gateway with a device and a long commit delay.
+async fn start_with_commit_delay(builder: GatewayBuilder) -> (Gateway, String) {
+    let mut gateway = builder.start().await;
+    // The device comes first, because its creation would wait for the delay.
+    let device = gateway.device("pump").await;
+    gateway.set_env("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &COMMIT_DELAY.as_millis().to_string());
+    gateway.restart().await;
     (gateway, device)
 }
 
@@ -25,15 +32,14 @@ pub(crate) async fn commit_count(gateway: &Gateway) -> u64 {
     count.unwrap().parse().unwrap()
 }
 
-/// Two rounds that each wait for a deferred commit take a second or more. A busy machine gets further attempts.
-pub(crate) async fn expect_no_wait(description: &str, mut round: impl AsyncFnMut()) {
-    eventually(description, async || {
-        let start = Instant::now();
-        round().await;
-        round().await;
-        (start.elapsed() < Duration::from_millis(800)).then_some(())
-    })
-    .await;
+/// Asserts that `round` does not wait for a deferred commit, by making that wait endless. It runs several times,
+/// because the commit of a background job could end one wait.
+pub(crate) async fn expect_no_wait(switches: &FaultSwitches, description: &str, mut round: impl AsyncFnMut()) {
+    switches.hold(DELAY_POINT);
+    for _ in 0..4 {
+        with_timeout(description, round()).await;
+    }
+    switches.release(DELAY_POINT);
 }
 
 /// Sends `count` measurements at short intervals, without waiting for responses. Returns the time of each response
@@ -79,7 +85,7 @@ async fn small_profile_lowers_limits_that_can_be_overridden() {
 
 #[tokio::test]
 async fn single_requests_share_a_commit_within_the_delay() {
-    let (mut gateway, device) = start_with_commit_delay().await;
+    let (mut gateway, device) = start_with_commit_delay(Gateway::builder()).await;
     let before = commit_count(&gateway).await;
     let response_times = post_staggered(&gateway, &device, 8).await;
     let new_commits = commit_count(&gateway).await - before;
@@ -95,19 +101,20 @@ async fn single_requests_share_a_commit_within_the_delay() {
 
 #[tokio::test]
 async fn large_commit_is_not_delayed() {
-    let (gateway, device) = start_with_commit_delay().await;
-    let start = Instant::now();
+    let switches = FaultSwitches::new();
+    let (gateway, device) = start_with_commit_delay(switches.gateway()).await;
+    switches.hold(DELAY_POINT);
     let many: Vec<_> = (0..1000).map(|number| measurement(&device, "t", number)).collect();
     gateway.post_measurement(&json!({"measurements": many})).await.expect(201);
-    assert!(start.elapsed() < COMMIT_DELAY, "{:?}", start.elapsed());
 }
 
 #[tokio::test]
 async fn updates_of_one_object_do_not_each_wait_for_the_delay() {
-    let (gateway, device) = start_with_commit_delay().await;
-    let (path, start) = (format!("/inventory/managedObjects/{device}"), Instant::now());
+    let switches = FaultSwitches::new();
+    let (gateway, device) = start_with_commit_delay(switches.gateway()).await;
+    switches.hold(DELAY_POINT);
+    let path = format!("/inventory/managedObjects/{device}");
     join_all((0..4).map(async |number| gateway.put(&path, &json!({"n": number})).await.expect(200))).await;
-    assert!(start.elapsed() < COMMIT_DELAY, "{:?}", start.elapsed());
 }
 
 // This includes the binary's own code: most of the code that runs at startup is not needed later.

@@ -1,6 +1,7 @@
 //! Plugins that fail while processing messages or settings.
 
 use super::*;
+use crate::operation::monitoring::cpu_time;
 
 /// A subscription extension that uses `plugin`, and drops messages on a fault.
 fn extension_with(world: &str, plugin: &str) -> Value {
@@ -181,15 +182,24 @@ async fn busy_tenant_does_not_starve_others() {
     for iterations in [10_000, 30_000, 100_000, 300_000] {
         let done = CancellationToken::new();
         let large_request = async {
-            let started = Instant::now();
+            let cpu_before = cpu_time(&gateway);
             post_bulk(&tenant, (0..2_000).map(|_| (&device, iterations))).await.expect(201);
             done.cancel();
-            started.elapsed()
+            cpu_time(&gateway) - cpu_before
         };
-        let is_done = |_: usize| done.is_cancelled();
-        let (took, stats) = tokio::join!(large_request, bystanders.filtered.run(&is_done));
+        // The most CPU time that the gateway used while one message of the other tenant was in flight.
+        let longest_wait = async {
+            let mut longest = Duration::ZERO;
+            while !done.is_cancelled() {
+                let cpu_before = cpu_time(&gateway);
+                bystanders.filtered.run(&|_| true).await;
+                longest = longest.max(cpu_time(&gateway) - cpu_before);
+            }
+            longest
+        };
+        let (took, waited) = tokio::join!(large_request, longest_wait);
         if took >= Duration::from_secs(1) {
-            return assert!(stats.worst < took / 4, "{stats} during a request that took {took:.1?}");
+            return assert!(waited < took / 4, "a message waited for {waited:?} of the request's {took:?} of CPU time");
         }
     }
     panic!("no request took long enough");

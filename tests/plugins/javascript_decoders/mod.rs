@@ -11,7 +11,9 @@ use crate::devices::inputs::{
     assert_notice, connect, create_input, input_status, publish, put_input, register_device, upload_script,
     wait_for_measurements,
 };
-use crate::harness::{Consumer, Gateway, TIME, USER, eventually, measurement, tenant_subscription, value_of};
+use crate::harness::{
+    Consumer, Gateway, TIME, USER, eventually, measurement, own_tenant, tenant_subscription, value_of,
+};
 
 const SECRET: &str = "a-secret-of-sufficient-length";
 const EUI: &str = "00aa11bb22cc33dd";
@@ -44,7 +46,7 @@ impl Site {
     async fn decode(&mut self, path: &str, payload: impl Into<Vec<u8>>) -> Result<Vec<Value>, String> {
         let name = path.split(['/', '?']).next().unwrap();
         let before = input_status(&self.gateway, name).await;
-        let request = self.gateway.call("POST", &format!("/tidegate/v1/webhooks/edge/{path}"));
+        let request = self.gateway.call("POST", &format!("/tidegate/v1/webhooks/{}/{path}", own_tenant()));
         request.body("application/octet-stream", payload.into()).bearer(SECRET).await.expect(202);
         let after = eventually(&format!("{name} decodes or drops a message"), async || {
             let status = input_status(&self.gateway, name).await;

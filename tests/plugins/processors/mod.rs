@@ -40,7 +40,7 @@ async fn usage(gateway: &Gateway, subscription: &str) -> Value {
 }
 
 /// Waits until a topic has exactly `count` held messages. A message is also held until it has been processed.
-async fn wait_for_held(gateway: &Gateway, topic: &str, count: u64) {
+pub(super) async fn wait_for_held(gateway: &Gateway, topic: &str, count: u64) {
     eventually(&format!("{topic} has {count} held messages"), async || {
         let topic = gateway.get(&format!("/tidegate/v1/topics/persistent/{topic}")).await.expect(200).json();
         (topic["figures"]["heldMessages"] == count).then_some(())
@@ -102,6 +102,7 @@ async fn processors_split_messages_and_chain_with_transforms() {
         let summary = |body: Value| json!([body["c8y_Reading"]["R"]["value"].as_f64(), body["total"]]);
         assert_eq!(of_device.map(|frame| summary(frame.json())).collect::<Value>(), json!(expected));
     }
+    wait_for_held(&gateway, "Chain", 0).await;
     assert_eq!(chained.drain().await, []);
     let originals = plain.take(5).await;
     assert_eq!(originals.iter().map(|frame| value_of(&frame.json())).collect::<Vec<_>>(), all.map(|(_, value)| value));

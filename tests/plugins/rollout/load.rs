@@ -1,6 +1,8 @@
 //! Rollouts under load, and kills during a rollout.
 
 use super::*;
+use crate::plugins::processors::wait_for_held;
+use std::time::{Duration, Instant};
 
 /// A gateway with several devices whose measurements go to `Sub1` through version 1 of a filter.
 struct LoadFixture {
@@ -109,6 +111,7 @@ async fn rollouts_under_load_lose_and_duplicate_nothing() {
     tokio::join!(produce, roll, consume);
     let (messages, seconds) = (requests.get() * LoadFixture::SOURCES as u64, started.elapsed().as_secs_f64());
     eprintln!("rollout: {ROLLOUTS} rolls in {seconds:.1} s under {:.0} messages/s", messages as f64 / seconds);
+    wait_for_held(&fixture.gateway, "Sub1", 0).await;
     assert_eq!(consumer.drain().await, [], "no message is delivered twice");
 }
 

@@ -4,7 +4,6 @@ mod load;
 
 use std::cell::Cell;
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -13,6 +12,7 @@ use crate::harness::{
     tenant_subscription, value_of,
 };
 use crate::plugins::registry::{PATH, upload};
+use crate::storage::crash::switches::FaultSwitches;
 
 /// Settings for a threshold filter on the measurement's value.
 fn above(limit: u64) -> Value {
@@ -33,7 +33,10 @@ impl RolloutFixture {
     }
 
     async fn with_config(config: &str, guest: &str, settings: Value) -> Self {
-        let gateway = Gateway::with_config(config).await;
+        Self::set_up(Gateway::with_config(config).await, guest, settings).await
+    }
+
+    async fn set_up(gateway: Gateway, guest: &str, settings: Value) -> Self {
         let device = gateway.device("pump").await;
         upload(&gateway, "hot", &component(guest)).await.expect(201);
         let mut request = measurement_subscription("Sub1", &device);
@@ -190,7 +193,7 @@ async fn usage_and_explain_show_the_canary_and_the_active_version() {
 #[tokio::test]
 async fn canary_share_is_stable_and_nested_in_larger_shares() {
     const DEVICES: usize = 40;
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     upload(&gateway, "hot", &component("threshold")).await.expect(201);
     let mut devices = Vec::new();
     for _ in 0..DEVICES {
@@ -283,34 +286,35 @@ async fn faulty_canary_falls_back_and_is_rolled_back() {
 #[tokio::test]
 async fn automatic_rollback_waits_for_its_thresholds() {
     let config = "[plugins]\ncanary_messages = 30\ncanary_fault_percent = 100\n";
-    let mut fixture = RolloutFixture::with_config(config, "threshold", above(50)).await;
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().config(config).start().await;
+    let mut fixture = RolloutFixture::set_up(gateway, "threshold", above(50)).await;
     upload(&fixture.gateway, "hot", &component("faulty/wrong-length")).await.expect(201);
     fixture.put_canary(&json!({"plugin": "hot", "version": 2, "share": 1})).await.expect(200);
     // Too few faults for a quarantine.
     fixture.measure(100..110).await;
     fixture.assert_receives(&(100..110).collect::<Vec<_>>()).await;
-    // The gateway checks canaries once per second.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    switches.wait_for_full_run("canaries-checked").await;
     assert_eq!(fixture.canary().await["comparison"]["canary"]["faults"], 10);
 }
 
 // A promotion releases the subscription's held messages immediately, not at the next retry.
 #[tokio::test]
 async fn promotion_releases_held_messages() {
-    let mut fixture = RolloutFixture::new("faulty/wrong-length", above(50)).await;
+    let switches = FaultSwitches::new();
+    switches.hold("held-retry");
+    let gateway = switches.gateway().start().await;
+    let mut fixture = RolloutFixture::set_up(gateway, "faulty/wrong-length", above(50)).await;
     upload(&fixture.gateway, "hot", &component("threshold")).await.expect(201);
     fixture.measure([60]).await;
-    // After the third attempt, the backoff is at least four seconds.
-    let faults = async || fixture.gateway.metric("tidegate_plugin_faults_total").await;
-    eventually("a third attempt", async || (faults().await >= 4.0).then_some(())).await;
+    switches.reached("held-retry").await;
     fixture.measure([40, 70]).await;
     let topic = fixture.gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
     assert_eq!(topic["figures"]["heldMessages"], 3, "{topic}");
     fixture.put_canary(&json!({"plugin": "hot", "version": 2, "share": 1})).await.expect(200);
     fixture.promote().await.expect(204);
     fixture.measure([80]).await;
-    let received = tokio::time::timeout(Duration::from_secs(3), fixture.assert_receives(&[60, 70, 80])).await;
-    received.expect("held messages are released immediately");
+    fixture.assert_receives(&[60, 70, 80]).await;
     eventually("nothing is held", async || {
         let topic = fixture.gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
         (topic["figures"]["heldMessages"] == 0).then_some(())
@@ -365,7 +369,7 @@ async fn missing_version_can_be_replaced_by_a_rollout() {
 
 #[tokio::test]
 async fn transform_canaries_compare_bodies() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::shared().await;
     let device = gateway.device("pump").await;
     for _ in 0..2 {
         upload(&gateway, "cut", &component("fragments-to-copy")).await.expect(201);

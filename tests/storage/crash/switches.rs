@@ -17,7 +17,12 @@ impl FaultSwitches {
 
     /// A gateway that obeys these switches.
     pub(crate) fn gateway(&self) -> GatewayBuilder {
-        Gateway::builder().env("TIDEGATE_FAULT_SWITCHES", self.0.path().to_str().unwrap())
+        self.attach(Gateway::builder())
+    }
+
+    /// Like [`Self::gateway`], for a gateway that already has other settings.
+    pub(crate) fn attach(&self, builder: GatewayBuilder) -> GatewayBuilder {
+        builder.env("TIDEGATE_FAULT_SWITCHES", self.0.path().to_str().unwrap())
     }
 
     /// Makes the gateway wait at a fault point until [`Self::release`].
@@ -27,12 +32,23 @@ impl FaultSwitches {
 
     /// Waits until the gateway has arrived at a held point.
     pub(crate) async fn reached(&self, point: &str) {
-        let is_reached = || fs::metadata(self.hold_file(point)).unwrap().len() > 0;
-        eventually(&format!("the gateway reaches {point}"), async || is_reached().then_some(())).await;
+        eventually(&format!("the gateway reaches {point}"), async || self.is_reached(point).then_some(())).await;
+    }
+
+    pub(crate) fn is_reached(&self, point: &str) -> bool {
+        fs::metadata(self.hold_file(point)).unwrap().len() > 0
     }
 
     pub(crate) fn release(&self, point: &str) {
         fs::remove_file(self.hold_file(point)).unwrap();
+    }
+
+    /// Waits until a periodic job has passed a point twice, so that a whole run of it lies after this call.
+    pub(crate) async fn wait_for_full_run(&self, point: &str) {
+        let file = self.0.path().join(format!("count-{point}"));
+        fs::write(&file, "").unwrap();
+        let passes = || fs::metadata(&file).unwrap().len();
+        eventually(&format!("the gateway passes {point} twice"), async || (passes() >= 2).then_some(())).await;
     }
 
     /// Makes commits fail as on a read-only disk, including one that is held at `before-commit`.
