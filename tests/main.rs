@@ -1,5 +1,5 @@
-//! End-to-end tests. Each test runs a real gateway process with its own data directory, and talks to it over real
-//! sockets.
+//! End-to-end tests. Each test talks to a real gateway process over real sockets: to its own, or to its own tenant of a
+//! shared one.
 //!
 //! `harness` starts gateways and provides the clients. Every other module tests one subject.
 #![allow(clippy::unwrap_used, reason = "tests")]
@@ -25,3 +25,4 @@ mod plugins;
 mod project;
 mod rules;
 mod storage;
+mod whole_site;
