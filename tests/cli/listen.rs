@@ -146,7 +146,7 @@ async fn tenant_subscription_warns_about_measurements() {
 async fn topic_without_subscriptions_gets_one_warning() {
     let (mut gateway, device) = set_up_topic(Gateway::start().await).await;
     let warnings = |process: &ChildProcess, kind: &str| {
-        process.stderr().matches(&format!("no subscription of the tenant sends to the {kind} topic Sub1 yet")).count()
+        process.stderr().matches(&format!("no subscription of the tenant sends to the {kind} queue Sub1 yet")).count()
     };
     let silent = start_listening(&gateway, "fed", &[]).await;
     assert_eq!((silent.stderr().lines().count(), silent.stdout()), (1, String::new()), "{}", silent.stderr());

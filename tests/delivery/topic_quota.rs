@@ -54,7 +54,7 @@ async fn forgotten_consumer_fills_its_topic_until_unsubscribed() {
         "topic 'Sub1' would be exceeded",
         "of 65536 bytes are used",
         " s for consumer 'subA'; start that consumer, remove it (tidegate consumer delete --queue \
-         Sub1 subA), or raise the quota",
+         Sub1 subA; for an output, tidegate output delete subA), or raise the quota",
         "PUT /tidegate/v1/topics/persistent/Sub1",
     ] {
         assert!(error.contains(part), "{part:?} is not in {error}");

@@ -1,4 +1,4 @@
-//! One gateway for all tests that need nothing but a tenant, which saves each of them a start.
+//! A gateway shared by the tests that need only their own tenant, so that they do not each start a process.
 //!
 //! Each test has its own thread, so the harness's clients find the test's login in a thread-local value.
 

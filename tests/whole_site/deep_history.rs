@@ -18,11 +18,11 @@ const SEALED_HOURS: i64 = 30 * 24;
 /// Keeps each import well within the timeout of a step.
 const ROWS_PER_FILE: usize = 18_000;
 
-/// Buries the boiler's only report of its setpoint under temperatures, and adds a month that is old enough to be sealed.
+/// Stores the boiler's only setpoint, and then more temperatures than one search for current values reads. Also imports
+/// a month of outside temperatures that is old enough to be sealed.
 ///
-/// A search for current values resumes where the previous one stopped. If another reader searched first, the test would
-/// miss a rule whose own search stops early.
-/// That is why the boiler is a discovered device, which the output to Home Assistant does not read.
+/// Searches share their progress, so an earlier search by an output would hide a bug in the rules' search. The boiler is
+/// therefore a discovered device, which the output to Home Assistant ignores.
 pub(super) async fn import(site: &Site) {
     let boiler = eventually("the boiler is discovered", async || {
         site.gateway.get("/tidegate/v1/devices/boiler").await.json().get("objectId").cloned()

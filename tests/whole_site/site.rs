@@ -111,8 +111,8 @@ async fn start_centre() -> Gateway {
     centre
 }
 
-/// The data directory has only compiled plugins. The variables stand for `--site` and `--variables`, as in the guide's
-/// `site.env`.
+/// The data directory has only compiled plugins. `TIDEGATE_SITE` and `TIDEGATE_VARIABLES` replace `--site` and
+/// `--variables`, as in the guide's `site.env`.
 async fn start_gateway(folder: &TempDir) -> Gateway {
     let mut builder = Gateway::builder().without_database().default_retention().config("push.retry_seconds = 1");
     for name in ["TIDEGATE_SITE", "TIDEGATE_VARIABLES"] {

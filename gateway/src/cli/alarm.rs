@@ -40,7 +40,7 @@ enum AlarmCommand {
     List(AlarmFilter),
     /// Show an alarm
     Show(AlarmId),
-    /// Raise an alarm, for example to test an output; it replaces the device's open alarm of the same type
+    /// Raise an alarm, for example to test an output; an open alarm of the same device and type is updated
     Create(NewAlarm),
     /// Change the text or severity of an alarm
     Update(AlarmChange),
@@ -178,7 +178,7 @@ async fn list(client: &GatewayClient, filter: &AlarmFilter, json: bool) -> anyho
     let limit = usize::from(filter.limit);
     let only_open = !filter.all && filter.status.is_none();
     let mut query = form_urlencoded::Serializer::new(String::new());
-    // The additional alarm shows whether the list is complete.
+    // Request one more than the limit, to detect whether more alarms match.
     query.append_pair("pageSize", &(limit + 1).to_string());
     if only_open {
         query.append_pair("resolved", "false");

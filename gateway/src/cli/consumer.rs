@@ -33,7 +33,7 @@ enum ConsumerCommand {
     List,
     /// Show a consumer's state and backlog
     Show(ConsumerName),
-    /// Unsubscribe a consumer and delete the messages that no other consumer needs
+    /// Unsubscribe a consumer of the queue in --queue, and delete the messages that no other consumer needs
     Delete(ConsumerName),
     /// Like `delete`, but also deletes an output, as in version 0.4
     #[command(hide = true)]

@@ -20,7 +20,7 @@ use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_de
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{eprint, escape_line};
 
-/// How many subscriptions to fetch when checking whether any of them feeds the topic.
+/// How many subscriptions to fetch when checking whether any of them feeds the queue.
 const MAX_SUBSCRIPTIONS_CHECKED: usize = 100;
 
 /// `tidegate listen`
@@ -108,7 +108,7 @@ struct TopicListener {
     args: ListenArgs,
     stop: CancellationToken,
     mqtt_client_id: Option<String>,
-    /// Whether we have checked that a subscription feeds the topic.
+    /// Whether we have checked that a subscription feeds the queue.
     has_checked_subscriptions: bool,
     /// Messages printed and acknowledged.
     printed_count: u64,
@@ -171,7 +171,7 @@ impl TopicListener {
         Ok(consumer)
     }
 
-    /// Warns if no subscription feeds the topic, since the command would then wait forever. Best effort: lookup errors
+    /// Warns if no subscription feeds the queue, since the command would then wait forever. Best effort: lookup errors
     /// are ignored.
     async fn warn_if_no_subscription(&mut self) {
         let ListenArgs { subscription, non_persistent, .. } = &self.args;
@@ -191,7 +191,7 @@ impl TopicListener {
                 format!("; 'tidegate consumer delete --queue {subscription} {subscriber}' removes the new consumer")
             });
             self.notify(format!(
-                "no subscription of the tenant sends to the {kind} topic {subscription} yet{}{}",
+                "no subscription of the tenant sends to the {kind} queue {subscription} yet{}{}",
                 suggestion.unwrap_or_default(),
                 cleanup_hint.unwrap_or_default()
             ));

@@ -59,7 +59,7 @@ enum QueueCommand {
     List,
     /// Show a queue's settings and backlog
     Show {
-        /// Queue name; that of an output is output.NAME
+        /// Queue name; an output's own queue is named output.NAME
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
         /// Use the non-persistent queue of this name
@@ -75,7 +75,7 @@ enum QueueCommand {
 
 #[derive(Args, Debug)]
 struct QueueChange {
-    /// Queue name; that of an output is output.NAME
+    /// Queue name; an output's own queue is named output.NAME
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
     /// Maximum size of the backlog

@@ -82,14 +82,14 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
 
     // A second output of the same name, on a misspelled topic.
     let create = format!("output create hook --subscription pmups --uri mqtt://{}/in", endpoint.addr);
-    expect(&gateway, &create, 0, &["no subscription feeds the topic pmups"]);
+    expect(&gateway, &create, 0, &["no subscription feeds the queue pmups"]);
     expect(&gateway, "output delete hook", 1, &["several outputs are named hook", "reads pmups"]);
     expect(&gateway, &format!("output update hook --subscription pmups --uri {uri}"), 0, &[]);
     let other = json_of(&gateway, "output pause hook --subscription pmups");
     assert_eq!(other["push"]["deadLetters"], true, "also without a format");
     assert_eq!((&other["subscription"], &other["paused"]), (&json!("pmups"), &json!(true)));
     expect(&gateway, &format!("output delete {}", other["id"].as_str().unwrap()), 0, &["deleted the output hook"]);
-    expect(&gateway, "output show hook --subscription pmups", 1, &["there is no output hook of the topic pmups"]);
+    expect(&gateway, "output show hook --subscription pmups", 1, &["there is no output hook of the queue pmups"]);
 
     endpoint.set_default(MockReply::Status(400));
     for value in 2..=6 {

@@ -14,12 +14,12 @@ type Readings = BTreeMap<u64, Reading>;
 
 /// Marks the first unchecked reading. The default selects all readings.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Checkpoint {
+pub(super) struct FirstUnchecked {
     serial: u64,
     time: Timestamp,
 }
 
-impl Checkpoint {
+impl FirstUnchecked {
     /// The sensors must be paused.
     pub(super) fn now(site: &Site) -> Self {
         // The gateway's clock need not match this one to the millisecond.
@@ -27,7 +27,7 @@ impl Checkpoint {
     }
 }
 
-pub(super) async fn violations(site: &Site, from: Checkpoint) -> Vec<String> {
+pub(super) async fn violations(site: &Site, from: FirstUnchecked) -> Vec<String> {
     let readings = site.ledger.readings_from(from.serial);
     let mut violations: Vec<_> = inboxes(site).flat_map(|inbox| check_inbox(inbox, &readings)).collect();
     violations.extend(check_windows(site, &readings, from));
@@ -76,7 +76,7 @@ fn check_inbox(inbox: &Inbox, readings: &Readings) -> Vec<String> {
 }
 
 /// InfluxDB gets only aggregates. Each reading must lie within one, and their counts must add up.
-fn check_windows(site: &Site, readings: &Readings, from: Checkpoint) -> Vec<String> {
+fn check_windows(site: &Site, readings: &Readings, from: FirstUnchecked) -> Vec<String> {
     let mut uncovered = readings.clone();
     let mut counts = BTreeMap::<&str, u64>::new();
     let windows = site.destinations.received.windows.lock();
@@ -107,7 +107,7 @@ fn serial_address(reading: &Reading) -> String {
 async fn read_history(
     gateway: &Gateway,
     addresses: &BTreeSet<String>,
-    from: Checkpoint,
+    from: FirstUnchecked,
     inbox: &Inbox,
 ) -> Result<(), String> {
     let mut query = form_urlencoded::Serializer::new(String::new());

@@ -8,13 +8,13 @@ use crate::harness::Gateway;
 use crate::whole_site::peers::{DATABASES, is_series};
 use crate::whole_site::site::Site;
 
-pub(super) struct Census {
+pub(super) struct ItemSnapshot {
     /// The names of all items, by kind.
     items: [(&'static str, BTreeSet<String>); 4],
     retained_messages: f64,
 }
 
-impl Census {
+impl ItemSnapshot {
     pub(super) async fn take(site: &Site) -> Self {
         let items = [
             ("devices", device_ids(&site.gateway).await),
@@ -40,7 +40,7 @@ impl Census {
     }
 }
 
-impl fmt::Display for Census {
+impl fmt::Display for ItemSnapshot {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, names) in &self.items {
             write!(formatter, "{} {kind}, ", names.len())?;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use self::delivery::Checkpoint;
-use self::growth::Census;
+use self::delivery::FirstUnchecked;
+use self::growth::ItemSnapshot;
 use super::log;
 use super::outages::Outage;
 use super::site::Site;
@@ -26,8 +26,8 @@ const MAX_SHOWN_VIOLATIONS: usize = 20;
 /// What the checks remember from earlier rounds.
 #[derive(Default)]
 pub(super) struct Invariants {
-    delivered: Checkpoint,
-    first_census: Option<Census>,
+    delivered: FirstUnchecked,
+    first_snapshot: Option<ItemSnapshot>,
 }
 
 impl Invariants {
@@ -42,14 +42,15 @@ impl Invariants {
         .await;
         check_healthy(site).await;
 
-        if let Some(first) = &self.first_census {
-            settle(site, "nothing grows without a new source", async || Census::take(site).await.changes(first)).await;
+        if let Some(first) = &self.first_snapshot {
+            settle(site, "nothing grows without a new source", async || ItemSnapshot::take(site).await.changes(first))
+                .await;
         } else {
-            let census = Census::take(site).await;
-            log(&census.to_string());
-            self.first_census = Some(census);
+            let snapshot = ItemSnapshot::take(site).await;
+            log(&snapshot.to_string());
+            self.first_snapshot = Some(snapshot);
         }
-        self.delivered = Checkpoint::now(site);
+        self.delivered = FirstUnchecked::now(site);
         log(&format!("all invariants hold after {} readings", site.ledger.next_serial()));
     }
 }
@@ -57,7 +58,7 @@ impl Invariants {
 /// A round checks only its own readings, so that it takes constant time. This finds those that were lost afterwards.
 pub(super) async fn check_all_readings(site: &Site) {
     let _pause = site.sensors.pause().await;
-    let violations = async || delivery::violations(site, Checkpoint::default()).await;
+    let violations = async || delivery::violations(site, FirstUnchecked::default()).await;
     settle(site, "every receiver has the readings of all rounds", violations).await;
     delivery::assert_all_receivers_were_used(site);
     log("every receiver has the readings of all rounds");

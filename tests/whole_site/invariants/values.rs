@@ -37,14 +37,15 @@ pub(super) async fn violations(site: &Site) -> Vec<String> {
             compare(address, "in Home Assistant", entities.get(address).map(|entity| &entity.state));
         }
     }
-    // This comes last, so that every entity seen above must also have been written back.
+    // Check the sources last. They include Home Assistant's recorded values, so each entity above must also have
+    // reached the InfluxDB API.
     for (address, value) in source_values(site) {
         compare(&address, "at its source", Some(&value));
     }
     violations
 }
 
-/// Missing values and those with a `quality` agree with nothing.
+/// Returns false if a value is missing, stale or unavailable.
 fn agree(left: &Value, right: &Value) -> bool {
     match as_number(left) {
         Some(number) => as_number(right) == Some(number),

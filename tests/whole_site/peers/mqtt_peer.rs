@@ -23,9 +23,9 @@ pub(super) trait PeerBehaviour: Send + 'static {
     fn on_disconnect(&mut self) {}
 }
 
-pub(super) struct OnlyPublishes;
+pub(super) struct PublishOnlyPeer;
 
-impl PeerBehaviour for OnlyPublishes {}
+impl PeerBehaviour for PublishOnlyPeer {}
 
 pub(super) struct MqttPeer {
     /// `None` between connections.

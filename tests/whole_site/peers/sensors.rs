@@ -10,7 +10,7 @@ use tokio::sync::{Notify, RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 
 use super::lan::{Lan, Segment};
-use super::mqtt_peer::{MqttPeer, OnlyPublishes};
+use super::mqtt_peer::{MqttPeer, PublishOnlyPeer};
 use crate::harness::{SeededRng, with_timeout};
 use crate::whole_site::guide::SECRET;
 use crate::whole_site::ledger::Ledger;
@@ -94,8 +94,8 @@ impl Sensors {
     pub(crate) async fn connect(lan: &Lan, ledger: Arc<Ledger>, rng: SeededRng) -> Self {
         let reporter = Reporter {
             lan: lan.clone(),
-            zigbee_hub: MqttPeer::start(lan, Segment::Sensors, "zigbee2mqtt", "zigbee", OnlyPublishes),
-            other_devices: MqttPeer::start(lan, Segment::Sensors, "devices", "devices", OnlyPublishes),
+            zigbee_hub: MqttPeer::start(lan, Segment::Sensors, "zigbee2mqtt", "zigbee", PublishOnlyPeer),
+            other_devices: MqttPeer::start(lan, Segment::Sensors, "devices", "devices", PublishOnlyPeer),
             ledger,
             activity: RwLock::default(),
         };

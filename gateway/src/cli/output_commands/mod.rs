@@ -237,7 +237,7 @@ impl OutputCommands {
                 .await
                 .is_some_and(|found| found.topic.subscriptions == 0)
         {
-            eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscription list` lists them"));
+            eprint(&format!("no subscription feeds the queue {topic} yet; `tidegate subscription list` lists them"));
         }
         self.print_change("created", &created)
     }
@@ -405,7 +405,7 @@ impl OutputCommands {
             bail!("several outputs are named {name}: add --subscription NAME, or use an id ({choices})");
         }
         let Some(output) = outputs.pop() else {
-            let topic = self.subscription.as_ref().map(|topic| format!(" of the topic {topic}")).unwrap_or_default();
+            let topic = self.subscription.as_ref().map(|topic| format!(" of the queue {topic}")).unwrap_or_default();
             bail!("there is no output {name}{topic}; `tidegate output list` lists them");
         };
         Ok(output)

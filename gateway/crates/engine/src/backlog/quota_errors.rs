@@ -99,7 +99,8 @@ impl FullTopicCause {
         match self {
             Self::Consumer { name, age_ms } => format!(
                 "the oldest message has waited {} for consumer '{name}'; start that consumer, remove \
-                 it (tidegate consumer delete --queue {topic} {name}), or ",
+                 it (tidegate consumer delete --queue {topic} {name}; for an output, tidegate output delete {name}), \
+                 or ",
                 format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(
