@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::shell::{assert_fails, assert_prints, run, run_json};
-use crate::harness::{Gateway, MockEndpoint, tenant_subscription};
+use crate::harness::{Gateway, MockEndpoint, loopback, tenant_subscription};
 
 const ALLOW_LOOPBACK: &str = "[push]\nallowed_networks = '127.0.0.1'\n";
 
@@ -55,12 +55,38 @@ async fn queues_subscriptions_and_consumers_are_shown_and_deleted() {
 
     assert_fails(&gateway, "consumer show archive", "--queue with one of doors, pumps");
     assert_eq!(run_json(&gateway, "consumer show archive --queue doors")["name"], "archive");
-    run(&gateway, "consumer delete archive --queue doors");
+    assert_eq!(run(&gateway, "consumer delete archive --queue doors --json"), "");
     assert_prints(&gateway, "consumer show archive", "queue: pumps");
 
     assert_prints(&gateway, &format!("subscription show {id}"), "apis: events");
-    run(&gateway, &format!("subscription delete {id}"));
+    assert_eq!(run(&gateway, &format!("subscription delete {id} --json")), "");
+    for (command, term) in [("subscription delete --queue", "queue"), ("subscriptions remove --topic", "topic")] {
+        gateway.subscribe(&tenant_subscription("doors", &["events"])).await;
+        assert_prints(&gateway, &format!("{command} doors"), &format!("of {term} doors"));
+    }
     assert_eq!(run_json(&gateway, "subscription list"), json!({"subscriptions": []}));
+}
+
+#[tokio::test]
+async fn odd_names_select_nothing_and_stay_on_one_line() {
+    let gateway = Gateway::shared().await;
+    for line in ["site show ", "plugin show ", "rule show . --json", "user show .", "session delete "] {
+        assert_fails(&gateway, line, "a name must not be empty or '.'");
+    }
+    for line in ["queue show a\nb", "output show a\nb", "subscription delete --queue=a\nb"] {
+        assert_fails(&gateway, line, r"a\nb");
+    }
+}
+
+#[tokio::test]
+async fn endpoint_that_is_mistaken_for_the_gateway_gets_no_request() {
+    let gateway = Gateway::shared().await;
+    // Nothing listens there, so a request would fail for another reason.
+    let url = format!("http://{}/hook", loopback());
+    let create = format!("output create hook --format values --url {url}");
+    for line in [format!("{create} --uri {url}"), format!("output update hook --url {url} --uri {url}"), create] {
+        assert_fails(&gateway, &line, "--url is the gateway's address");
+    }
 }
 
 #[tokio::test]

@@ -41,6 +41,7 @@ enum AlarmCommand {
     /// Show an alarm
     Show(AlarmId),
     /// Raise an alarm, for example to test an output; an open alarm of the same device and type is updated
+    #[command(alias = "raise")]
     Create(NewAlarm),
     /// Change the text or severity of an alarm
     Update(AlarmChange),

@@ -62,9 +62,9 @@ pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
         Some(ConsumerCommand::Show(consumer)) => show(&client, &args, consumer).await,
         Some(ConsumerCommand::Delete(consumer)) => {
             refuse_output(&client, &args, consumer).await?;
-            delete(&client, &args, consumer).await
+            delete(&client, &args, consumer, args.scope.json).await
         }
-        Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer).await,
+        Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer, false).await,
     }
 }
 
@@ -108,7 +108,12 @@ async fn refuse_output(client: &GatewayClient, args: &ConsumerArgs, consumer: &C
     Ok(())
 }
 
-async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {
+async fn delete(
+    client: &GatewayClient,
+    args: &ConsumerArgs,
+    consumer: &ConsumerName,
+    json: bool,
+) -> anyhow::Result<()> {
     let queue = args.queue.as_ref().context("--queue is required: name the queue of the consumer")?;
     let tenant = args.scope.tenant.as_deref().unwrap_or(args.scope.gateway.tenant());
     let persistence = Persistence::from_flag(consumer.non_persistent);
@@ -119,7 +124,7 @@ async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &Consumer
         encode_path_segment(&consumer.name)
     );
     client.delete(&path).await?;
-    print(&[format!("unsubscribed {} from {queue}", consumer.name)])
+    if json { Ok(()) } else { print(&[format!("unsubscribed {} from {queue}", consumer.name)]) }
 }
 
 /// The selected queues that have consumers, as plain JSON for `--json`.

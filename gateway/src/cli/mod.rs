@@ -258,10 +258,23 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => {
             let hint = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.hint());
             let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
-            format!("tidegate: {error:#}{hint}").split('\n').for_each(eprint);
+            let message = escape_quoted_arguments(format!("tidegate: {error:#}{hint}"));
+            message.split('\n').for_each(eprint);
             ExitCode::FAILURE
         }
     }
+}
+
+/// An error can have several lines, but a line break in an argument that it quotes must not start one.
+fn escape_quoted_arguments(mut message: String) -> String {
+    for argument in std::env::args_os().filter_map(|argument| argument.into_string().ok()) {
+        let value = argument.strip_prefix("--").and_then(|option| option.split_once('='));
+        let value = value.map_or(argument.as_str(), |(_, value)| value);
+        if value.contains('\n') && !value.trim().is_empty() {
+            message = message.replace(value, &terminal::escape_line(value));
+        }
+    }
+    message
 }
 
 fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

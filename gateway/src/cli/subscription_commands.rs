@@ -1,7 +1,7 @@
 //! `tidegate subscription`: inspect and delete subscriptions on a running gateway, and manage their held messages.
 
 use anyhow::ensure;
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tidegate_admin::api::plugins::canary_json::Canary;
@@ -35,17 +35,23 @@ enum SubscriptionCommand {
     /// Show a subscription, with the settings of its plugins
     Show(SubscriptionId),
     /// Delete a subscription, or all that feed a queue; the queue's consumers and pending messages remain
-    #[command(alias = "remove", group(ArgGroup::new("selection").required(true)))]
-    Delete {
-        /// The subscription's id
-        #[arg(group = "selection", value_parser = parse_subscription_id)]
-        id: Option<u64>,
-        /// Queue name, which is also the name of its subscriptions
-        #[arg(long, alias = "topic", group = "selection", value_name = "NAME")]
-        queue: Option<String>,
-    },
+    Delete(SubscriptionSelection),
+    /// Like `delete`, but prints what version 0.4 printed
+    #[command(hide = true)]
+    Remove(SubscriptionSelection),
     #[command(flatten)]
     Held(HeldCommand<SubscriptionId>),
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+struct SubscriptionSelection {
+    /// The subscription's id
+    #[arg(value_parser = parse_subscription_id)]
+    id: Option<u64>,
+    /// Queue name, which is also the name of its subscriptions
+    #[arg(long, alias = "topic", value_name = "NAME")]
+    queue: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -65,11 +71,8 @@ pub(crate) async fn run(SubscriptionArgs { gateway, json, command }: Subscriptio
         Some(SubscriptionCommand::List) => list(&client, QueueTerm::Queue, json).await,
         None => list(&client, QueueTerm::Topic, json).await,
         Some(SubscriptionCommand::Show(SubscriptionId { id })) => show(&client, id, json).await,
-        Some(SubscriptionCommand::Delete { id: Some(id), .. }) => {
-            client.delete(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
-            print(&[format!("deleted subscription {id}")])
-        }
-        Some(SubscriptionCommand::Delete { queue, .. }) => delete_by_queue(&client, &queue.unwrap_or_default()).await,
+        Some(SubscriptionCommand::Delete(selection)) => delete(&client, selection, QueueTerm::Queue, json).await,
+        Some(SubscriptionCommand::Remove(selection)) => delete(&client, selection, QueueTerm::Topic, false).await,
         Some(SubscriptionCommand::Held(command)) => command.run(&client, command.owner().id, json).await,
     }
 }
@@ -99,13 +102,24 @@ async fn show(client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()>
     print(&labelled_lines(fields))
 }
 
-async fn delete_by_queue(client: &GatewayClient, queue: &str) -> anyhow::Result<()> {
+async fn delete(
+    client: &GatewayClient,
+    selection: SubscriptionSelection,
+    term: QueueTerm,
+    json: bool,
+) -> anyhow::Result<()> {
+    let report = |line: String| if json { Ok(()) } else { print(&[line]) };
+    if let Some(id) = selection.id {
+        client.delete(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
+        return report(format!("deleted subscription {id}"));
+    }
+    let queue = selection.queue.unwrap_or_default();
     let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
-    subscriptions.retain(|entry| entry["subscription"] == queue);
+    subscriptions.retain(|entry| entry["subscription"] == *queue);
     ensure!(!subscriptions.is_empty(), "there is no subscription '{queue}'; `tidegate subscription list` lists them");
     for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
         client.delete(&format!("{SUBSCRIPTIONS_PATH}/{}", encode_path_segment(id))).await?;
-        print(&[format!("deleted subscription {id} of topic {queue}")])?;
+        report(format!("deleted subscription {id} of {} {queue}", term.word()))?;
     }
     Ok(())
 }

@@ -131,6 +131,9 @@ impl Error {
             Self::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
                 Some("Check TIDEGATE_USER (tenant/user) and TIDEGATE_PASSWORD.")
             }
+            Self::Refused { status, body, .. } if status.is_client_error() && body.starts_with(b"<") => {
+                Some("That server does not answer like a gateway. Check TIDEGATE_URL or --url.")
+            }
             _ => None,
         }
     }
@@ -500,7 +503,12 @@ impl HttpConnection {
         body: Bytes,
     ) -> Result<(String, Response<Incoming>), Error> {
         // The query may contain a token, which must not appear in errors.
-        let request_line = format!("{method} {}", path.split('?').next().unwrap_or(path));
+        let route = path.split('?').next().unwrap_or(path);
+        // The gateway ignores such segments, so the request would address the collection instead of one item.
+        if route.split('/').skip(1).any(|segment| matches!(segment, "" | ".")) {
+            return Err(Error::InvalidUrl("a name must not be empty or '.'"));
+        }
+        let request_line = format!("{method} {route}");
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", client.prefix))

@@ -160,6 +160,13 @@ struct DeadLetterIds {
 /// Fails if the gateway is unreachable or refuses the request, if a file cannot be read, or if the endpoint does not
 /// accept a test message or a dead letter.
 pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: OutputArgs) -> anyhow::Result<()> {
+    let endpoint = match &command {
+        OutputCommand::Create(args) => args.options.uri.as_ref(),
+        OutputCommand::Update(args) => args.options.uri.as_ref(),
+        _ => None,
+    };
+    // The first request would send the user's password to the endpoint.
+    ensure!(endpoint != Some(&gateway.url), "--url is the gateway's address: give the endpoint only as --uri");
     let outputs = OutputCommands { client: gateway.client()?, json, subscription };
     match command {
         OutputCommand::List => outputs.list().await,
@@ -213,7 +220,10 @@ impl OutputCommands {
         let mut push = json!({"deadLetters": true});
         options.apply(&mut push)?;
         let has_destination = push.get("uri").is_some() || push["format"] == formats::HOME_ASSISTANT;
-        ensure!(has_destination, "--uri is required, such as --uri https://example.com/readings");
+        ensure!(
+            has_destination,
+            "--uri is required, such as --uri https://example.com/readings; --url is the gateway's address"
+        );
         ensure!(
             self.subscription.is_some() || push.get("format").is_some() || *queue != QueueOptions::default(),
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"

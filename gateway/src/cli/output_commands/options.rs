@@ -25,7 +25,7 @@ const MQTT_HEADING: &str = "MQTT";
 pub(super) struct OutputOptions {
     /// The endpoint: https://, http://, mqtts://, mqtt://, stream: or kafka:
     #[arg(long, value_name = "URI")]
-    uri: Option<String>,
+    pub(super) uri: Option<String>,
     /// What to send for each message (default: its body with its metadata)
     #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(formats::names()))]
     format: Option<String>,
