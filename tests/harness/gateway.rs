@@ -23,6 +23,9 @@ pub(crate) const USER: &str = "edge/admin";
 /// The administrator's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
 
+/// Makes a debug build hash passwords at the lowest cost.
+const CHEAP_HASHES: &str = "TIDEGATE_FAULT_CHEAP_HASHES";
+
 /// The configuration and environment of a gateway to start.
 #[derive(Clone)]
 pub(crate) struct GatewayBuilder {
@@ -47,7 +50,13 @@ impl GatewayBuilder {
     /// Lets the gateway create its database and generate the administrator's password.
     pub(crate) fn without_password(mut self) -> Self {
         self.env.retain(|(name, _)| name != "TIDEGATE_ADMIN_PASSWORD");
-        self.without_database()
+        self.real_hashes().without_database()
+    }
+
+    /// Hashes passwords as a release build does, for a test that depends on the time or memory that this takes.
+    pub(crate) fn real_hashes(mut self) -> Self {
+        self.env.retain(|(name, _)| name != CHEAP_HASHES);
+        self
     }
 
     /// Lets the gateway create its database, instead of starting it on an empty one that is already migrated.
@@ -127,7 +136,8 @@ pub(crate) struct Gateway {
 impl Gateway {
     pub(crate) fn builder() -> GatewayBuilder {
         let builder = GatewayBuilder { config: String::new(), env: Vec::new(), cold_cache: false, has_database: true }
-            .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD);
+            .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD)
+            .env(CHEAP_HASHES, "1");
         // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
         kinds.iter().fold(builder, |builder, kind| builder.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))

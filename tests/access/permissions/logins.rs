@@ -29,14 +29,14 @@ async fn assert_slowed(gateway: &Gateway, fail: impl AsyncFn(usize)) {
 
 #[tokio::test]
 async fn wrong_http_passwords_are_slowed_and_logged() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     assert_slowed(&gateway, async |_| drop(gateway.get("/platform").user(USER, "wrong").await.expect(401))).await;
     gateway.get("/platform").await.expect(200);
 }
 
 #[tokio::test]
 async fn wrong_mqtt_passwords_are_slowed_and_logged() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     let mqtt = gateway.listener_addr("mqtt");
     assert_slowed(&gateway, async |_| assert_eq!(MqttClient::connect(mqtt, "a", USER, "wrong").await.err(), Some(4)))
         .await;
@@ -45,7 +45,7 @@ async fn wrong_mqtt_passwords_are_slowed_and_logged() {
 
 #[tokio::test]
 async fn wrong_keys_and_tokens_are_slowed_and_logged() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     let key = gateway.api_client("plant", &[], &[]).await;
     let request = json!({"tenant": "plant"});
     // All kinds share one count, so the total delay shows whether each of them is counted.
@@ -65,7 +65,7 @@ async fn wrong_keys_and_tokens_are_slowed_and_logged() {
 
 #[tokio::test]
 async fn requests_without_credentials_are_not_slowed() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     for _ in 0..2 * FAILURES {
         gateway.get("/platform").anonymous().await.expect(401);
     }
@@ -79,7 +79,7 @@ fn request(user: &str, password: &str) -> String {
 
 #[tokio::test]
 async fn flood_of_wrong_passwords_locks_nobody_out() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     gateway.add_user("edge", "ann", "").await;
     let measurement = json!({});
     let producer = gateway.producer();
@@ -124,7 +124,7 @@ async fn flood_of_wrong_passwords_locks_nobody_out() {
 
 #[tokio::test]
 async fn mqtt_login_during_a_password_change_is_refused() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     gateway.add_user("edge", "ann", "").await;
     let mqtt = gateway.listener_addr("mqtt");
     let mut first = MqttClient::connect(mqtt, "pump", "ann", PASSWORD).await.unwrap();
@@ -154,7 +154,7 @@ async fn mqtt_login_during_a_password_change_is_refused() {
 
 #[tokio::test]
 async fn request_during_a_password_change_cannot_undo_it() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().real_hashes().start().await;
     gateway.add_user("edge", "ann", "").await;
     let body = json!({"password": "third-password"}).to_string();
     let (name, value) = basic_auth("ann", PASSWORD);

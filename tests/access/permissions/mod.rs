@@ -346,7 +346,7 @@ async fn operations(gateway: &Gateway) -> BTreeMap<(String, String), Value> {
     operations
 }
 
-/// Adds users to `edge`. They share the administrator's password hash, which saves an Argon2 run for each.
+/// Adds users to `edge`. They share the administrator's password hash.
 async fn add_users(gateway: &mut Gateway, users: &[(&str, &str)]) {
     gateway.stop().await;
     let mut database = gateway.database().await;

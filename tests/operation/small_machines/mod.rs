@@ -139,7 +139,7 @@ async fn idle_gateway_releases_heap_memory() {
 // Hashing the first password takes 7 MiB.
 #[tokio::test]
 async fn first_start_retains_little_more_memory_than_a_restart() {
-    let first = Gateway::builder().without_database().start().await;
+    let first = Gateway::builder().real_hashes().without_database().start().await;
     let mut later = Gateway::start().await;
     later.restart().await;
     let usual = later.anonymous_kib();

@@ -230,8 +230,8 @@ async fn damaged_database_of_every_format_is_recovered_without_loss() {
     }
 }
 
-/// The newest migrations of the three released versions.
-const RELEASED_FORMATS: [i64; 3] = [FIRST_RELEASE_FORMAT, 20, 30];
+/// The newest migration of each released version.
+const RELEASED_FORMATS: [i64; 5] = [FIRST_RELEASE_FORMAT, 20, 30, 44, 54];
 
 /// 600 measurements of two sources over four days, out of order, with several shapes, number spellings and offsets.
 const OLD_HISTORY: &str = r#"

@@ -33,6 +33,13 @@ pub async fn async_point(name: &str) {
     }
 }
 
+/// With `TIDEGATE_FAULT_CHEAP_HASHES`, new password hashes have the lowest cost. Hashing and checking passwords would
+/// otherwise take a tenth of the tests' CPU time.
+#[must_use]
+pub fn uses_cheap_hashes() -> bool {
+    ENABLED && std::env::var_os("TIDEGATE_FAULT_CHEAP_HASHES").is_some()
+}
+
 pub use injected::{answer_before_commit, commits_fail};
 pub(crate) use injected::{clock_offset_ms, stopped_clock};
 

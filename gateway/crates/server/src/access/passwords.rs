@@ -4,7 +4,7 @@ use argon2::Params;
 use argon2::password_hash::PasswordHasher;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use tidegate_base::process::memory;
+use tidegate_base::process::{fault_points, memory};
 use tidegate_base::random::random;
 
 use super::AuthError;
@@ -19,6 +19,12 @@ pub(crate) const MAX_PASSWORD_BYTES: usize = 256;
 /// OWASP recommends several equally strong argon2id settings. This one needs the least memory: 7 MiB, five passes, one
 /// lane.
 const PARAMS: Params = match Params::new(7 * 1024, 5, 1, None) {
+    Ok(params) => params,
+    Err(_) => panic!("valid parameters"),
+};
+
+/// The lowest cost, only for tests.
+const CHEAP_PARAMS: Params = match Params::new(8, 1, 1, None) {
     Ok(params) => params,
     Err(_) => panic!("valid parameters"),
 };
@@ -44,7 +50,8 @@ pub fn hash_user_password(password: &str, is_mqtt_only: bool) -> Result<String, 
     if is_too_short || password.len() > MAX_PASSWORD_BYTES {
         return Err(AuthError::InvalidPasswordLength);
     }
-    let hash = argon2id(PARAMS)
+    let params = if fault_points::uses_cheap_hashes() { CHEAP_PARAMS } else { PARAMS };
+    let hash = argon2id(params)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
         .expect("invariant: the parameters and the salt's length are valid");
     // Release the 7 MiB now. Otherwise later allocations during the first start would be scattered over that memory and
@@ -93,8 +100,7 @@ pub fn generate_password() -> String {
 /// A hash that is cheap to verify, for tests of the code that uses hashes.
 #[cfg(test)]
 pub(super) fn cheap_hash(password: &str) -> String {
-    let params = Params::new(8, 1, 1, None).expect("valid parameters");
-    let hash = argon2id(params).hash_password_with_salt(password.as_bytes(), &random::<16>());
+    let hash = argon2id(CHEAP_PARAMS).hash_password_with_salt(password.as_bytes(), &random::<16>());
     hash.expect("valid parameters").to_string()
 }
 
