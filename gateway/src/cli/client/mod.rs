@@ -641,7 +641,7 @@ mod tests {
             tokio::time::pause();
             socket
         };
-        let (response, _socket) = tokio::join!(client.get_unlimited("/"), hang);
+        let (response, _socket) = tokio::join!(client.get_unlimited("/health"), hang);
         let error = response.unwrap_err().to_string();
         assert!(error.contains("no response within 120 s"), "{error}");
     }
