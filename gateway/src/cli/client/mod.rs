@@ -504,7 +504,7 @@ impl HttpConnection {
     ) -> Result<(String, Response<Incoming>), Error> {
         // The query may contain a token, which must not appear in errors.
         let route = path.split('?').next().unwrap_or(path);
-        // The gateway ignores such segments, so the request would address the collection instead of one item.
+        // The gateway ignores empty and `.` path segments, so the request would address a collection, not one item.
         if route.split('/').skip(1).any(|segment| matches!(segment, "" | ".")) {
             return Err(Error::InvalidUrl("a name must not be empty or '.'"));
         }
