@@ -24,6 +24,7 @@ use tidegate_store::{damaged_chunks, refresh_damaged_chunks};
 
 use super::endpoint_health::{EndpointHealth, OutputHealth};
 use super::health;
+use super::quarantined_plugins::QuarantinedPlugins;
 use super::store_forecast::StoreUsage;
 use crate::api::inputs::metrics::observe_inputs;
 use crate::api::mqtt::bridges::observe_bridges;
@@ -59,6 +60,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::unready_reason(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.queue_len() as f64);
     observe_plugins(&app.plugins);
+    gauge!("tidegate_plugin_quarantined").set(QuarantinedPlugins::collect(app, None).in_use.len() as f64);
     for (tenant, requests) in app.pipeline.queue_lengths() {
         gauge!("tidegate_admission_queue_requests", "tenant" => escape_label(tenant.as_str())).set(requests as f64);
     }
@@ -161,7 +163,6 @@ fn observe_kafka(status: &KafkaStatus) {
 /// deleted.
 fn observe_plugins(plugins: &Plugins) {
     gauge!("tidegate_plugin_instances").set(plugins.live_instances() as f64);
-    gauge!("tidegate_plugin_quarantined").set(plugins.quarantine().list(None).len() as f64);
     for (plugin, usage) in plugins.usages() {
         let mut labels = vec![("plugin", escape_label(&plugin.name))];
         if let Some(tenant) = &plugin.tenant {

@@ -3,6 +3,7 @@
 pub(crate) mod endpoint_health;
 pub(crate) mod health;
 pub(crate) mod metrics;
+pub(crate) mod quarantined_plugins;
 pub mod restore_check;
 pub mod site_report;
 pub mod status;

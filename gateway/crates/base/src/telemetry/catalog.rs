@@ -732,7 +732,7 @@ const PLUGINS: &[Metric] = &[
     },
     metric! {
         Gauge "tidegate_plugin_quarantined", labels: [], unit: "plugins",
-        help: "Plugins that are in quarantine because they failed too often, counted once per tenant.",
+        help: "Plugins in use that are in quarantine because they failed too often, counted once per tenant.",
         alert: "Above 0.",
     },
     metric! {

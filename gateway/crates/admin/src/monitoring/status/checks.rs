@@ -30,6 +30,7 @@ use super::stream_checks::{check_open_streams, check_streams};
 use super::topic_checks::{check_consumers, check_topics};
 use crate::AdminState;
 use crate::monitoring::endpoint_health::EndpointHealth;
+use crate::monitoring::quarantined_plugins::QuarantinedPlugins;
 use crate::monitoring::store_forecast::StoreUsage;
 
 /// Asks for the checks of what all tenants share: the stored data, the streams, Kafka and the disk.
@@ -97,7 +98,8 @@ pub(super) fn collect_status(
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
-    sections.push(StatusSection::new("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
+    sections
+        .push(StatusSection::new("plugins", check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names)));
     if let Some(SharedChecks { usage }) = shared {
         sections.push(StatusSection::new("sites", check_sites(&app.sites.statuses())));
         let usages =
@@ -120,15 +122,16 @@ fn check_local_ca(local_ca: &LocalCa) -> (String, Vec<StatusProblem>) {
     }
 }
 
-fn check_plugins(
-    quarantined: &[(Tenant, PluginId, QuarantineEntry)],
-    names: &DisplayNames<'_>,
-) -> (String, Vec<StatusProblem>) {
+fn check_plugins(quarantined: &QuarantinedPlugins, names: &DisplayNames<'_>) -> (String, Vec<StatusProblem>) {
     // Omit the reason, which may contain message data.
     let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
         let name = names.qualify(tenant, &plugin.to_string());
         let description = format!("{name} since {}", timestamps::format_ms(quarantine.since_ms));
         StatusProblem::about(format!("plugin {plugin}"), &names.of_tenant(tenant), "quarantined", description)
     };
-    ("no plugins quarantined".to_owned(), quarantined.iter().map(to_problem).collect())
+    let summary = match quarantined.unused {
+        0 => "no plugins quarantined".to_owned(),
+        unused => format!("no plugins in use are quarantined; unused versions in quarantine: {unused}"),
+    };
+    (summary, quarantined.in_use.iter().map(to_problem).collect())
 }
