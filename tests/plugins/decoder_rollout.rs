@@ -363,6 +363,11 @@ async fn decoder_canary_is_compared_promoted_and_rolled_back() {
     assert_eq!(versions_and_counts(&gateway, "a", 6).await[5], json!([2, 6]));
     assert_eq!(run(&gateway, "plugin roll --input in count latest", ""), "input in uses count 4 (was count 2)\n");
     gateway.get(&canary).await.expect(404);
+
+    // Without a canary, a rollback undoes the roll, once.
+    gateway.restart().await;
+    assert_eq!(run(&gateway, "plugin rollback --input in", ""), "input in uses count 2 (was count 4)\n");
+    assert_fails(&gateway, "plugin rollback --input in", "no roll to undo");
 }
 
 #[tokio::test]

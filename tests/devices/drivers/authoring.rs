@@ -136,5 +136,11 @@ async fn only_an_operator_changes_the_code_on_a_connection() {
 
     let (_, out, error) = gateway.run(&roll_back, "");
     assert_eq!(out, "input dock uses scale 1 (was scale 2)\n", "{error}");
+    let undo = ["plugin", "rollback", "--input", "dock"];
+    let refused = gateway.cli_command(&undo, "").env("TIDEGATE_USER", "ann").output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("OPERATOR"), "{refused:?}");
+    let (_, out, error) = gateway.run(&undo, "");
+    assert_eq!(out, "input dock uses scale 2 (was scale 1)\n", "{error}");
+    assert!(gateway.run(&roll_back, "").0);
     expect_version(1).await;
 }

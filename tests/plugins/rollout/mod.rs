@@ -278,6 +278,8 @@ async fn faulty_canary_falls_back_and_is_rolled_back() {
     // The rollback is still reported after a restart, until the next canary starts.
     fixture.gateway.restart().await;
     assert_eq!(fixture.canary().await, canary_state);
+    let rollback = format!("/tidegate/v1/subscriptions/{}/rollback", fixture.subscription);
+    fixture.gateway.call("POST", &rollback).await.expect_error(409, "has already rolled back 'hot'");
     fixture.gateway.delete(&fixture.canary_path()).await.expect_error(404, "has no canary");
     fixture.put_canary(&json!({"plugin": "hot", "settings": above(70), "share": 0.5})).await.expect(200);
     assert!(fixture.canary().await.get("rolledBack").is_none());
@@ -497,4 +499,50 @@ async fn versions_are_rolled_out_from_the_cli() {
     assert!(succeeded && out == line, "{out}{error}");
     assert_eq!(fixture.filter().await["version"], 1);
     fixture.gateway.get(&fixture.canary_path()).await.expect_error(404, "has no canary");
+}
+
+#[tokio::test]
+async fn rollback_undoes_a_roll_after_a_restart() {
+    let mut fixture = RolloutFixture::new("threshold", above(50)).await;
+    let id = fixture.subscription.clone();
+    let original = fixture.filter().await;
+    let path = format!("/tidegate/v1/subscriptions/{id}/rollback");
+    fixture.gateway.call("POST", &path).await.expect_error(404, "no roll to undo");
+    let settings = above(70).to_string();
+    let roll = ["plugin", "roll", &id, "threshold", "latest", "--place", "filters[0]", "--settings", &settings];
+    let (succeeded, _, error) = fixture.gateway.run(&roll, "");
+    assert!(succeeded, "{error}");
+
+    fixture.gateway.restart().await;
+    fixture.consumer = fixture.gateway.reconnect("Sub1", "subA").await;
+    let (_, out, error) = fixture.gateway.run(&["plugin", "rollback", &id], "");
+    assert!(out.starts_with(&format!("subscription {id} uses hot 1 (was threshold")), "{out}{error}");
+    assert_eq!(fixture.filter().await, original);
+    fixture.measure([40, 60]).await;
+    fixture.assert_receives(&[60]).await;
+    fixture.gateway.call("POST", &path).await.expect_error(404, "no roll to undo");
+
+    assert!(fixture.gateway.run(&roll, "").0);
+    fixture.gateway.delete(&format!("{PATH}/hot/versions/1")).await.expect(204);
+    fixture.gateway.call("POST", &path).await.expect_error(409, "1 of 'hot', has been deleted");
+}
+
+#[tokio::test]
+async fn quarantine_of_an_unused_version_needs_no_attention() {
+    let config = "[plugins]\nquarantine_faults = 1\n";
+    let mut fixture = RolloutFixture::with_config(config, "threshold", above(50)).await;
+    upload(&fixture.gateway, "hot", &component("faulty/wrong-length")).await.expect(201);
+    fixture.put_canary(&json!({"plugin": "hot", "version": 2, "share": 1})).await.expect(200);
+    fixture.promote().await.expect(204);
+    fixture.measure([60]).await;
+    let is_quarantined = async || (fixture.gateway.metric("tidegate_plugin_quarantined").await == 1.0).then_some(());
+    eventually("the quarantine", is_quarantined).await;
+
+    let (succeeded, _, error) = fixture.gateway.run(&["plugin", "rollback", &fixture.subscription], "");
+    assert!(succeeded, "{error}");
+    fixture.assert_receives(&[60]).await;
+    fixture.gateway.restart().await;
+    let (_, status, _) = fixture.gateway.run(&["status"], "");
+    assert!(status.contains("no plugins in use are quarantined; unused versions in quarantine: 1"), "{status}");
+    assert_eq!(fixture.gateway.metric("tidegate_plugin_quarantined").await, 0.0);
 }

@@ -140,6 +140,7 @@ impl SubscriptionRoute {
                 }
             }
         }
+        self.extension.inherit_previous(&old.extension);
         if let (Some(spec), Some(canary)) = (&old.extension.canary, &old.canary) {
             if self.extension.plugin_at(spec.place) != old.extension.plugin_at(spec.place) {
                 return Err(spec.place);

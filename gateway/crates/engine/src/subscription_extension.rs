@@ -40,6 +40,9 @@ pub struct SubscriptionExtension {
     pub canary: Option<CanarySpec>,
     /// Set if the last canary was rolled back.
     pub rolled_back: Option<CanaryRollback>,
+    /// The plugin that the last promotion replaced, which a rollback restores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous: Option<PreviousPlugin>,
 }
 
 /// What happens to a message on which a plugin fails.
@@ -196,6 +199,15 @@ pub struct CanarySpec {
     pub since_ms: i64,
 }
 
+/// A plugin that a promotion has replaced. It does not count as a use, so its version can be deleted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PreviousPlugin {
+    /// Its position.
+    pub place: PluginPosition,
+    /// The plugin, with the version and the settings that it had.
+    pub named: PluginRef,
+}
+
 /// A canary that was rolled back because it failed too often.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CanaryRollback {
@@ -294,8 +306,15 @@ impl SubscriptionExtension {
             World::Metadata => self.metadata.as_mut_slice(),
         };
         if let Some(current) = list.get_mut(position.at) {
-            *current = named;
+            let replaced = std::mem::replace(current, named);
+            self.previous = Some(PreviousPlugin { place: position, named: replaced });
         }
+    }
+
+    /// Keeps the last promotion of `old` undoable, unless this edit changes the promoted plugin.
+    pub fn inherit_previous(&mut self, old: &Self) {
+        let is_unchanged = |previous: &PreviousPlugin| self.plugin_at(previous.place) == old.plugin_at(previous.place);
+        self.previous = old.previous.clone().filter(is_unchanged);
     }
 
     /// The `tidegate` field as clients see it, or `None` if nothing is set.
@@ -374,4 +393,31 @@ fn parse_plugin_list(extension: &JsonFields<'_>, name: &str) -> Result<Vec<Plugi
     })
     .map_err(|error| if error.field.is_empty() { error.within(name) } else { error })?;
     Ok(plugins)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(number: u32) -> PluginRef {
+        PluginRef { plugin: "hot".to_owned(), version: Some(number), ..PluginRef::default() }
+    }
+
+    fn with_filters(versions: [u32; 2]) -> SubscriptionExtension {
+        SubscriptionExtension { filters: versions.map(version).into(), ..SubscriptionExtension::default() }
+    }
+
+    #[test]
+    fn promotion_stays_undoable_until_its_plugin_is_edited() {
+        let place = PluginPosition { world: World::Filter, at: 1 };
+        let mut promoted = with_filters([1, 2]);
+        promoted.canary = Some(CanarySpec { place, named: version(3), share: 1.0, since_ms: 0 });
+        promoted.promote();
+        assert_eq!(promoted.previous, Some(PreviousPlugin { place, named: version(2) }));
+        for (versions, is_kept) in [([4, 3], true), ([1, 4], false)] {
+            let mut edited = with_filters(versions);
+            edited.inherit_previous(&promoted);
+            assert_eq!(edited.previous.is_some(), is_kept, "{versions:?}");
+        }
+    }
 }

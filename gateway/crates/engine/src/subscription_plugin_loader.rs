@@ -19,6 +19,15 @@ pub enum LoadMode {
     Lenient,
 }
 
+impl LoadMode {
+    /// The mode for returning to a plugin that was stored earlier. Without a version it is built in, and `Strict` would
+    /// select an upload with the same name.
+    #[must_use]
+    pub fn for_rollback(previous: &PluginRef) -> Self {
+        if previous.version.is_some() { Self::Strict } else { Self::Lenient }
+    }
+}
+
 /// Why a subscription's plugins cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginLoadError {

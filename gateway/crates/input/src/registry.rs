@@ -12,6 +12,7 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_broker::DurableSubscriber;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::PluginId;
 use tidegate_server::access::{AuthError, Principal};
@@ -173,6 +174,9 @@ impl Inputs {
             let mut active = ActiveInput::load_new(self.loader(tenant, LoadMode::Strict), id, spec, before).await?;
             active.check_discovery(before)?;
             active.authorize_commands(app, principal, before)?;
+            if let Some(before) = before {
+                active.remember_previous_decoder(before);
+            }
             if let Some(input) = existing {
                 self.replace(&input, None, active, source_position).await?;
                 return Ok((input, false));
@@ -215,6 +219,35 @@ impl Inputs {
             }
             let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
             self.replace(input, Some(expected), changed, None).await
+        })
+    }
+
+    /// Returns to an earlier decoder or driver, with the rights that a roll needs. Fails with 409 if the input is no
+    /// longer `expected`.
+    pub fn restore_decoder<'a>(
+        &'a self,
+        principal: &'a Principal,
+        input: &'a Input,
+        expected: &'a Arc<ActiveInput>,
+        decoder: PluginRef,
+    ) -> BoxFuture<'a, Result<Arc<ActiveInput>, ApiError>> {
+        Box::pin(async move {
+            let before = &expected.spec;
+            let queue = &input.queue;
+            if before.source.has_driver() {
+                before.check_operator_role(principal)?;
+            }
+            let loader = self.loader(&queue.tenant, LoadMode::for_rollback(&decoder));
+            let mut spec = before.clone();
+            spec.decoder = decoder;
+            spec.previous_decoder = None;
+            // Loading takes the current secrets from `before`, if the earlier settings may receive them.
+            spec.secrets.clear();
+            let mut active = ActiveInput::load_new(loader, queue.id, spec, Some(before)).await?;
+            active.check_discovery(Some(before))?;
+            active.authorize_commands(&self.context.app, principal, Some(before))?;
+            let _change_guard = self.change_locks.lock((queue.tenant.clone(), queue.name.clone())).await;
+            self.replace(input, Some(expected), active, None).await
         })
     }
 

@@ -8,10 +8,10 @@ use anyhow::ensure;
 use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
-use tidegate_admin::api::plugins::canary_json::{Canary, NewCanary};
+use tidegate_admin::api::plugins::canary_json::{Canary, NewCanary, PluginRollback};
 use tidegate_admin::api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
@@ -41,7 +41,7 @@ pub(crate) enum RolloutCommand {
     Canary(TargetArgs),
     /// Switch all sources of a subscription or an input to the canary's version
     Promote(TargetArgs),
-    /// Cancel the canary of a subscription or an input
+    /// Cancel the canary of a subscription or an input, or else undo its last roll or promotion
     Rollback(TargetArgs),
 }
 
@@ -111,6 +111,13 @@ impl Target {
             Self::Input(name) => format!("{}/canary", input_path(name)),
         }
     }
+
+    fn rollback_path(&self) -> String {
+        match self {
+            Self::Subscription(id) => format!("/tidegate/v1/subscriptions/{id}/rollback"),
+            Self::Input(name) => format!("{}/rollback", input_path(name)),
+        }
+    }
 }
 
 impl fmt::Display for Target {
@@ -163,11 +170,28 @@ pub(crate) async fn run(
             Ok(Some((canary, rows)))
         }
         RolloutCommand::Promote(target) => promote(client, &target.into_target()).await.map(|()| None),
-        RolloutCommand::Rollback(target) => {
-            client.delete(&target.into_target().canary_path()).await?;
-            Ok(None)
-        }
+        RolloutCommand::Rollback(target) => roll_back(client, &target.into_target()).await,
     }
+}
+
+/// Removes the canary. Without one, it restores the plugin that the last roll or promotion replaced.
+async fn roll_back(client: &GatewayClient, target: &Target) -> anyhow::Result<Option<(Value, Vec<String>)>> {
+    match client.delete(&target.canary_path()).await {
+        Ok(()) => return Ok(None),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
+        Err(error) => return Err(error.into()),
+    }
+    // The gateway may have to compile the earlier version first.
+    let response: Value = client.send_unlimited(Method::POST, &target.rollback_path(), Bytes::new()).await?;
+    let PluginRollback { current, replaced } = decode(&response)?;
+    let new = versioned_name(&current.plugin, current.version);
+    let old = versioned_name(&replaced.plugin, replaced.version);
+    let line = if new == old {
+        format!("{target} uses {new} with its previous settings")
+    } else {
+        format!("{target} uses {new} (was {old})")
+    };
+    Ok(Some((response, vec![line])))
 }
 
 /// An input with a driver. It cannot have a canary, so it is saved again with the other version.

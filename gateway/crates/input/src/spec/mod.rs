@@ -113,6 +113,9 @@ pub struct InputSpec {
     /// Why the last canary was removed, if it failed.
     #[serde(skip)]
     pub rolled_back: Option<CanaryRollback>,
+    /// The decoder before the last promotion, or the driver before its last change. A rollback restores it.
+    #[serde(skip)]
+    pub previous_decoder: Option<PluginRef>,
     /// With discovery, the user whose MQTT permissions limit the commands. `None` if the author had all rights.
     #[serde(skip)]
     pub(super) restricted_author: Option<String>,
@@ -338,6 +341,20 @@ impl ActiveInput {
         let decoder = self.canary.as_ref()?.instance.clone();
         let mut promoted = Self { decoder_key: decoder.source_key(), decoder, ..self.without_canary(None) };
         promoted.spec.decoder = self.spec.canary.as_ref()?.named.clone();
+        promoted.spec.previous_decoder = Some(self.spec.decoder.clone());
         Some(promoted)
+    }
+
+    /// Records what a rollback restores after this definition has replaced `before`. A driver has no canary, so saving
+    /// it with another version or other settings counts as a roll.
+    pub(super) fn remember_previous_decoder(&mut self, before: &InputSpec) {
+        let spec = &mut self.spec;
+        let keeps_driver =
+            spec.source.has_driver() && before.source.has_driver() && spec.decoder.plugin == before.decoder.plugin;
+        spec.previous_decoder = if spec.decoder == before.decoder {
+            before.previous_decoder.clone()
+        } else {
+            keeps_driver.then(|| before.decoder.clone())
+        };
     }
 }

@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Error, Result, Value, json};
-use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec};
+use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 
 use super::InputSpec;
 use crate::sources;
@@ -25,6 +25,8 @@ struct StoredInput {
     source: Value,
     canary: Option<CanarySpec>,
     rolled_back: Option<CanaryRollback>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous_decoder: Option<PluginRef>,
     restricted_author: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     secrets: BTreeMap<String, String>,
@@ -38,6 +40,7 @@ impl InputSpec {
             source: self.source.to_value(),
             canary: self.canary.clone(),
             rolled_back: self.rolled_back.clone(),
+            previous_decoder: self.previous_decoder.clone(),
             restricted_author: self.restricted_author.clone(),
             secrets: self.secrets.clone(),
         };
@@ -47,9 +50,18 @@ impl InputSpec {
     pub(crate) fn from_row(body: &str) -> Result<Self> {
         let is_flat = !serde_json::from_str::<RawFields>(body)?.contains_key("common");
         let stored = if is_flat { convert_flat_row(body)? } else { serde_json::from_str(body)? };
-        let StoredInput { common, kind, source, canary, rolled_back, restricted_author, secrets } = stored;
+        let StoredInput { common, kind, source, canary, rolled_back, previous_decoder, restricted_author, secrets } =
+            stored;
         let kind = sources::find_kind(&kind).ok_or_else(|| Error::custom(format!("unknown kind '{kind}'")))?;
-        Ok(Self { source: (kind.deserialize)(&source)?, canary, rolled_back, restricted_author, secrets, ..common })
+        Ok(Self {
+            source: (kind.deserialize)(&source)?,
+            canary,
+            rolled_back,
+            previous_decoder,
+            restricted_author,
+            secrets,
+            ..common
+        })
     }
 }
 
@@ -86,6 +98,7 @@ fn convert_flat_row(body: &str) -> Result<StoredInput> {
         source,
         canary,
         rolled_back,
+        previous_decoder: None,
         restricted_author: None,
         secrets: BTreeMap::new(),
     })

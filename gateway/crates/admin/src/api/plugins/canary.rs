@@ -25,7 +25,7 @@ use tidegate_core::subscriptions::subscription_changes::{active_view, update_sta
 use tidegate_engine::audit::Actor;
 use tidegate_engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
 use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
+use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef, PreviousPlugin};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_server::http::caller::Caller;
@@ -36,7 +36,8 @@ use tidegate_server::http::routes::HttpRoute;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::canary_json::{Canary, CanaryView, NewCanary};
+use super::canary_json::{Canary, CanaryView, NewCanary, PluginRollback};
+use super::rollback::RolloutState;
 use super::{TAG, input_canary};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -52,6 +53,9 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary/promote")
             .parameter(|| Parameter::shared("id"))
             .post(promote, describe_promote),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/rollback")
+            .parameter(|| Parameter::shared("id"))
+            .post(undo_promotion, describe_undo_promotion),
     ]
 }
 
@@ -114,10 +118,7 @@ async fn update(
         return Err(InvalidInput::new("version", message).into());
     }
     let _subscription_guard = app.subscription_lock.lock().await;
-    if !Arc::ptr_eq(&find_route(&app, &caller, &id)?, &old_route) {
-        let message = "The subscription was changed by another request. Try again.";
-        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
-    }
+    check_unchanged(&app, &caller, &id, &old_route)?;
     loader.ensure_not_deleted([&canary.named]).await?;
     let route = store_and_activate(&app, tenant, old_route.with_canary(canary, instance)).await?;
     Ok(canary_response(&app, &caller, &route, old_route.extension.canary.as_ref()))
@@ -164,11 +165,61 @@ async fn promote(
     let _subscription_guard = app.subscription_lock.lock().await;
     let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = store_and_activate(&app, tenant, route).await?;
+    release_held_messages(&app, &route);
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn describe_undo_promotion() -> Operation {
+    Operation::new(TAG, "Undo the last promotion of a subscription's plugin")
+        .description(
+            "Restores the plugin, the version and the settings that the promotion replaced. Held messages are \
+             processed again. Returns 404 if there is nothing to undo, and 409 if a canary is running, the gateway has \
+             rolled back a later canary, or the earlier version has been deleted.",
+        )
+        .role(ROLE)
+        .response(200, "The restored plugin and the one that it replaced.", schema::<PluginRollback>())
+        .errors(&[404, 409, 507])
+}
+
+async fn undo_promotion(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let old_route = find_route(&app, &caller, &id)?;
+    let extension = &old_route.extension;
+    let state = RolloutState {
+        api: "reliable-notification",
+        noun: "subscription",
+        has_canary: extension.canary.is_some(),
+        rolled_back: extension.rolled_back.as_ref(),
+    };
+    state.check_no_canary()?;
+    let PreviousPlugin { place, named } = extension.previous.clone().ok_or_else(|| state.nothing_to_undo())?;
+    let replaced = extension.plugin_at(place).ok_or_else(|| state.nothing_to_undo())?;
+    state.check_exists(&app, tenant, &named).await?;
+    let response = PluginRollback { current: (&named).into(), replaced: replaced.into() };
+    // The earlier plugin returns as a canary that is promoted at once.
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::for_rollback(&named) };
+    let mut canary = CanarySpec { place, named, share: 1.0, since_ms: app.clock.now_ms() };
+    let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    let _subscription_guard = app.subscription_lock.lock().await;
+    check_unchanged(&app, &caller, &id, &old_route)?;
+    loader.ensure_not_deleted([&canary.named]).await?;
+    let mut route = old_route.with_canary(canary, instance).with_canary_promoted().ok_or_else(no_canary)?;
+    // A repeated rollback must not bring the faulty version back.
+    route.extension.previous = None;
+    let route = store_and_activate(&app, tenant, route).await?;
+    release_held_messages(&app, &route);
+    Ok(ok(&response))
+}
+
+fn release_held_messages(app: &AdminState, route: &SubscriptionRoute) {
     let pipeline = app.pipeline.clone();
-    let tenant = tenant.clone();
+    let tenant = route.topic.tenant.clone();
     let id = route.id;
     tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
-    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Rolls back the canaries of subscriptions and inputs that fail too often. Runs until the gateway stops.
@@ -231,6 +282,20 @@ fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<Subscri
     let tenant = &caller.require(ROLE)?.tenant;
     check_output_access(app, &caller.principal, parse_id(id).unwrap_or_default())?;
     parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
+}
+
+/// The caller must hold the subscription lock.
+fn check_unchanged(
+    app: &AdminState,
+    caller: &Caller,
+    id: &str,
+    expected: &Arc<SubscriptionRoute>,
+) -> Result<(), ApiError> {
+    if Arc::ptr_eq(&find_route(app, caller, id)?, expected) {
+        return Ok(());
+    }
+    let message = "The subscription was changed by another request. Try again.";
+    Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message))
 }
 
 fn no_canary() -> ApiError {

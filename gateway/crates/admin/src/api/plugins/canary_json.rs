@@ -163,6 +163,15 @@ impl RolledBackCanary {
     }
 }
 
+/// The result of undoing a roll or a promotion.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct PluginRollback {
+    /// The plugin that is active again.
+    pub current: PluginUse,
+    /// The plugin that was active until now.
+    pub replaced: PluginUse,
+}
+
 /// The state of a rollout.
 pub(super) struct CanaryView<'a> {
     pub(super) link: String,

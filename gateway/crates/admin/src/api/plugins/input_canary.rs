@@ -22,7 +22,8 @@ use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
-use super::canary_json::{Canary, CanaryView, NewCanary};
+use super::canary_json::{Canary, CanaryView, NewCanary, PluginRollback};
+use super::rollback::RolloutState;
 use crate::api::inputs::{INPUTS_PATH, TAG, find_input, input_name};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -36,6 +37,9 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         HttpRoute::new("/tidegate/v1/inputs/{name}/canary/promote")
             .parameter(input_name)
             .post(promote, describe_promote),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/rollback")
+            .parameter(input_name)
+            .post(undo_promotion, describe_undo_promotion),
     ]
 }
 
@@ -142,6 +146,39 @@ async fn promote(
     promoted.spec.check_commands(&app, &caller.principal, promoted.decoder.command_topics())?;
     app.inputs.change_canary(&input, &before, promoted).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn describe_undo_promotion() -> Operation {
+    Operation::new(TAG, "Undo the last promotion of an input's decoder, or the last change of its driver")
+        .description(
+            "Restores the earlier version and settings. A driver keeps its current secrets, and restoring it needs \
+             the same roles as saving the input. Returns 404 if there is nothing to undo, and 409 if a canary is \
+             running, the gateway has rolled back a later canary, or the earlier version has been deleted.",
+        )
+        .role(Role::TidegateInputAdmin)
+        .response(200, "The restored plugin and the one that it replaced.", schema::<PluginRollback>())
+        .errors(&[404, 409, 507])
+}
+
+async fn undo_promotion(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let principal = caller.require(Role::TidegateInputAdmin)?;
+    let input = find_input(&app, &caller, &name)?;
+    let before = input.active();
+    let state = RolloutState {
+        api: "input",
+        noun: "input",
+        has_canary: before.canary.is_some(),
+        rolled_back: before.spec.rolled_back.as_ref(),
+    };
+    state.check_no_canary()?;
+    let previous = before.spec.previous_decoder.clone().ok_or_else(|| state.nothing_to_undo())?;
+    state.check_exists(&app, &principal.tenant, &previous).await?;
+    let after = app.inputs.restore_decoder(principal, &input, &before, previous).await?;
+    Ok(ok(&PluginRollback { current: (&after.spec.decoder).into(), replaced: (&before.spec.decoder).into() }))
 }
 
 /// Removes the canary of `failing`, unless the input has changed in the meantime.

@@ -9,6 +9,7 @@ pub(crate) mod input_canary;
 pub mod input_explain;
 pub mod plugin_json;
 pub mod plugin_use;
+mod rollback;
 pub mod sample_runner;
 pub mod sample_validation;
 pub mod samples;
