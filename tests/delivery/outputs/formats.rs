@@ -3,6 +3,7 @@
 use percent_encoding::percent_decode_str;
 
 use super::*;
+use crate::devices::inputs::upload_script;
 use crate::harness::{MockBroker, event, tenant_subscription};
 use crate::storage::upgrades::write_old_database;
 
@@ -93,6 +94,11 @@ async fn formats_skip_and_count_what_they_cannot_express() {
         assert_eq!(describe(&gateway, path).await["skipped"], skipped, "{subscriber}");
         received.push(endpoint.drain());
     }
+    let reasons = describe(&gateway, &outputs[3].1).await["skipReasons"].take();
+    let reasons = reasons.as_array().unwrap();
+    let names: Vec<_> = reasons.iter().map(|skips| skips["reason"].as_str().unwrap()).collect();
+    assert_eq!(names, ["unsupported-kind", "deletion", "gap"]);
+    assert!(reasons.iter().all(|skips| skips["needsAttention"] == false), "{reasons:?}");
     let [plain, raw, batch, influx] = &received[..] else { unreachable!() };
     assert_eq!((plain.len(), plain[0].header("tidegate-notification")), (5, "/edge/gap/plain"));
     let bodies: Vec<_> = plain[1..].iter().map(ReceivedPush::json).collect();
@@ -105,6 +111,43 @@ async fn formats_skip_and_count_what_they_cannot_express() {
         r#"events,device=pump\ 1,type=door text="open" 1793534400"#,
     ];
     assert_eq!(influx.text().lines().collect::<Vec<_>>(), lines);
+}
+
+#[tokio::test]
+async fn transform_result_that_the_format_cannot_use_is_reported() {
+    let gateway = Gateway::with_config(&settings("")).await;
+    let device = gateway.device("pump").await;
+    let script = "export default function transform(message) {
+        return message.body.type === 'flat' ? { temperature: 21 } : { ...message.body, site: 'north' };
+    }";
+    upload_script(&gateway, "reshape&world=transform", script).await.expect(201);
+    let mut request = measurement_subscription("Sub1", &device);
+    request["tidegate"] = json!({"transforms": [{"plugin": "reshape"}]});
+    let id = gateway.subscribe(&request).await["id"].as_str().unwrap().to_owned();
+    let endpoint = MockEndpoint::start().await;
+    let path = create_output(&gateway, "cloud", json!({"uri": endpoint.url("/"), "format": "values"})).await;
+    create_output(&gateway, "archive", json!({"uri": endpoint.url("/"), "format": "raw"})).await;
+
+    let explain_path = format!("/tidegate/v1/subscriptions/{id}/explain");
+    let losses = async |kind: &str| {
+        let sample = json!({"body": measurement(&device, kind, 1)});
+        gateway.post(&explain_path, &sample).await.expect(200).json()["formatLosses"].take()
+    };
+    assert_eq!(losses("t").await, json!([{"output": "cloud", "skippedFrames": 0, "droppedFields": ["site"]}]));
+    assert_eq!(losses("flat").await[0]["skipped"]["reason"], "no-values");
+    assert_eq!(describe(&gateway, &path).await["skipped"], 0, "an explanation counts nothing");
+
+    gateway.measure(&device, "flat", 1).await;
+    eventually("the skip", async || (describe(&gateway, &path).await["skipped"] == 1).then_some(())).await;
+    let (is_healthy, status, _) = gateway.run(&["status"], "");
+    let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+    let problem = "1 message skipped since startup because the format finds nothing to send in the body";
+    assert!(!is_healthy && words.contains(problem) && words.contains("use the format raw"), "{status}");
+    let (_, table, notes) = gateway.run(&["output", "list"], "");
+    assert!(table.contains("skipping") && notes.contains("cloud: 1 skipped since startup because"), "{table}{notes}");
+
+    gateway.put(&path, &json!({"push": {"uri": endpoint.url("/"), "format": "raw"}})).await.expect(200);
+    assert_eq!(describe(&gateway, &path).await["skipReasons"][0]["needsAttention"], false);
 }
 
 #[tokio::test]

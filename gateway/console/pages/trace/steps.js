@@ -128,7 +128,7 @@ export function inputSteps(name, { filter, outcome, reason, waits, devices, step
  * @param {any[]} outputs The outputs of its queue.
  * @returns {Step[]}
  */
-function topicSteps({ outcome, topic, wanted, fits, frames }, outputs) {
+function topicSteps({ outcome, topic, wanted, fits, frames, formatLosses = [] }, outputs) {
   const { name, policy, figures } = topic;
   const isLater = outcome === "consumed";
   /** @type {Action | false} */
@@ -158,14 +158,21 @@ function topicSteps({ outcome, topic, wanted, fits, frames }, outputs) {
     const subject = `The ${output ? "output" : "consumer"} “${name}”`;
     /** @type {Action | false} */
     const action = output ? ["Open the output", path`#/outputs/${output.id}`] : open;
+    const loss = formatLosses.find((/** @type {any} */ entry) => entry.output === name);
+    if (loss?.skippedFrames === frames.length) {
+      const { cause, advice: remedy } = loss.skipped;
+      return stop(`${subject} skips it`, `It is skipped because ${cause}; ${remedy}.`, action);
+    }
     if (advice) return stop(`${subject} is ${text.toLowerCase()}`, advice, action, tone);
     const refused = output?.deadLetters?.count;
     const notes = [
+      loss?.skipped && `It skips ${count(loss.skippedFrames, "result")}, because ${loss.skipped.cause}.`,
+      loss?.droppedFields.length && `Its format drops fields that a plugin added: ${loss.droppedFields.join(", ")}.`,
       messages > 0 && `Ahead of it: ${count(messages, "message")}.`,
       refused && `The destination has refused ${count(refused, "message")}. Yours may be among the dead letters.`,
     ].filter(Boolean).join(" ");
     const step = pass(`${subject} gets ${isLater ? "later results" : "it"}`, notes);
-    return { ...step, arrives: true, isLater, ...(refused && { tone: "warning", action }) };
+    return { ...step, arrives: true, isLater, ...((refused || loss) && { tone: "warning", action }) };
   });
   const omitted = consumers.length - steps.length;
   if (omitted > 0) steps.push({ title: `${count(omitted, "more consumer")}`, tone: "neutral", action: open });

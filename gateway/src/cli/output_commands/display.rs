@@ -4,6 +4,7 @@ use serde_json::Value;
 use tidegate_admin::api::outputs::bodies::OutputResponse;
 use tidegate_admin::api::outputs::dead_letters::StoredMessage;
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_admin::api::outputs::skips::SkippedMessages;
 
 use super::FetchedOutput;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
@@ -52,9 +53,19 @@ fn state(output: &OutputResponse) -> &'static str {
         "failing"
     } else if output.held_messages > Some(0) {
         "held"
+    } else if output.skip_reasons.iter().any(|skips| skips.needs_attention) {
+        "skipping"
     } else {
         "ok"
     }
+}
+
+/// One line for each reason for which the output has skipped messages.
+pub(super) fn skip_lines(output: &OutputResponse) -> Vec<String> {
+    let line = |SkippedMessages { explanation, count, .. }: &SkippedMessages| {
+        format!("{count} skipped since startup because {}; {}", explanation.cause, explanation.advice)
+    };
+    output.skip_reasons.iter().map(line).collect()
 }
 
 /// One `name: value` line for each field and counter, then the errors.
@@ -69,6 +80,7 @@ pub(super) fn output_lines(FetchedOutput { output, response, waiting_messages }:
     for name in ["heldMessages", "skipped", "deadLetters", "attempts", "failingSince", "lastError", "operationsError"] {
         push_field_lines(name, &response[name], &mut lines);
     }
+    lines.extend(skip_lines(output).iter().map(|line| format!("note: {line}")));
     escape_lines(&lines)
 }
 

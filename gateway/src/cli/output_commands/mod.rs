@@ -27,7 +27,7 @@ use tidegate_core::subscriptions::subscription::check_output_name;
 use tidegate_engine::output::formats;
 use tidegate_server::http::request::encode_path_segment;
 
-use self::display::{message_lines, output_lines, output_table};
+use self::display::{message_lines, output_lines, output_table, skip_lines};
 use self::held::HeldCommand;
 use self::options::OutputOptions;
 use self::queue_options::QueueOptions;
@@ -200,7 +200,13 @@ impl OutputCommands {
         }
         self.add_waiting_messages(&mut outputs).await;
         let notice = "there are no outputs; add one with `tidegate output create`";
-        print_result(false, Value::Null, &output_table(&outputs), notice)
+        print_result(false, Value::Null, &output_table(&outputs), notice)?;
+        for FetchedOutput { output, .. } in &outputs {
+            for line in skip_lines(output) {
+                eprint(&format!("{}: {line}", output.subscriber));
+            }
+        }
+        Ok(())
     }
 
     async fn show(&self, output: &OutputName) -> anyhow::Result<()> {

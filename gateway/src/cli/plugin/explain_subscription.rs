@@ -1,6 +1,7 @@
 //! Formats the gateway's explanation of what a subscription does with a message.
 
 use tidegate_admin::api::plugins::explain::{Explanation, FramePreview, MessageOutcome};
+use tidegate_admin::api::plugins::explain_formats::FormatLoss;
 use tidegate_admin::api::plugins::sample_validation::ValidationFailure;
 use tidegate_engine::backlog::OnFull;
 
@@ -30,7 +31,15 @@ pub(super) fn lines(explanation: &Explanation) -> Vec<String> {
         None => format!("selected: as {}", index.types.join(", ")),
     });
     lines.extend(explanation.steps.iter().flat_map(step_lines));
-    let note = if *outcome == MessageOutcome::Consumed { ", a processor emits nothing for now" } else { "" };
+    let note = if *outcome == MessageOutcome::Consumed {
+        ", a processor emits nothing for now"
+    } else if *outcome == MessageOutcome::Forwarded
+        && explanation.format_losses.iter().any(|loss| loss.skipped.is_some())
+    {
+        ", but skipped by an output's format"
+    } else {
+        ""
+    };
     lines.push(format!("outcome: {outcome}{note}"));
     if let Some(forwarded) = explanation.forwarded.as_ref().filter(|forwarded| forwarded.len() > 1) {
         lines.extend(forwarded.iter().map(|message| format!("body: {}", message.content())));
@@ -43,6 +52,27 @@ pub(super) fn lines(explanation: &Explanation) -> Vec<String> {
     }
     if !frames.is_empty() {
         lines.push(topic_line(explanation));
+    }
+    lines.extend(explanation.format_losses.iter().flat_map(|loss| loss_lines(loss, frames.len())));
+    lines
+}
+
+/// Describes what an output's format would leave out of `frame_count` frames.
+fn loss_lines(loss: &FormatLoss, frame_count: usize) -> Vec<String> {
+    let FormatLoss { output, skipped_frames, skipped, dropped_fields } = loss;
+    let mut lines = Vec::new();
+    if let Some(skip) = skipped {
+        let what = match frame_count {
+            1 => "the message".to_owned(),
+            _ => format!("{skipped_frames} of {frame_count} frames"),
+        };
+        lines.push(format!("output {output}: skips {what}, because {}; {}", skip.cause, skip.advice));
+    }
+    if !dropped_fields.is_empty() {
+        lines.push(format!(
+            "output {output}: its format drops these fields that a plugin added: {}; the format raw sends all fields",
+            dropped_fields.join(", ")
+        ));
     }
     lines
 }

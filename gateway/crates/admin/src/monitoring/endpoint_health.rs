@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::Map;
 use tidegate_base::clock::Clock;
@@ -11,9 +12,11 @@ use tidegate_engine::backlog::{TopicKey, TopicStatistics};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::dead_letters::DeadLetterTotals;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
+use tidegate_engine::output::skips::SkipCount;
 use tidegate_ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 use crate::AdminState;
+use crate::api::outputs::skips::problem_age;
 
 /// A snapshot of the delivery state of external destinations.
 pub(crate) struct EndpointHealth {
@@ -34,6 +37,8 @@ pub(crate) struct OutputHealth {
     pub(crate) dead_letters: DeadLetterTotals,
     /// Messages that the output's format could not express, since startup.
     pub(crate) skipped: u64,
+    /// The skips that need attention, each with the time since the last one.
+    pub(crate) unexpected_skips: Vec<(SkipCount, Duration)>,
     /// Why an uplink cannot exchange operations.
     pub(crate) operations_error: Option<String>,
     pub(crate) feedback_loop: Option<FeedbackLoop>,
@@ -42,7 +47,8 @@ pub(crate) struct OutputHealth {
 }
 
 impl OutputHealth {
-    fn new(output: &Output) -> Self {
+    fn new(app: &AdminState, output: &Output) -> Self {
+        let with_age = |skips: SkipCount| Some((skips, problem_age(app, output, &skips)?));
         let paused = output.settings().paused;
         Self {
             id: output.id,
@@ -51,6 +57,7 @@ impl OutputHealth {
             paused,
             dead_letters: output.dead_letters.totals(),
             skipped: output.skipped(),
+            unexpected_skips: output.skips().into_iter().filter_map(with_age).collect(),
             operations_error: output.operations_error().filter(|_| !paused),
             feedback_loop: output.feedback_loop(),
             needs_dead_letters: !paused && output.status.failures().needs_dead_letters,
@@ -78,7 +85,7 @@ impl EndpointHealth {
         let failing = outputs.iter().filter_map(|output| failing_output(output));
         let failing = failing
             .chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, &app.clock)));
-        let outputs = outputs.iter().map(|output| OutputHealth::new(output)).collect();
+        let outputs = outputs.iter().map(|output| OutputHealth::new(app, output)).collect();
         Self { failing: failing.collect(), outputs, subscriptions }
     }
 

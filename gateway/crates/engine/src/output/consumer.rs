@@ -5,7 +5,6 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -19,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::dead_letters::DeadLetters;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
-use super::rendering::{MessageRenderer, test_frame};
+use super::rendering::{MessageRenderer, Rendered, test_frame};
+use super::skips::{SkipCount, SkipCounter};
 use super::status::OutputStatus;
 use super::target_options::OutputTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, OutputNotifier, Transport};
@@ -64,14 +64,6 @@ pub(super) struct ActiveSettings {
     pub(crate) options: Option<DeliveryOptions>,
 }
 
-/// Counts the messages that the target's format cannot express.
-#[derive(Default)]
-pub(super) struct SkipCounter {
-    count: AtomicU64,
-    /// A message is rendered again at each retry of an earlier one, but must count only once.
-    newest_id: AtomicU64,
-}
-
 impl Output {
     /// The current settings.
     #[must_use]
@@ -82,7 +74,13 @@ impl Output {
     /// How many messages the target's format could not express since the gateway started.
     #[must_use]
     pub fn skipped(&self) -> u64 {
-        self.skipped.count.load(Ordering::Relaxed)
+        self.skips().iter().map(|skips| skips.count).sum()
+    }
+
+    /// The skipped messages by reason.
+    #[must_use]
+    pub fn skips(&self) -> Vec<SkipCount> {
+        self.skipped.counts()
     }
 
     /// Why an uplink cannot exchange operations with the cloud, if it cannot.
@@ -135,19 +133,14 @@ impl Output {
         let options =
             options.ok_or_else(|| ClientFailure::new(ClientFailureKind::Unavailable, "the consumer has stopped"))?;
         let message = self.render_for(&settings, message_id, stored)?;
-        let message = message.filter(|message| message.is_test() || options.transport.accepts(message));
+        let message = message.ok().filter(|message| message.is_test() || options.transport.accepts(message));
         let message =
             message.ok_or_else(|| ClientFailure::message_refused("the format cannot express this message"))?;
         options.wait_for_pacer().await;
         options.transport.send_alone(message).await
     }
 
-    fn render_for(
-        &self,
-        settings: &OutputSettings,
-        id: u64,
-        stored: &Bytes,
-    ) -> Result<Option<OutgoingMessage>, ClientFailure> {
+    fn render_for(&self, settings: &OutputSettings, id: u64, stored: &Bytes) -> Result<Rendered, ClientFailure> {
         let Self { topic, consumer, sources, influx_points, .. } = self;
         let (target, loop_guard) = (&settings.target, &self.loop_guard.lock().clone());
         MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard }.render(id, stored)
@@ -169,14 +162,16 @@ impl OutputNotifier for Output {
         id: u64,
         stored: &'a Bytes,
     ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>> {
-        Box::pin(ready(self.render_for(&self.settings(), message_id(id), stored)))
+        let id = message_id(id);
+        let rendered = self.render_for(&self.settings(), id, stored);
+        if let Ok(Err(reason)) = &rendered {
+            self.skipped.note_reason(id, *reason);
+        }
+        Box::pin(ready(rendered.map(Result::ok)))
     }
 
     fn record_skip(&self, id: u64) {
-        let id = message_id(id);
-        if self.skipped.newest_id.fetch_max(id, Ordering::Relaxed) < id {
-            self.skipped.count.fetch_add(1, Ordering::Relaxed);
-        }
+        self.skipped.record(message_id(id));
     }
 
     fn status_statement(&self) -> Option<Statement> {

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::consumer::{ActiveSettings, Output, OutputSettings, SkipCounter};
+use super::consumer::{ActiveSettings, Output, OutputSettings};
 use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{OutputExit, OutputSender};
 use super::formats::TransportFactory;
@@ -39,6 +39,7 @@ use super::kinds::stream::transport::StreamSink;
 use super::loop_detection::{LoopDetector, OutputLoopGuard};
 use super::pacer::Pacer;
 use super::services::{OutputServices, TransportContext};
+use super::skips::SkipCounter;
 use super::status::OutputStatus;
 use super::target_options::OutputTarget;
 use super::transport::{DeliveryOptions, OutputNotifier, OutputTransport, RefusalPolicy, Transport};
@@ -244,6 +245,7 @@ impl OutputManager {
         self.0.writer.commit_bookkeeping(vec![statement]).await?;
         if is_new_target {
             *output.loop_guard.lock() = self.loop_guard(output.id, &output.topic, &target);
+            output.skipped.forget_times();
         }
         if is_new_target || paused {
             output.status.clear();

@@ -17,9 +17,11 @@ pub mod loop_detection;
 mod manager;
 mod pacer;
 pub mod placeholders;
+pub mod preview;
 mod rendering;
 mod services;
 pub(crate) mod shared_fields;
+pub mod skips;
 mod status;
 pub mod target_options;
 #[cfg(test)]

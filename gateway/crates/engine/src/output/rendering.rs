@@ -14,6 +14,7 @@ use super::formats::influx::points::InfluxPoints;
 use super::kinds::mqtt::payload::encode_payload;
 use super::loop_detection::OutputLoopGuard;
 use super::placeholders::DeviceLookup;
+use super::skips::SkipReason;
 use super::target_options::OutputTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
@@ -24,6 +25,9 @@ use crate::backlog::TopicKey;
 const TEST_DEVICE: &str = "tidegate-test";
 /// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
 const MAX_DESTINATION_BYTES: usize = 8 << 10;
+
+/// The message to send, or the reason to skip it.
+pub(super) type Rendered = Result<OutgoingMessage, SkipReason>;
 
 /// Renders the messages of one output.
 pub(super) struct MessageRenderer<'a> {
@@ -36,29 +40,45 @@ pub(super) struct MessageRenderer<'a> {
 }
 
 impl MessageRenderer<'_> {
-    /// Returns `None` if the format cannot express the message, or if it has come round in a loop.
-    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, ClientFailure> {
+    /// Skips the message if the format cannot express it, or if it has come round in a loop.
+    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Rendered, ClientFailure> {
         let OutputTarget { destination, format, .. } = self.target;
         let mut message = self.with_headers(message_id, stored);
         // Without metadata, a gap message would look like data.
         let has_metadata = format.has_metadata() && !destination.is_batched();
         if !has_metadata && message.notification_path().api == "gap" {
-            return Ok(None);
+            return Ok(Err(SkipReason::Gap));
         }
         message.destination = self.destination(&message)?;
         if let Some(topic) = destination.topic_at_input(&message) {
             let source = message.notification_path().source.parse().unwrap_or_default();
-            let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
+            let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else {
+                return Ok(Err(SkipReason::Loop));
+            };
             message.trace = trace;
         }
         let context = RenderContext { message_id, devices: self, influx_points: self.influx_points };
-        let Some(mut message) = format.render(message, &context) else { return Ok(None) };
+        let mut message = match format.render(message, &context) {
+            Ok(message) => message,
+            Err(reason) => return Ok(Err(reason)),
+        };
         // A batch has one content type, and needs the type of each body to join them.
         if let Some(content_type) = format.content_type().filter(|_| !destination.is_batched()) {
             message.media_type = content_type.to_owned().into();
         }
         self.check_size(&message)?;
-        Ok(Some(message))
+        Ok(Ok(message))
+    }
+
+    /// Applies only the format, so that the loop guard does not see the message. `body` replaces the stored body.
+    pub(super) fn preview(&self, stored: &Bytes, body: Option<Bytes>) -> Rendered {
+        let mut message = self.with_headers(0, stored);
+        if let Some(body) = body {
+            message.body = body;
+        }
+        message.destination = self.destination(&message).ok().flatten();
+        let context = RenderContext { message_id: 0, devices: self, influx_points: self.influx_points };
+        self.target.format.render(message, &context)
     }
 
     fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {

@@ -13,6 +13,7 @@ use tidegate_server::http::openapi::component;
 
 use super::OUTPUTS_PATH;
 use super::queues::spec::OutputQueueSpec;
+use super::skips::SkippedMessages;
 use crate::AdminState;
 
 /// Without `subscription`, the output has its own queue, and needs `push.format` or one of the queue's fields, such as
@@ -79,6 +80,9 @@ pub struct OutputResponse {
     pub paused: bool,
     /// The number of messages since startup that the format could not express.
     skipped: u64,
+    /// The same messages by reason. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skip_reasons: Vec<SkippedMessages>,
     /// The messages that the endpoint has refused for good.
     pub dead_letters: DeadLetterCounts,
     /// Present while an uplink cannot exchange operations.
@@ -120,6 +124,7 @@ impl OutputResponse {
             push: settings.target.to_redacted_json(),
             paused: settings.paused,
             skipped: output.skipped(),
+            skip_reasons: SkippedMessages::list(app, output),
             dead_letters: DeadLetterCounts { count: totals.count, bytes: totals.bytes, dropped: totals.dropped },
             operations_error: output.operations_error(),
             attempts: failures.attempts,

@@ -46,7 +46,7 @@ const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
 /// The fields of a response that a PUT ignores, so that a client can send back what it has read.
-const READ_ONLY_FIELDS: [&str; 11] = [
+const READ_ONLY_FIELDS: [&str; 12] = [
     "id",
     "self",
     "creationTime",
@@ -54,6 +54,7 @@ const READ_ONLY_FIELDS: [&str; 11] = [
     "failingSince",
     "lastError",
     "skipped",
+    "skipReasons",
     "deadLetters",
     "operationsError",
     "ownsQueue",

@@ -4,6 +4,7 @@ pub mod bodies;
 pub mod dead_letters;
 pub(crate) mod handlers;
 pub mod queues;
+pub mod skips;
 
 use tidegate_server::access::Role;
 

@@ -36,6 +36,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
+use super::explain_formats::{FormatLoss, format_losses};
 use super::fresh_instance::{ExplainedStep, FreshInstance, initial_states, with_state};
 use super::sample_validation::{self, ValidationFailure};
 use super::samples::{MessageSample, SampleMeta};
@@ -85,6 +86,10 @@ pub struct Explanation {
     pub forwarded: Option<Vec<EmittedMessage>>,
     /// One frame for each forwarded message and entry in `index.types`.
     pub frames: Vec<FramePreview>,
+    /// The outputs of the topic whose format would skip a frame, or drop a field that a plugin has added. The check
+    /// ends when it has rendered 16 MiB.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub format_losses: Vec<FormatLoss>,
     /// Whether the topic has a consumer for which messages are kept.
     pub wanted: bool,
     /// Whether the message would wait, unprocessed, behind a held message from the same source.
@@ -216,6 +221,7 @@ async fn explain(
             .has_processors()
             .then(|| forwarded.iter().map(|traced| EmittedMessage::new(&traced.message)).collect()),
         frames,
+        format_losses: format_losses(&app, &route.topic, &message.body, &encoded_frames),
         wanted: app.topics.contains(&route.topic),
         waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
         fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= policy.quota_bytes,

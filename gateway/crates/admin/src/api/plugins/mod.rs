@@ -3,6 +3,7 @@
 pub mod canary;
 pub mod canary_json;
 pub mod explain;
+pub mod explain_formats;
 pub mod fresh_instance;
 pub(crate) mod handlers;
 pub(crate) mod input_canary;

@@ -86,6 +86,16 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     if let Some(feedback_loop) = &output.feedback_loop {
         problems.push(("dropped", describe_loop(feedback_loop, sees_errors)));
     }
+    for (skips, age) in &output.unexpected_skips {
+        let text = format!(
+            "{} skipped since startup because {}, most recently {} ago; {}",
+            pluralize(usize::try_from(skips.count).unwrap_or(usize::MAX), "message"),
+            skips.reason.cause(),
+            format_duration(age.as_secs()),
+            skips.reason.advice()
+        );
+        problems.push(("dropped", text));
+    }
     // Dropped dead letters cannot be recovered, so they stop being a problem once the list has been dealt with.
     if dead_letters.count > 0 {
         let (state, loss) = match dead_letters.dropped {
@@ -146,5 +156,9 @@ fn summarize_outputs(outputs: &[OutputHealth]) -> String {
         ("messages skipped since startup", outputs.iter().map(|output| output.skipped).sum()),
     ];
     let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
-    nonzero.map(|(label, count)| format!("; {label}: {count}")).collect::<Vec<_>>().concat()
+    let mut summary = nonzero.map(|(label, count)| format!("; {label}: {count}")).collect::<Vec<_>>().concat();
+    if outputs.iter().any(|output| output.skipped > 0) {
+        summary.push_str(" (`tidegate output list` says why)");
+    }
+    summary
 }

@@ -7,7 +7,7 @@ use super::sentences::problem_sentence;
 pub(super) const NEARLY_FULL_PERCENT: u64 = 80;
 /// How long a refused publication or a dropped message or record counts as a problem: long enough for a check that runs
 /// every few minutes to see it.
-pub(super) const REFUSAL_WARNING_PERIOD: Duration = Duration::from_secs(15 * 60);
+pub(crate) const REFUSAL_WARNING_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 pub(super) const MAX_LISTED_ITEMS: usize = 5;
 pub(super) const OK: &str = "ok";

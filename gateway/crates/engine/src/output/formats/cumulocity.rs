@@ -14,6 +14,7 @@ use tidegate_client::http::EndpointClient;
 
 use super::{Format, FormatConfig, HttpContext, RenderContext, http_uri};
 use crate::output::kinds::http::batch::BatchEncoding;
+use crate::output::skips::SkipReason;
 use crate::output::transport::{BatchTransport, NOTIFICATION_HEADER, OutgoingMessage};
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, body_fields, plain_values};
 
@@ -89,17 +90,23 @@ fn state_event(body: &[u8]) -> Option<String> {
 
 impl Format for CumulocityFormat {
     /// Cumulocity has no on/off values or texts, so states become an event.
-    fn render(&self, mut message: OutgoingMessage, _context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+    fn render(
+        &self,
+        mut message: OutgoingMessage,
+        _context: &RenderContext<'_>,
+    ) -> Result<OutgoingMessage, SkipReason> {
         let path = message.notification_path();
         if path.api != STATES {
-            return Some(message);
+            return Ok(message);
         }
         let source = path.source.to_owned();
-        let (_, path) = message.headers.iter_mut().find(|(name, _)| name == NOTIFICATION_HEADER)?;
-        let tenant = path.split('/').nth(1)?;
-        *path = format!("/{tenant}/events/{source}");
-        message.body = state_event(&message.body)?.into();
-        Some(message)
+        let event = state_event(&message.body).ok_or_else(|| SkipReason::of_empty_result(&message))?;
+        message.body = event.into();
+        if let Some((_, path)) = message.headers.iter_mut().find(|(name, _)| name == NOTIFICATION_HEADER) {
+            let tenant = path.split('/').nth(1).unwrap_or_default();
+            *path = format!("/{tenant}/events/{source}");
+        }
+        Ok(message)
     }
 
     fn is_uplink(&self) -> bool {

@@ -31,6 +31,7 @@ use self::influx::points::InfluxPoints;
 use self::tidegate::LinkSpec;
 use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
+use super::skips::SkipReason;
 use super::transport::{BatchTransport, OutgoingMessage};
 
 /// This format is a kind of output, with its own fields.
@@ -60,9 +61,9 @@ trait FormatConfig: DeserializeOwned + JsonSchema + 'static {
 
 /// The format of one output.
 pub(super) trait Format: Send + Sync {
-    /// Converts a message. Returns `None` if the format cannot express it.
-    fn render(&self, message: OutgoingMessage, _context: &RenderContext<'_>) -> Option<OutgoingMessage> {
-        Some(message)
+    /// Converts a message. Fails if the format cannot express it.
+    fn render(&self, message: OutgoingMessage, _context: &RenderContext<'_>) -> Result<OutgoingMessage, SkipReason> {
+        Ok(message)
     }
 
     /// Whether the receiver always gets a message's metadata.

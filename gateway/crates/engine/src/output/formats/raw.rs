@@ -7,6 +7,7 @@ use serde::Deserialize;
 use tidegate_base::json::{InvalidInput, JsonFields};
 
 use super::{Format, FormatConfig, RenderContext};
+use crate::output::skips::SkipReason;
 use crate::output::transport::OutgoingMessage;
 
 /// `raw` sends the body alone; MQTT 5 carries the content type and the headers as properties.
@@ -35,8 +36,8 @@ pub(super) fn is_media_type(text: &str) -> bool {
 }
 
 impl Format for RawFormat {
-    fn render(&self, message: OutgoingMessage, _context: &RenderContext<'_>) -> Option<OutgoingMessage> {
-        Some(OutgoingMessage { is_raw: true, ..message })
+    fn render(&self, message: OutgoingMessage, _context: &RenderContext<'_>) -> Result<OutgoingMessage, SkipReason> {
+        Ok(OutgoingMessage { is_raw: true, ..message })
     }
 
     fn content_type(&self) -> Option<&str> {

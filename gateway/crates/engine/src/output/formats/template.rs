@@ -14,6 +14,7 @@ use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use super::raw::is_media_type;
 use super::{Format, FormatConfig, RenderContext};
 use crate::output::placeholders::{BodySyntax, Template, TemplateKind, escape_markup};
+use crate::output::skips::SkipReason;
 use crate::output::transport::{ACTION_HEADER, OutgoingMessage};
 
 /// With this limit, a device's name and its text together fit the 4,096 bytes of a notification.
@@ -99,10 +100,10 @@ fn syntax_of(content_type: &str) -> Option<BodySyntax> {
 }
 
 impl Format for TemplateFormat {
-    fn render(&self, message: OutgoingMessage, context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+    fn render(&self, message: OutgoingMessage, context: &RenderContext<'_>) -> Result<OutgoingMessage, SkipReason> {
         // The receiver would take a deleted object for a new one.
         if message.headers.iter().any(|(name, value)| name == ACTION_HEADER && value == Action::Delete.as_str()) {
-            return None;
+            return Err(SkipReason::Deletion);
         }
         let body = self.body.expand(|placeholder| {
             let value = placeholder.value_in(&message, context.devices);
@@ -112,7 +113,7 @@ impl Format for TemplateFormat {
                 None => value.into_owned().into(),
             }
         });
-        Some(OutgoingMessage { body: body.into(), ..message })
+        Ok(OutgoingMessage { body: body.into(), ..message })
     }
 
     fn content_type(&self) -> Option<&str> {

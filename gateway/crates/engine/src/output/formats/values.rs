@@ -12,6 +12,7 @@ use tidegate_base::reading::{MeasurementFragment, NamedValue};
 use super::tags::TagsField;
 use super::{Format, FormatConfig, RenderContext};
 use crate::audit::AUDIT;
+use crate::output::skips::SkipReason;
 use crate::output::transport::{OutgoingMessage, TEST_API};
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, body_fields, plain_values};
 
@@ -40,13 +41,14 @@ impl FormatConfig for ValuesConfig {
 }
 
 impl Format for ValuesFormat {
-    fn render(&self, message: OutgoingMessage, context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+    fn render(&self, message: OutgoingMessage, context: &RenderContext<'_>) -> Result<OutgoingMessage, SkipReason> {
         if message.action() == Action::Delete.as_str() {
-            return None;
+            return Err(SkipReason::Deletion);
         }
         let device = context.devices.external_id(&message);
-        let body = render_body(message.notification_path().api, &device, self.tags.as_deref(), &message.body)?;
-        Some(OutgoingMessage { body: body.into(), is_raw: true, ..message })
+        let body = render_body(message.notification_path().api, &device, self.tags.as_deref(), &message.body);
+        let body = body.ok_or_else(|| SkipReason::of_empty_result(&message))?;
+        Ok(OutgoingMessage { body: body.into(), is_raw: true, ..message })
     }
 
     fn joins_states(&self) -> bool {

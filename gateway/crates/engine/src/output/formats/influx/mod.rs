@@ -21,6 +21,7 @@ use self::precision::Precision;
 use super::tags::TagsField;
 use super::{Format, FormatConfig, RenderContext, http_uri};
 use crate::output::kinds::http::batch::BatchEncoding;
+use crate::output::skips::SkipReason;
 use crate::output::transport::OutgoingMessage;
 
 /// `influx` writes InfluxDB's line protocol in compressed batches; `uri` needs the write path, such as
@@ -63,16 +64,16 @@ impl InfluxFormat {
 }
 
 impl Format for InfluxFormat {
-    fn render(&self, mut message: OutgoingMessage, context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+    fn render(&self, mut message: OutgoingMessage, context: &RenderContext<'_>) -> Result<OutgoingMessage, SkipReason> {
         if message.action() == Action::Delete.as_str() {
-            return None;
+            return Err(SkipReason::Deletion);
         }
         // A transform has already written line protocol.
         if message.media_type.starts_with("text/") {
             if let Cow::Owned(converted) = self.precision.convert_lines(&message.body) {
                 message.body = converted.into();
             }
-            return Some(self.add_tags(message));
+            return Ok(self.add_tags(message));
         }
         let renderer = LineRenderer {
             precision: self.precision,
@@ -83,9 +84,9 @@ impl Format for InfluxFormat {
         };
         let lines = renderer.render(&message.body);
         if lines.is_empty() {
-            return None;
+            return Err(SkipReason::of_empty_result(&message));
         }
-        Some(self.add_tags(OutgoingMessage { body: lines.into(), media_type: "text/plain".into(), ..message }))
+        Ok(self.add_tags(OutgoingMessage { body: lines.into(), media_type: "text/plain".into(), ..message }))
     }
 
     fn content_type(&self) -> Option<&str> {
