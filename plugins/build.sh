@@ -22,7 +22,7 @@ readonly bindings=../gateway/templates/c/bindings
 
 readonly guests=(
   type-filter fragments-to-copy
-  threshold deadband rate-limit sampling geofence unit-conversion
+  threshold deadband rate-limit sampling geofence dedup unit-conversion lookup
   ngsi-metadata
   json senml window discovery sparkplug
   modbus sunspec p1 opcua
@@ -31,7 +31,7 @@ readonly guests=(
 readonly prebuilt=script-runner.wasm
 readonly faulty=(
   loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers
-  hostile-decoder source-name rule-template driver-template hostile-driver
+  hostile-decoder source-name rule-template driver-template hostile-driver slow wasi-probe
 )
 
 # Debian's rustc-web can be installed alongside rustup. It ships the source of std instead of a prebuilt library.

@@ -1,6 +1,6 @@
-// The part of Node.js's `Buffer` that LoRaWAN codecs use.
+// The part of Node.js's `Buffer` that LoRaWAN codecs and the common serialization libraries use.
 
-import { decodeBase64, decodeLatin1, decodeUtf8, encodeUtf8 } from "./encoding.js";
+import { decodeBase64, decodeLatin1, decodeUtf8, encodeUtf8, wholeCharacterBytes } from "./encoding.js";
 
 /** @typedef {{toBytes: (text: string) => Uint8Array, toText: (bytes: Uint8Array) => string}} Encoding */
 
@@ -49,6 +49,24 @@ export class Buffer extends Bytes {
     return new Buffer(size).fill(fill);
   }
 
+  /** @param {number} size */
+  static allocUnsafe(size) {
+    return new Buffer(size);
+  }
+
+  /** @param {number} size */
+  static allocUnsafeSlow(size) {
+    return new Buffer(size);
+  }
+
+  /**
+   * @param {string | ArrayBufferView | ArrayBuffer} value
+   * @param {string} [encoding]
+   */
+  static byteLength(value, encoding) {
+    return typeof value === "string" ? encodingNamed(encoding).toBytes(value).length : value.byteLength;
+  }
+
   /** @param {Uint8Array[]} parts */
   static concat(parts) {
     return new Buffer(parts.flatMap((part) => [...part]));
@@ -76,6 +94,37 @@ export class Buffer extends Bytes {
    */
   toString(encoding, start, end) {
     return encodingNamed(encoding).toText(this.subarray(start, end));
+  }
+
+  /**
+   * @param {string} text
+   * @param {...(number | string | undefined)} options An offset, a length and an encoding, each of them optional.
+   */
+  write(text, ...options) {
+    const [offset = 0, length = Infinity] = options.filter((option) => typeof option === "number");
+    const encoding = encodingNamed(options.find((option) => typeof option === "string"));
+    const bytes = encoding.toBytes(text);
+    const limit = Math.min(length, this.length - offset, bytes.length);
+    const written = encoding === UTF8 ? wholeCharacterBytes(bytes, limit) : limit;
+    this.set(bytes.subarray(0, written), offset);
+    return written;
+  }
+
+  /**
+   * @param {string} text
+   * @param {number} [offset]
+   * @param {number} [length]
+   */
+  utf8Write(text, offset = 0, length) {
+    return this.write(text, offset, length);
+  }
+
+  /**
+   * @param {number} [start]
+   * @param {number} [end]
+   */
+  utf8Slice(start, end) {
+    return this.toString("utf8", start, end);
   }
 
   /** @param {Uint8Array} other */

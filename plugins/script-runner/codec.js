@@ -10,7 +10,7 @@ import { NO_STATE } from "./context.js";
 import { Downlinks } from "./downlinks.js";
 import { PayloadError, asList, isObject, quote, refusePromise } from "./results.js";
 import { EngineDate, inspect, setClock } from "./runner.js";
-import { compile, loadError, parseSettings, stripExports } from "./script.js";
+import { compile, loadError, parseSettings } from "./script.js";
 import { SERIES_SETTINGS, SeriesMapping } from "./series.js";
 import { readSetting, refuseUnknown } from "./settings.js";
 import { SOURCE_KEY, parseEvent, parseUplink } from "./uplink.js";
@@ -24,19 +24,18 @@ const SETTINGS = ["variables", "extraPorts", ...SERIES_SETTINGS, "commands"];
 const globals = /** @type {Record<string, unknown>} */ (globalThis);
 
 /**
- * @param {string} script
+ * @param {import("./script.js").Script} script
  * @param {string} hint What the script should look like.
  * @returns {import("./decoder.js").Decoder}
  */
 export function loadCodec(script, hint) {
-  const { body } = stripExports(script);
   const lookups = FUNCTIONS.map((name) => `typeof ${name} === "function" ? ${name} : module?.exports?.${name}`);
   /** @type {<T>(use: (functions: any[]) => T) => T} */
   let withCodec;
   let entry;
   setClock(0);
   try {
-    withCodec = isolated(compile(body, `[${lookups.join(", ")}]`, false));
+    withCodec = isolated(compile(script, "", `;return [${lookups.join(", ")}];`));
     entry = withCodec((functions) => functions.findIndex((value) => typeof value === "function"));
   } catch (error) {
     throw loadError(error, script);

@@ -3,7 +3,7 @@
 /* global console */
 
 import { decodeUtf8, encodeUtf8 } from "./encoding.js";
-import { isObject, quote, toJson } from "./results.js";
+import { isObject, quote, toStoredJson } from "./results.js";
 
 export const NO_STATE = new Uint8Array();
 
@@ -43,7 +43,7 @@ export class Context {
    */
   static save(context) {
     if (context.#state === undefined) return context.#stored;
-    const text = toJson(context.#state, "context.state");
+    const text = toStoredJson(context.#state, "context.state");
     return text === "{}" ? NO_STATE : encodeUtf8(text);
   }
 }

@@ -10,7 +10,7 @@ import { isPlainResult, readPlainResult } from "./plain-result.js";
 import { TRUST_IN_SCRIPT, chooseTime } from "./plausibility.js";
 import { asList, faultText, invalidArgument, isObject, quote, refusePromise, toJson } from "./results.js";
 import { EngineDate, hostCommands, inspect, setClock } from "./runner.js";
-import { loadModule, parseSettings, stripExports } from "./script.js";
+import { hasExport, loadModule, parseSettings } from "./script.js";
 
 /**
  * @typedef {[api: string, externalId: string, externalIdType: string | undefined, body: string]} DecodedObject
@@ -140,9 +140,9 @@ function toDevice(method, externalId, idType) {
 /** @type {Decoder} */
 let decoder;
 
-/** @param {string} script */
+/** @param {import("./script.js").Script} script */
 export function loadDecoder(script) {
-  const isCodec = /\b(?:decodeUplink|Decoder?)\b/.test(script) && !stripExports(script).exports.has("onMessage");
+  const isCodec = /\b(?:decodeUplink|Decoder?)\b/.test(script.body) && !hasExport(script, "onMessage");
   decoder = isCodec ? loadCodec(script, HINT) : loadFunction(script);
 }
 
@@ -193,7 +193,7 @@ export const encoding = {
 };
 
 /**
- * @param {string} script
+ * @param {import("./script.js").Script} script
  * @returns {Decoder}
  */
 function loadFunction(script) {

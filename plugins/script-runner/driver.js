@@ -11,7 +11,7 @@ import { readSettables } from "./encoder.js";
 import { decodeUtf8 } from "./encoding.js";
 import { faultText, invalidArgument } from "./results.js";
 import { hostCommands, setClock } from "./runner.js";
-import { loadModule, parseSettings, resolveExports, stripExports } from "./script.js";
+import { hasExport, loadModule, parseSettings, resolveExports } from "./script.js";
 import { readSetting } from "./settings.js";
 
 /**
@@ -33,10 +33,9 @@ let script;
 let context;
 let silenceMs = Infinity;
 
-/** @param {string} text */
-export function loadDriver(text) {
-  const { exports } = stripExports(text);
-  script = loadModule(text, exports.has("onData") ? "onData" : "onLine", HINT, HANDLERS);
+/** @param {import("./script.js").Script} source */
+export function loadDriver(source) {
+  script = loadModule(source, hasExport(source, "onData") ? "onData" : "onLine", HINT, HANDLERS);
   if (script.onData && script.onLine) throw "the script exports both onLine and onData; remove one of them";
   const unknown = Object.keys(script).find((name) => /^on[A-Z]/.test(name) && !HANDLERS.includes(name));
   if (unknown !== undefined) throw `${unknown} would never be called; a driver can export ${HANDLERS.join(", ")}`;

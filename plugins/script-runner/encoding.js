@@ -3,6 +3,8 @@
 
 /* global atob, btoa */
 
+const CONTINUATION_MASK = 0b1100_0000;
+const CONTINUATION = 0b1000_0000;
 const NON_ASCII = /[^\0-\x7f]/;
 
 /** Matches, in text with one character per byte, a valid UTF-8 sequence or else what one U+FFFD replaces. */
@@ -71,7 +73,7 @@ export function decodeBase64(text) {
 }
 
 /** @param {unknown} input */
-function asBytes(input) {
+export function asBytes(input) {
   if (input instanceof Uint8Array) return input;
   if (ArrayBuffer.isView(input)) return new Uint8Array(input.buffer, input.byteOffset, input.byteLength);
   if (input instanceof ArrayBuffer) return new Uint8Array(input);
@@ -107,6 +109,17 @@ export class TextDecoder {
   }
 }
 
+/**
+ * Returns how many of the first `limit` bytes of UTF-8 belong to complete characters.
+ * @param {Uint8Array} bytes
+ * @param {number} limit
+ */
+export function wholeCharacterBytes(bytes, limit) {
+  let end = Math.min(bytes.length, limit);
+  while (end > 0 && end < bytes.length && (bytes[end] & CONTINUATION_MASK) === CONTINUATION) end--;
+  return end;
+}
+
 export class TextEncoder {
   get encoding() {
     return "utf-8";
@@ -115,6 +128,19 @@ export class TextEncoder {
   /** @param {unknown} [text] */
   encode(text = "") {
     return encodeUtf8(String(text));
+  }
+
+  /**
+   * @param {unknown} text
+   * @param {Uint8Array} destination
+   */
+  encodeInto(text, destination) {
+    const source = String(text);
+    const bytes = encodeUtf8(source);
+    const written = wholeCharacterBytes(bytes, destination.length);
+    const fitting = bytes.subarray(0, written);
+    destination.set(fitting);
+    return { read: written === bytes.length ? source.length : decodeUtf8(fitting).length, written };
   }
 }
 

@@ -45,9 +45,9 @@ class ProcessorContext extends Context {
   }
 }
 
-/** @param {string} text */
-export function loadProcessor(text) {
-  script = loadModule(text, "onMessage", "write `export function onMessage(message, context)`");
+/** @param {import("./script.js").Script} source */
+export function loadProcessor(source) {
+  script = loadModule(source, "onMessage", "write `export function onMessage(message, context)`");
   intervalMs = toIntervalMs(script.intervalSeconds ?? DEFAULT_INTERVAL_SECONDS);
 }
 

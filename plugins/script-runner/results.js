@@ -1,6 +1,6 @@
 // Checks and serializes the values that scripts return.
 
-import { EngineDate, describe, inspect } from "./runner.js";
+import { EngineDate, JSON_FRAME, describe, inspect } from "./runner.js";
 
 /**
  * @param {unknown} value
@@ -15,7 +15,6 @@ export function isObject(value) {
  * @param {unknown} value
  */
 export function quote(value) {
-  if (typeof value === "number") return String(value);
   if (typeof value === "function") return "a function";
   const text = typeof value === "string" ? JSON.stringify(value) : inspect(value);
   return text.length > 60 ? `${text.slice(0, 60)}…` : text;
@@ -46,8 +45,8 @@ export function refusePromise(value) {
 }
 
 /**
- * Like `JSON.stringify`, but throws instead of writing `null` for NaN, an infinity or an invalid date, and instead of
- * omitting the `value` of a series.
+ * Like `JSON.stringify`, but throws instead of writing `null` for NaN, an infinity or an invalid date, instead of
+ * omitting the `value` of a series, and instead of writing `{}` for a collection.
  * @param {object} value
  * @param {string} name What to call the value in an error.
  */
@@ -56,7 +55,46 @@ export function toJson(value, name) {
   if (text === undefined) throw new TypeError(`${name} cannot be converted to JSON`);
   // Walking the value is slow, so it is done only if the text shows a trace of one of these.
   if (contains(text, "null") || contains(text, '{"unit"') || contains(text, ":{}")) refuseNonFinite(value, name);
+  refuseCollections(value, text, name);
   return text;
+}
+
+/**
+ * Like `toJson` for a value that the script reads back. A typed array would return as a plain object.
+ * @param {any} value
+ * @param {string} name
+ */
+export function toStoredJson(value, name) {
+  const text = toJson(value, name);
+  if (contains(text, '{"0":')) refuseInstances(value, name, ArrayBuffer.isView);
+  return text;
+}
+
+/**
+ * Throws if `value` contains a collection whose content its JSON `text` lacks.
+ * @param {unknown} value
+ * @param {string} text
+ * @param {string} name
+ */
+export function refuseCollections(value, text, name) {
+  if (!contains(text, "{}")) return;
+  refuseInstances(value, name, (found) => COLLECTIONS.some((collection) => found instanceof collection));
+}
+
+const COLLECTIONS = [Set, Map, WeakSet, WeakMap, ArrayBuffer, DataView];
+
+/**
+ * @param {any} value
+ * @param {string} path
+ * @param {(value: object) => boolean} isRefused
+ */
+function refuseInstances(value, path, isRefused) {
+  if (typeof value !== "object" || value === null || typeof value.toJSON === "function") return;
+  if (isRefused(value)) {
+    const type = value.constructor.name;
+    throw new TypeError(`${path} has the type ${type}, which JSON cannot represent; use an array or a plain object`);
+  }
+  for (const key of Object.keys(value)) refuseInstances(value[key], `${path}.${key}`, isRefused);
 }
 
 /**
@@ -88,9 +126,6 @@ function refuseNonFinite(value, path) {
 /** A payload that cannot be decoded. It is reported without a position, because the script is not at fault. */
 export class PayloadError extends Error {}
 
-/** The first frame of an error from `JSON.parse`, whose position is in the JSON text and not in the script. */
-const JSON_FRAME = /^.*<input>.*\n(?=\s*at parse \(native\))/;
-
 /**
  * Formats an exception as the fault of a message.
  * @param {unknown} error
@@ -98,7 +133,6 @@ const JSON_FRAME = /^.*<input>.*\n(?=\s*at parse \(native\))/;
 export function faultText(error) {
   if (error instanceof PayloadError) return error.message.toWellFormed();
   if (error instanceof SyntaxError && JSON_FRAME.test(error.stack ?? "")) {
-    error.stack = error.stack?.replace(JSON_FRAME, "");
     error.message = `invalid JSON: ${error.message}`;
   }
   return describe(error).toWellFormed();

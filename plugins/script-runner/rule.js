@@ -41,9 +41,9 @@ class RuleContext extends Context {
   }
 }
 
-/** @param {string} text */
-export function loadRule(text) {
-  script = loadModule(text, "decide", "write `export function decide(values, context)`");
+/** @param {import("./script.js").Script} source */
+export function loadRule(source) {
+  script = loadModule(source, "decide", "write `export function decide(values, context)`");
 }
 
 export const deciding = {

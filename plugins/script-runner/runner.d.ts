@@ -1,17 +1,45 @@
 // The types of runner.js, and of the built-in functions that QuickJS has in addition to ES2022.
 
-/** The `scripting` interface, which runs filters and transforms. */
-export const scripting: object;
-
 /** The engine's `Date`, which is faster than the replacement that scripts see. */
 export const EngineDate: DateConstructor;
 
 /** A message as filters, transforms and processors see it. */
 export class Message {
-  constructor(api: string, source: string, type: string | null, action: string, time: string | null, body: string);
-  readonly body: unknown;
+  constructor(
+    api: string,
+    source: string,
+    type: string | null,
+    action: string,
+    time: string | null,
+    body: string | null,
+  );
+  readonly source: string;
+  body: unknown;
   static hasReadBody(message: Message): boolean;
+  static isCopyWithoutReadings(result: unknown, message: Message): boolean;
 }
+
+/** The gateway's interface `runner-host`. */
+export const runnerHost: {
+  setState(text: string): boolean;
+  keepStateInInstance(): void;
+  fail(text: string): void;
+  randomBytes(count: number): Uint8Array;
+};
+
+/** The gateway's interface `keys`. */
+export const hostKeys: {
+  enable(): void;
+  get(key: string): Uint8Array | null | undefined;
+  set(key: string, value: Uint8Array, ttlSeconds: number | undefined): void;
+  delete(key: string): void;
+};
+
+/** The gateway's interface `tables`. */
+export const tables: { lookup(table: string, key: string): string | null | undefined };
+
+/** The gateway's interface `content-type`. */
+export const contentType: { declare(index: number, mediaType: string): void };
 
 /** The gateway's interface `notices`. */
 export const notices: {
@@ -63,8 +91,12 @@ export function describe(error: unknown): string;
 export function frozen<T>(value: T): T;
 /** Formats any value, as `console.log` does. */
 export function inspect(value: unknown): string;
-/** Explains why a script could not be loaded. The script's first line must have been compiled as line 3. */
-export function uncompiled(error: unknown, text: string, exporting: boolean): string;
+/** The calls in the script that led to an exception. Its first line must have been compiled as line 3. */
+export function framesOf(error: unknown): { name: string; line: number; column: number }[];
+/** Matches the frame of a stack whose position is in a JSON text. */
+export const JSON_FRAME: RegExp;
+/** Calls a function of the gateway, and turns its error into an exception. */
+export function callHost<T>(call: () => T): T;
 /** Sets what `Date.now()` returns. Without a time, it throws. */
 export function setClock(time: number | undefined): void;
 

@@ -1,96 +1,101 @@
-// Loads and configures the script of a decoder, driver, processor or rule.
+// Loads and configures a script of any kind.
 //
-// The engine cannot load an ES module at run time, so the script becomes the body of a function. Its `export` keywords
-// are replaced with spaces, which keeps the positions in error messages correct.
+// The engine cannot load an ES module at run time, so the script becomes the body of a function. The gateway has
+// replaced its `import` and `export` keywords with spaces, which keeps the positions in error messages correct.
 
-import { Buffer } from "./buffer.js";
-import { Base64, TextDecoder, TextEncoder } from "./encoding.js";
-import { describe, frozen, setClock, uncompiled } from "./runner.js";
-
-/** An export at the start of a line or, in minified code, directly after a statement. */
-const EXPORT = new RegExp(
-  String.raw`(^|[;}])([ \t]*)export(?:` +
-    String.raw`(\s+(?:async\s+)?function[\s*]+|\s+(?:const|let|var|class)\s+)([\w$]+)(\s*=\s*async\b)?` +
-    String.raw`|\s*\{([^{}]*)\})`,
-  "gm",
-);
-
-/** @param {string} text */
-function blank(text) {
-  return text.replace(/[^\n]/g, " ");
-}
+import { installGlobals } from "./globals.js";
+import { describe, framesOf, frozen, setClock } from "./runner.js";
+import { importValue } from "./tidegate-module.js";
 
 /**
- * Removes the exports from a script.
- *
- * It also removes `async` from exported functions, because the engine never runs the callbacks of promises. Nothing in
- * the sandbox is asynchronous, so such a function has no need for `await`.
- *
- * @param {string} script
- * @returns {{body: string, exports: Map<string, string>}} `exports` maps exported names to local ones.
+ * @typedef {object} Script
+ * @property {string} body
+ * @property {[exported: string, variable: string][]} exports
+ * @property {[imported: string, variable: string][]} imports
  */
-export function stripExports(script) {
-  const exports = new Map();
-  if (!script.includes("export")) return { body: script, exports };
-  const body = script.replace(EXPORT, (found, before, indent, keyword, name, asyncValue = "", list) => {
-    if (list === undefined) {
-      exports.set(name, name);
-      return `${before}${indent}      ${keyword.replace("async", blank)}${name}${asyncValue.replace("async", blank)}`;
-    }
-    for (const [, local, exported] of list.matchAll(/([\w$]+)(?:\s+as\s+([\w$]+))?/g)) {
-      exports.set(exported ?? local, local);
-    }
-    return before + blank(found.slice(before.length));
-  });
-  return { body, exports };
+
+const IMPORT = /^[ \t]*import\b|\brequire\b|^[ \t]*export\b.*\bfrom\b/;
+
+/**
+ * @param {Script} script
+ * @param {string} name
+ */
+export function hasExport(script, name) {
+  return script.exports.some(([exported]) => exported === name);
 }
 
 /**
- * Compiles a script into a function that runs the script's top level and returns the expression `result`.
- * @param {string} body
- * @param {string} result
- * @param {boolean} strict
+ * Compiles the text between `before` and `after` as the body of a function, and returns that function.
+ * @param {Script} script
+ * @param {string} before Must be on one line.
+ * @param {string} after
+ * @param {Record<string, unknown>} [variables] What the script sees besides its imports.
  * @returns {() => any}
  */
-export function compile(body, result, strict) {
-  Object.assign(globalThis, { Base64, Buffer, TextDecoder, TextEncoder });
+export function compile(script, before, after, variables = {}) {
+  installGlobals();
+  const imported = script.imports.map(([name, variable]) => [variable, importValue(name)]);
+  const scope = { ...variables, ...Object.fromEntries(imported) };
   // `describe` expects the script to start on line 3.
-  return (0, eval)(`(function () {${strict ? '"use strict";' : ""}\n\n${body}\n;return ${result};\n})`);
+  const text = `(function (${Object.keys(scope)}) { return function () {${before}\n\n${script.body}\n${after}\n}})`;
+  return (0, eval)(text)(...Object.values(scope));
 }
 
 /**
  * Explains an exception from compiling a script or running its top level.
  * @param {unknown} error
- * @param {string} script
+ * @param {Script} script
+ * @param {string} [hint] What to add to a syntax error.
  */
-export function loadError(error, script) {
-  let text = uncompiled(error, script, true);
-  if (error instanceof SyntaxError && /\bawait\b/.test(script)) {
-    text += "; `await` is not supported: remove it and `async`, as nothing in a plugin is asynchronous";
+export function loadError(error, { body }, hint) {
+  if (typeof error === "string" && error.startsWith('"tidegate"')) return error;
+  const lines = body.trimEnd().split("\n");
+  const line = framesOf(error)[0]?.line ?? 0;
+  if (IMPORT.test(lines[line - 1] ?? "")) {
+    return `${describe(error)}; only "tidegate" can be imported, so bundle other modules into the script`.toWellFormed();
+  }
+  let text = describe(error);
+  if (error instanceof SyntaxError) {
+    const end = `line ${lines.length}, column ${lines[lines.length - 1].length + 1}`;
+    if (line > lines.length) text = `SyntaxError: the script ends too early (${end})`;
+    if (hint !== undefined) text += `; ${hint}`;
+    if (/\bawait\b/.test(body)) {
+      text += "; `await` is not supported: remove it and `async`, as nothing in a plugin is asynchronous";
+    }
   }
   return text.toWellFormed();
 }
 
 /**
  * Runs the top level of a script, and returns its exports.
- * @param {string} script
+ * @param {Script} script
+ * @param {Record<string, unknown>} [variables] See `compile`.
+ * @returns {Record<string, any>}
+ */
+export function runModule(script, variables) {
+  // The gateway does not parse declarations, so a name may be undeclared.
+  const fields = script.exports.map(
+    ([name, variable]) => `${JSON.stringify(name)}: typeof ${variable} === "undefined" ? void 0 : ${variable}`,
+  );
+  setClock(undefined);
+  try {
+    return compile(script, '"use strict";', `;return {${fields.join(", ")}};`, variables)();
+  } catch (error) {
+    throw loadError(error, script);
+  }
+}
+
+/**
+ * Like `runModule`, and checks the functions.
+ * @param {Script} script
  * @param {string} main The function that it must export.
  * @param {string} hint What the script should look like.
  * @param {string[]} [optional] Other functions that it can export, besides `configure`.
  * @returns {Record<string, any>}
  */
 export function loadModule(script, main, hint, optional = ["onInterval"]) {
-  const { body, exports } = stripExports(script);
-  if (!exports.has(main)) throw `the script does not export ${main}; ${hint}`;
-  // A comment can look like an export, so a name may be undeclared.
-  const fields = [...exports].map(([name, local]) => `"${name}": typeof ${local} === "undefined" ? void 0 : ${local}`);
-  let exported;
-  setClock(undefined);
-  try {
-    exported = compile(body, `{${fields.join(", ")}}`, true)();
-  } catch (error) {
-    throw loadError(error, script);
-  }
+  if (!hasExport(script, main)) throw `the script does not export ${main}; ${hint}`;
+  const exported = runModule(script);
   for (const name of [main, ...optional, "configure"]) {
     const value = exported[name];
     if (value === undefined && name !== main) continue;

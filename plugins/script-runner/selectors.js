@@ -7,7 +7,7 @@ import { readSetting } from "./settings.js";
 
 /** The API allows 256 characters, and a name may still get a suffix. */
 const MAX_NAME_BYTES = 250;
-const MAX_UNIT_BYTES = 64;
+export const MAX_UNIT_BYTES = 64;
 /** Cumulocity refuses these characters in names, or JSON would have to escape them. */
 const REFUSED = /[.,*[\]()@$"\\\p{White_Space}\p{Cc}]/gu;
 

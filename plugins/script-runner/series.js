@@ -12,12 +12,14 @@ import { SeriesRules, joinKey } from "./selectors.js";
 import { readFlag, readSetting } from "./settings.js";
 import { Template, checkLength } from "./template.js";
 import { TimeReader } from "./times.js";
+import { findValueObject } from "./value-objects.js";
 import { LEFT_OUT, NO_READING, ON, UNAVAILABLE, ValueReader, canFail, isReading } from "./values.js";
 
 /** The settings that `SeriesMapping` reads. */
 export const SERIES_SETTINGS = [
   "device", "trimDevice", "idType", "type", "root", "time", "timeZone", "timeFormat", "trustTime", "include", "exclude",
-  "units", "rename", "events", "booleans", "states", "numericStrings", "numbersWithUnits", "decimalSeparator",
+  "units", "rename", "events", "booleans", "states", "numericStrings", "numbersWithUnits", "valueObjects",
+  "decimalSeparator",
 ];
 
 const MAX_DEPTH = 32;
@@ -35,6 +37,8 @@ const RESERVED_FRAGMENTS = new Set(["id", "self", "source", "type", "time", "cre
  * @property {Measurement} measurement
  * @property {{type: string, text: string}[]} events
  * @property {import("./discrete.js").DiscreteValue[]} discrete
+ * @property {import("./value-objects.js").ObjectUnit} [objectUnit] The unit beside the nearest field `value` on the way
+ *   to the current value, even without `valueObjects`.
  */
 
 export class SeriesMapping {
@@ -53,6 +57,7 @@ export class SeriesMapping {
     this.time = readSetting(settings, "time", "a string", (text) => new Pointer(text));
     this.times = new TimeReader(settings);
     this.values = new ValueReader(settings);
+    this.readsValueObjects = readFlag(settings, "valueObjects");
     this.rules = new SeriesRules(settings);
     /** The values at these pointers give no series. */
     this.pointers = [this.device?.pointers, this.type?.pointers, this.time].flatMap((pointers) => pointers ?? []);
@@ -107,7 +112,7 @@ export class SeriesMapping {
     const fields = isObject(part) ? part : { [this.root?.keys.at(-1) ?? nameOfTopic(message.topic)]: part };
     /** @type {Collected} */
     const collected = { scopes, measurement: new Measurement(), events: [], discrete: [] };
-    for (const key of Object.keys(fields)) this.#visit(fields, key, key, joinKey("", key), "", 1, collected);
+    this.#visitFields(fields, "", "", "", 1, collected);
     const { measurement, events, discrete } = collected;
     const hasObjects = measurement.size > 0 || events.length > 0;
     if (!hasObjects && discrete.length === 0) return [];
@@ -156,6 +161,34 @@ export class SeriesMapping {
   }
 
   /**
+   * Collects the values in the fields of an object.
+   * @param {Record<string, any>} object
+   * @param {string} lastName The last key on the way to the object that is not an index.
+   * @param {string} fragment Empty for the outermost object, whose keys are the fragments.
+   * @param {string} series
+   * @param {number} depth The depth of the fields.
+   * @param {Collected} collected
+   */
+  #visitFields(object, lastName, fragment, series, depth, collected) {
+    const keys = Object.keys(object);
+    const valueObject = findValueObject(object, keys);
+    const outerUnit = collected.objectUnit;
+    for (const key of keys) {
+      if (this.readsValueObjects && key === valueObject?.unitKey) continue;
+      const isValue = key === valueObject?.valueKey;
+      if (isValue) collected.objectUnit = valueObject.unit ?? outerUnit;
+      if (fragment === "") {
+        this.#visit(object, key, key, joinKey("", key), "", depth, collected);
+      } else if (isValue && this.readsValueObjects) {
+        this.#visit(object, key, lastName, fragment, series, depth, collected);
+      } else {
+        this.#visit(object, key, key, fragment, joinKey(series, key), depth, collected);
+      }
+      if (isValue) collected.objectUnit = outerUnit;
+    }
+  }
+
+  /**
    * Collects the values in `parent[key]`.
    * @param {Record<string, any>} parent
    * @param {string} key
@@ -169,9 +202,12 @@ export class SeriesMapping {
     const value = parent[key];
     if (typeof value === "object" && value !== null) {
       if (depth === MAX_DEPTH) throw new PayloadError(`the decoded data is nested more than ${MAX_DEPTH} levels deep`);
-      const isArray = Array.isArray(value);
-      for (const child of Object.keys(value)) {
-        this.#visit(value, child, isArray ? lastName : child, fragment, joinKey(series, child), depth + 1, collected);
+      if (Array.isArray(value)) {
+        for (const index of Object.keys(value)) {
+          this.#visit(value, index, lastName, fragment, joinKey(series, index), depth + 1, collected);
+        }
+      } else {
+        this.#visitFields(value, lastName, fragment, series, depth + 1, collected);
       }
       return;
     }
@@ -181,9 +217,41 @@ export class SeriesMapping {
     if (!rules.keeps(fragment, name)) return;
     if (pointers.length > 0 && pointers.some((pointer) => pointer.refersTo(collected.scopes, parent, key))) return;
     if (Number.isFinite(value) || typeof value === "bigint") {
-      collected.measurement.add(...rules.rename(fragment, name), value, rules.unit(fragment, name));
+      this.#add(fragment, name, value, undefined, collected);
     } else if (value === null || ["string", "boolean", "number"].includes(typeof value)) {
       this.#visitText(String(value), lastName, fragment, name, collected);
+    }
+  }
+
+  /**
+   * @param {string} fragment
+   * @param {string} series
+   * @param {number | bigint} value
+   * @param {string | undefined} writtenUnit The unit in a text such as `21.5 °C`.
+   * @param {Collected} collected
+   */
+  #add(fragment, series, value, writtenUnit, { measurement, objectUnit }) {
+    const { rules } = this;
+    const unit = rules.unit(fragment, series) ?? writtenUnit ?? (this.readsValueObjects ? objectUnit?.text : undefined);
+    if (unit === undefined && objectUnit !== undefined) this.#reportLostUnit(selector(fragment, series), objectUnit);
+    measurement.add(...rules.rename(fragment, series), value, unit);
+  }
+
+  /**
+   * @param {string} name
+   * @param {import("./value-objects.js").ObjectUnit} unit
+   */
+  #reportLostUnit(name, { text, problem }) {
+    if (text !== undefined) {
+      // One notice is enough for all values, because one setting corrects them.
+      if (this.#leftOut.has("valueObjects")) return;
+      this.#leftOut.add("valueObjects");
+      report("valueObjects", `\`${name}\` is stored without its unit ${excerpt(text)}; set \`valueObjects\` to true ` +
+        "to keep such units and name each value after its object, or give it a unit in `units`");
+    } else if (this.readsValueObjects && this.#leftOut.size < MAX_VALUE_NOTICES) {
+      this.#leftOut.add(`unit:${name}`);
+      report(`unit:${name}`,
+        `\`${name}\` is stored without its unit, because the unit ${problem}; give it a unit in \`units\``);
     }
   }
 
@@ -194,7 +262,8 @@ export class SeriesMapping {
    * @param {string} series
    * @param {Collected} collected
    */
-  #visitText(text, key, fragment, series, { measurement, events, discrete }) {
+  #visitText(text, key, fragment, series, collected) {
+    const { events, discrete } = collected;
     const { rules } = this;
     if (rules.isEvent(fragment, series)) {
       if (NO_READING.test(text.trim())) return;
@@ -205,7 +274,7 @@ export class SeriesMapping {
     }
     const result = this.values.read(key, text.trim());
     if (typeof result === "object") {
-      measurement.add(...rules.rename(fragment, series), result.value, rules.unit(fragment, series) ?? result.unit);
+      this.#add(fragment, series, result.value, result.unit, collected);
       return;
     }
     if ((result === "notFinite" || UNAVAILABLE.test(text.trim())) && canFail(key)) {

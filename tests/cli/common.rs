@@ -91,7 +91,7 @@ async fn plugin_list_shows_held_messages_and_quarantine() {
     assert_eq!(words(lines[1])[..2], ["threshold", "filter"], "{out}");
     assert!(words(lines[1])[4] == "1", "the filter dropped one message: {out}");
     assert_eq!(words(lines[2])[..3], ["broken", "1", "filter"], "{out}");
-    assert_eq!(lines[3], "1 messages are held");
+    assert_eq!(lines.last(), Some(&"1 messages are held"));
     let (_, out, _) = gateway.run(&["plugin", "usage", &id, "--json"], "");
     assert_eq!(serde_json::from_str::<Value>(&out).unwrap()["heldMessages"], 1, "{out}");
 }

@@ -3,14 +3,14 @@
 
 use std::env;
 use std::fs;
-use std::iter;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{ChildProcess, Gateway, MockEndpoint, TIME, measurement_subscription};
+use crate::harness::{ChildProcess, Gateway, MockEndpoint, TIME, binary, measurement_subscription};
 
 const WASM: &str = "application/wasm";
 
@@ -51,16 +51,24 @@ impl PluginProject {
         assert!(!commands.is_empty(), "{readme}");
         let python = PathBuf::from(env::var_os("TIDEGATE_PYTHON").expect("TIDEGATE_PYTHON names a Python"));
         let path = env::var_os("PATH").unwrap();
-        let tools = iter::once(python.parent().unwrap().to_owned());
-        let path = env::join_paths(tools.chain(env::split_paths(&path))).unwrap();
+        let gateway = PathBuf::from(binary());
+        let tools = [&gateway, &python].map(|program| program.parent().unwrap().to_owned());
+        let path = env::join_paths(tools.into_iter().chain(env::split_paths(&path))).unwrap();
         let mut command = Command::new("sh");
         command.args(["-ec", &commands.join("\n")]).current_dir(self.path());
         // `.ci/run` sets clippy as the compiler wrapper for the gateway, and clippy does not support this target.
         command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+        // `plugins/local_commands.rs` has already compiled the JavaScript engine into this cache.
+        command.env("XDG_CACHE_HOME", concat!(env!("CARGO_TARGET_TMPDIR"), "/workbench"));
         command.env("PATH", path).envs(env.iter().copied());
         let output = command.output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         assert!(output.status.success(), "{commands:?}: {}", String::from_utf8_lossy(&printed));
+    }
+
+    /// Reads the script, or the bundle of a TypeScript project.
+    fn script(&self) -> Vec<u8> {
+        fs::read(self.path().join(format!("{}.js", self.name))).unwrap()
     }
 
     /// Reads the component at `path` in the project.
@@ -74,8 +82,8 @@ impl PluginProject {
 
 /// Uploads a filter and a transform, uses both in a subscription, and checks the delivered messages.
 async fn assert_plugins_work(media_type: &str, filter: Vec<u8>, transform: Vec<u8>) {
-    // The limits that the Python template's README recommends, and extra time for a debug build to compile.
-    let limits = "[plugins]\nmax_bytes = 33554432\nmax_instances = 100\ncompile_seconds = 600\n";
+    // The default limits, except for extra time for a debug build to compile.
+    let limits = "[plugins]\ncompile_seconds = 600\n";
     let gateway = Gateway::with_config(limits).await;
     let device = gateway.device("boiler").await;
     for (world, body) in [("filter", filter), ("transform", transform)] {
@@ -87,22 +95,19 @@ async fn assert_plugins_work(media_type: &str, filter: Vec<u8>, transform: Vec<u
     let mut subscription = measurement_subscription("Templates", &device);
     subscription["tidegate"] = json!({
         "filters": [{"plugin": "my-filter", "settings": {"limit": 20}}],
-        "transforms": [{"plugin": "my-transform", "settings": {"site": "Lyon"}}],
+        "transforms": [{"plugin": "my-transform", "settings": {"offset": -0.5}}],
     });
     gateway.subscribe(&subscription).await;
     let mut consumer = gateway.consumer("Templates", "me").await;
     for degrees in [20.5, 19.5, 21.0] {
-        let series = json!({"T": {"value": degrees, "unit": "C"}});
-        let mut measurement = json!({"source": {"id": device}, "type": "t", "time": TIME, "c8y_Temperature": series});
-        // The JavaScript template reads this value.
-        measurement["temperature"] = json!({"temperature": series["T"]});
+        let series = json!({"temperature": {"value": degrees, "unit": "C"}});
+        let measurement = json!({"source": {"id": device}, "type": "t", "time": TIME, "temperature": series});
         gateway.post_measurement(&measurement).await.expect(201);
     }
-    for degrees in [20.5, 21.0] {
+    for degrees in [20.0, 20.5] {
         let body = consumer.receive().await.json();
-        // JavaScript writes 21.0 as 21.
-        assert_eq!(body["c8y_Temperature"]["T"]["value"].as_f64(), Some(degrees));
-        assert_eq!(body["site"], "Lyon");
+        // JavaScript writes 20.0 as 20.
+        assert_eq!(body["temperature"]["temperature"]["value"].as_f64(), Some(degrees));
     }
 }
 
@@ -136,7 +141,7 @@ async fn rust_template_works() {
         try_on_samples(&gateway, "decoder", &["--filter", "sensors/+", "--settings", r#"{"unit": "C"}"#]).await;
     assert_eq!(decoded[0]["objects"][0]["externalId"], "hall", "{decoded:?}");
     let processed = try_on_samples(&gateway, "processor", &["--settings", r#"{"limit": 20}"#]).await;
-    let mean = &processed[3]["messages"][0]["body"]["c8y_Temperature"]["T"]["value"];
+    let mean = &processed[3]["messages"][0]["body"]["temperature"]["mean"]["value"];
     assert_eq!(mean.as_f64(), Some(21.0), "{processed:?}");
 }
 
@@ -179,14 +184,40 @@ async fn python_template_works() {
 async fn javascript_template_works() {
     let source = async |world| {
         let project = PluginProject::new("js", world).await;
-        fs::read(project.path().join(format!("{}.js", project.name))).unwrap()
+        project.run("Test it", &[]);
+        project.script()
     };
     assert_plugins_work("text/javascript", source("filter").await, source("transform").await).await;
+    for world in ["processor", "decoder"] {
+        PluginProject::new("js", world).await.run("Test it", &[]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn typescript_template_works() {
+    let filter = PluginProject::new("ts", "filter").await;
+    filter.run("Install the tools:", &[("npm_config_prefer_offline", "true"), ("npm_config_audit", "false")]);
+    filter.run("Test it", &[]);
+    // All projects have the same tools, so they are installed only once.
+    let build = async |world| {
+        let project = PluginProject::new("ts", world).await;
+        symlink(filter.path().join("node_modules"), project.path().join("node_modules")).unwrap();
+        project.run("Test it", &[]);
+        project.script()
+    };
+    build("processor").await;
+    build("decoder").await;
+    assert_plugins_work("text/javascript", filter.script(), build("transform").await).await;
 }
 
 /// Creates and builds a project whose build puts the component in the project directory, and returns the component.
 async fn build_component(language: &str, world: &str) -> Vec<u8> {
     let project = PluginProject::new(language, world).await;
     project.run("Build:", &[]);
+    // Compiling Python's interpreter a second time would take minutes in a debug build.
+    if language != "python" {
+        project.run("Test it", &[]);
+    }
     project.component(&format!("{}.wasm", project.name))
 }

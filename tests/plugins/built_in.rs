@@ -63,6 +63,8 @@ async fn built_in_filters_keep_state_per_source_and_subscription() {
 async fn stateful_filters_are_limited_by_plugin_instances() {
     const DEVICES: usize = 300;
     let mut gateway = Gateway::builder().env("TIDEGATE_PLUGINS__INSTANCES", &DEVICES.to_string()).start().await;
+    // This version keeps its state in its instance.
+    super::contract::upload_old(&gateway, "1.4.0", "deadband").await;
     let mut devices = Vec::new();
     for number in 0..=DEVICES {
         devices.push(gateway.device(&format!("pump{number}")).await);
@@ -70,7 +72,7 @@ async fn stateful_filters_are_limited_by_plugin_instances() {
     let deadband = |device: &str| {
         let settings = json!({"value": "/c8y_Reading/R/value", "band": 0.5});
         let mut subscription = measurement_subscription("Sub1", device);
-        subscription["tidegate"] = json!({"filters": [{"plugin": "deadband", "settings": settings}]});
+        subscription["tidegate"] = json!({"filters": [{"plugin": "old-deadband", "settings": settings}]});
         subscription
     };
     let (one_more, devices) = devices.split_last().unwrap();

@@ -15,7 +15,7 @@ use crate::harness::{Frame, Gateway, MockEndpoint, component, tenant_subscriptio
 use crate::plugins::registry::{subscription_with, upload};
 
 /// Uploads a component that was built for an earlier version, as the plugin `old-NAME`.
-async fn upload_old(gateway: &Gateway, version: &str, name: &str) {
+pub(super) async fn upload_old(gateway: &Gateway, version: &str, name: &str) {
     let file = format!("{}/tests/plugins/contract-{version}/{name}.wasm", repository_root!());
     upload(gateway, &format!("old-{name}"), &fs::read(file).unwrap()).await.expect(201);
 }

@@ -1,4 +1,4 @@
-//! `tidegate plugin try` and `tidegate plugin check` on local files, without a gateway.
+//! `tidegate plugin try`, `test` and `check` on local files, without a gateway.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -87,6 +87,12 @@ fn errors_are_reported_with_their_cause() {
         (&["try", "input"], "type-filter", "The plugin cannot be used: it is not a WebAssembly component"),
         (&["try", "none.wasm"], "type-filter", "cannot read none.wasm"),
         (&["try", "none", "--world", "filter"], "type-filter", "there is no file 'none', and no plugin of that name"),
+        (&["try", "hot.ts"], "type-filter", "hot.ts is TypeScript: build it first"),
+        (&["check", "hot.cjs"], "type-filter", "hot.cjs is a CommonJS module"),
+        (&["test", "mine.wasm"], "type-filter", "cannot read tests.jsonl"),
+        (&["test", "mine.wasm", "input"], "type-filter", "input has no line with the field `expect`"),
+        (&["try", "mine.wasm", "--table", "limits"], "type-filter", "expected NAME=FILE"),
+        (&["try", "mine.wasm", "--table", "limits=none.csv"], "type-filter", "cannot read none.csv"),
         (&["check", "script.js"], "type-filter", "cannot read script.js"),
         (
             &["try", "mine.wasm", "--subscription", "7"],
@@ -160,4 +166,50 @@ fn script_is_tried_from_its_source_file() {
     assert!(!succeeded && json_lines(&out)[0]["fault"]["kind"] == "refused", "{out}");
     let (succeeded, out, error) = script("(message) => {\n  return (;\n}", "{}\n");
     assert!(!succeeded && out.is_empty() && error.contains("The plugin cannot be used: "), "{error}");
+}
+
+#[test]
+fn test_prints_each_difference_and_keeps_state() {
+    let tests = r#"{"temperature": 20, "expect": "pass"}
+{"temperature": 20.5, "expect": "drop"}
+{"device": "other", "temperature": 20.5, "expect": "pass"}
+"#;
+    let settings = r#"{"value": "temperature", "band": 1}"#;
+    let test =
+        |input: &str| run_plugin_command(&["test", "deadband", "input", "--settings", settings], "type-filter", input);
+    let (succeeded, out, error) = test(tests);
+    assert!(succeeded && out == "3 passed, 0 failed\n", "{out}{error}");
+    let (succeeded, out, error) = test(&tests.replace("drop", "pass"));
+    assert_eq!(out, "input, line 2:\n  expected \"pass\", got \"drop\"\n2 passed, 1 failed\n");
+    assert!(!succeeded && error.contains("1 of 3 tests failed"), "{error}");
+    let (succeeded, _, error) = test(r#"{"temperature": 20, "expect": true}"#);
+    assert!(!succeeded && error.contains("line 1: expect: must be \"pass\", \"drop\" or"), "{error}");
+}
+
+#[test]
+fn script_sees_plain_values_device_details_and_tables() {
+    let script = r#"import { lookup } from "tidegate";
+export default function transform({ externalId, sourceName, area, attributes, values, units }) {
+  const row = lookup("owners", externalId);
+  if (row === undefined) throw new Error(`${externalId} has no owner`);
+  return { sourceName, area, floor: attributes.floor, owner: row.owner, text: `${values.t} ${units.t}` };
+}
+"#;
+    let tests = [
+        json!({
+            "device": "boiler", "name": "Boiler", "area": "cellar", "attributes": {"floor": -1},
+            "values": {"t": 38.5}, "units": {"t": "C"},
+            "expect": {"sourceName": "Boiler", "area": "cellar", "floor": -1, "owner": "ann", "text": "38.5 C"},
+        }),
+        json!({"externalId": "boiler", "api": "events", "body": {"text": "on"}, "expect": {"area": "cellar"}}),
+        json!({"device": "pump", "t": 1, "expect": {"fault": "pump has no owner"}}),
+    ];
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("owner.mjs"), script).unwrap();
+    fs::write(directory.path().join("owners.csv"), "device,owner\nboiler,ann\n").unwrap();
+    fs::write(directory.path().join("tests.jsonl"), tests.map(|line| line.to_string()).join("\n")).unwrap();
+    let mut command = Command::new(crate::harness::binary());
+    command.args(["plugin", "test", "owner.mjs", "--table", "owners=owners.csv"]);
+    let (succeeded, out, error) = run(command.current_dir(&directory).env("XDG_CACHE_HOME", cache_directory()));
+    assert!(succeeded && out == "3 passed, 0 failed\n", "{out}{error}");
 }

@@ -3,6 +3,7 @@
 mod built_in;
 mod contract;
 pub(crate) mod decoder_rollout;
+mod exact_results;
 mod explain;
 pub(crate) mod faults;
 pub(crate) mod held_messages;
@@ -17,4 +18,6 @@ mod quarantine;
 pub(crate) mod registry;
 mod rollout;
 mod script_trials;
+mod state_and_logs;
+mod tables;
 pub(crate) mod trials;

@@ -41,7 +41,9 @@ async fn project_has_all_files_and_no_placeholders() {
         ("rust", "processor", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
         ("js", "decoder", &["js-decoder.js"]),
         ("js", "processor", &["js-processor.js"]),
-        ("js", "filter", &["js-filter.js"]),
+        ("js", "filter", &["js-filter.js", "tests.jsonl"]),
+        ("ts", "filter", &["src/ts-filter.ts", "package.json", "tsconfig.json", "tidegate.d.ts", "tests.jsonl"]),
+        ("ts", "decoder", &["src/ts-decoder.ts", ".gitignore", "tests.jsonl"]),
         ("js", "transform", &["js-transform.js"]),
         ("rust", "metadata", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
         (
@@ -102,7 +104,7 @@ async fn existing_directory_and_invalid_names_are_rejected() {
     assert_eq!(files(directory.path()), ["new.err", "new.out"]);
     assert!(plugin_new(directory.path(), &["--lang", "c", &long[1..]]).await.0, "a name may have 64 characters");
     let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "cobol", "b"]).await;
-    assert!(!succeeded && error.contains("rust, js, c, python"), "{error}");
+    assert!(!succeeded && error.contains("rust, js, ts, c, python"), "{error}");
 }
 
 #[tokio::test]
@@ -111,6 +113,7 @@ async fn missing_template_error_suggests_another_language() {
     for (language, world, hint) in [
         ("c", "metadata", "use --lang rust"),
         ("c", "decoder", "use --lang js or --lang rust"),
+        ("ts", "driver", "use --lang js or --lang rust"),
         ("python", "processor", "use --lang js or --lang rust"),
     ] {
         let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", language, "--world", world, "a"]).await;

@@ -55,21 +55,22 @@ async fn quarantine_survives_a_restart() {
 
 #[tokio::test]
 async fn plugin_that_keeps_failing_is_quarantined_again() {
-    let (gateway, device) = start_with_faulty_filter("wrong-length", 3).await;
+    // A release retries only the first held message of a device, and so causes one fault.
+    let (gateway, device) = start_with_faulty_filter("wrong-length", 1).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     let path = "mine/versions/1";
     let before = get_plugin(&gateway, path).await;
     assert_eq!((&before["usage"]["calls"], &before["heldMessages"]), (&json!(0), &json!(0)), "{before}");
     assert_eq!((before.get("quarantine"), &before["usage"]["faults"]), (None, &json!({})), "{before}");
     for value in 0..5 {
-        // The first message is held and the others queue behind it, so further faults come from its retries.
+        // The first message is held and the others queue behind it.
         gateway.measure(&device, "t", value).await;
     }
     let quarantined =
         async || Some(get_plugin(&gateway, path).await).filter(|plugin| plugin.get("quarantine").is_some());
     // The fault that triggers the quarantine is counted slightly later.
-    let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(3);
-    let first = eventually("the quarantine, after three faults", async || quarantined().await.filter(is_counted)).await;
+    let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(1);
+    let first = eventually("the quarantine", async || quarantined().await.filter(is_counted)).await;
     assert!(first["quarantine"]["reason"].as_str().unwrap().contains("results for"), "{first}");
     assert_eq!((&first["heldMessages"], &first["subscriptions"]), (&json!(5), &json!(1)), "{first}");
     let usage = &first["usage"];

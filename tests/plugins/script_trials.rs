@@ -135,14 +135,13 @@ async fn real_messages_need_the_role_of_their_owner() {
 async fn invalid_requests_name_their_field() {
     let gateway = Gateway::with_config("[plugins]\nconfigure_ms = 30000\n").await;
     let padded = |bytes: usize| format!("() => true //{}", "x".repeat(bytes - 13));
-    let longest = json!({"script": padded(256 << 10), "world": "filter", "messages": []});
+    let longest = json!({"script": padded(1 << 20), "world": "filter", "messages": []});
     assert_eq!(try_script(&gateway, longest).await["tried"], 0);
     for (field, value, expected) in [
         ("script", Value::Null, "script: is required"),
         ("script", json!(5), "script: must be a string"),
-        ("script", json!(padded((256 << 10) + 1)), "script: is longer than 262144 bytes"),
+        ("script", json!(padded((1 << 20) + 1)), "script: is longer than 1048576 bytes"),
         ("world", Value::Null, "world: must say whether"),
-        ("world", json!("metadata"), "scripts cannot be metadata plugins"),
         ("messages", Value::Null, "messages: is missing"),
         ("messages", json!(vec![json!({"body": {}}); 1001]), "has more than 1000 elements"),
         ("withBodies", json!("yes"), "withBodies"),

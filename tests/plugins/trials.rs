@@ -353,7 +353,8 @@ async fn trials_require_roles_and_are_per_tenant() {
 
 #[tokio::test]
 async fn faulty_plugins_are_tried_without_harm() {
-    let gateway = Gateway::start().await;
+    // Filling the default amount of memory can take longer than the time limit.
+    let gateway = Gateway::with_config("[plugins]\nmemory_bytes = 16777216\n").await;
     let device = gateway.device("pump").await;
     for name in ["loop", "memory", "huge", "wrong-length", "trap-third"] {
         upload(&gateway, name, &component(&format!("faulty/{name}"))).await.expect(201);

@@ -16,6 +16,8 @@ struct Operation {
     value: Value,
 }
 
+const TABLES: &str = "/tidegate/v1/tables/";
+
 /// Resolves a `$ref`. Any other value is returned unchanged.
 fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     let Some(reference) = value.get("$ref") else { return value };
@@ -31,6 +33,7 @@ fn operations(document: &Value) -> Vec<Operation> {
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",
             "{name}" | "{type}" if is_uri => "a999",
+            "{name}" if path.starts_with(TABLES) => "a999",
             "{destination}" => "127.0.0.1:999",
             // No user may manage the users of another tenant.
             "{tenant}" => "edge",
@@ -187,7 +190,10 @@ async fn documented_errors_can_be_provoked() {
             // Parameters are validated before the body.
             let query = if operation.has_parameter("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
-            provoke(operation, call).await.expect_error(413, "The body must have at most");
+            // No setting lowers the limit of a table. Unit tests reach it.
+            if !operation.path.starts_with(TABLES) {
+                provoke(operation, call).await.expect_error(413, "The body must have at most");
+            }
             let takes_gzip = operation.path.starts_with("/influx/") && operation.path.ends_with("/write");
             let (encoding, reason) =
                 if takes_gzip { ("br", "must be gzip") } else { ("gzip", "must be sent uncompressed") };

@@ -6,6 +6,7 @@ import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, capitalize, count, number } from "../lib/format.js";
 import { pluginOfInput } from "../lib/inputs.js";
 import { navigate } from "../lib/page.js";
+import { pluginLogCard } from "../lib/plugin-log.js";
 import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
 import {
   INPUTS, OUTPUTS, PLUGINS, RULES, canChange, describeSelector, getAll, getSelectors,
@@ -202,5 +203,6 @@ async function renderDetail(page, name) {
       stat("Faults", number(sum(versions, ({ usage }) => faultCount(usage)))),
       stat("CPU time", `${number(total("processorMicroseconds") / 1000)} ms`)),
     !plugin.builtIn && card({ title: "Versions" }, versionList.element),
-    card({ title: "Used by" }, useList.element));
+    card({ title: "Used by" }, useList.element),
+    pluginLogCard(name, page.signal));
 }

@@ -14,7 +14,7 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Run the gateway", &["serve", "status", "demo"]),
     ("Devices and their data", &["device", "alarm", "history", "chart"]),
-    ("Inputs, rules and outputs", &["input", "rule", "output", "destination", "plugin"]),
+    ("Inputs, rules and outputs", &["input", "rule", "output", "destination", "plugin", "table"]),
     ("Deliver to your own programs", &["subscription", "queue", "consumer", "listen", "explain"]),
     ("Set up from files", &["apply", "export", "schema", "import"]),
     ("MQTT and remote gateways", &["mqtt", "bridge", "site"]),

@@ -23,6 +23,7 @@ mod history;
 mod import;
 mod input_commands;
 mod listen;
+mod lookup_table;
 mod manual;
 mod messaging;
 mod mqtt_commands;
@@ -70,6 +71,7 @@ use self::history::HistoryArgs;
 use self::import::ImportArgs;
 use self::input_commands::InputArgs;
 use self::listen::ListenArgs;
+use self::lookup_table::TableArgs;
 use self::messaging::MessagingArgs;
 use self::mqtt_commands::MqttArgs;
 use self::output_commands::OutputArgs;
@@ -125,6 +127,8 @@ enum Command {
     Destination(DestinationArgs),
     /// Create, test, upload and roll out plugins
     Plugin(PluginArgs),
+    /// Upload CSV or JSON tables, in which plugins look up rows
+    Table(TableArgs),
     /// Inspect and delete subscriptions, which select and filter data for a queue
     #[command(alias = "subscriptions")]
     Subscription(SubscriptionArgs),
@@ -245,6 +249,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Consumer(args)) => run(consumer::run(args)),
         Some(Command::Explain(args)) => run(plugin::explain(args)),
         Some(Command::Plugin(args)) => run(plugin::run(args)),
+        Some(Command::Table(args)) => run(lookup_table::run(args)),
         Some(Command::Compact(args)) => run(compact::run(args)),
         Some(Command::Backup(args)) => run(backup_check_recover::backup(args)),
         Some(Command::Check(args)) => run(backup_check_recover::check(args)),

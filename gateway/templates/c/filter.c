@@ -53,7 +53,7 @@ bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, inte
   interest->state = TIDEGATE_PLUGIN_TYPES_STATE_NONE;
   interest->pointers.len = 1;
   interest->pointers.ptr = malloc(sizeof(filter_string_t));
-  filter_string_dup(interest->pointers.ptr, "/c8y_Temperature/T/value");
+  filter_string_dup(interest->pointers.ptr, "/temperature/temperature/value");
   return true;
 }
 

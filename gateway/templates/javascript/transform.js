@@ -1,5 +1,8 @@
-// Adds a member `site` to the bodies. Settings: {"site": "Lyon"}.
+// Corrects the temperature by an offset. Settings: {"offset": -0.5}.
 
 export default function transform(message, settings) {
-  return { ...message.body, site: settings.site };
+  // The body keeps the form of a measurement, so that every output format still finds its values.
+  const series = message.body.temperature?.temperature;
+  if (typeof series?.value === "number") series.value += settings.offset;
+  return message;
 }

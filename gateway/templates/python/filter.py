@@ -7,7 +7,7 @@ from wit_world import exports
 from wit_world.exports.filtering import Interest
 from wit_world.imports.types import BodyForm, MetaFields, State, Value_Number
 
-# Every call has an object of its own: what outlives it stands here.
+# Each call gets a new object, so the settings are kept in a global variable.
 limit = None
 
 
@@ -18,8 +18,8 @@ class Filtering(exports.Filtering):
             limit = float(json.loads(settings)["limit"])
         except (ValueError, TypeError, KeyError):
             raise Err('settings must be like {"limit": 20}')
-        # Say what you read, and no more: what isn't handed over costs nothing.
-        return Interest(MetaFields(0), BodyForm.NONE, ["/c8y_Temperature/T/value"], State.NONE)
+        # Request only the data that you read. The gateway skips the rest, which saves time.
+        return Interest(MetaFields(0), BodyForm.NONE, ["/temperature/temperature/value"], State.NONE)
 
     def evaluate(self, batch):
         return [Ok(passes(message)) for message in batch]

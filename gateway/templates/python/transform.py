@@ -1,24 +1,24 @@
-"""Adds a member `site` to the bodies. Settings: {"site": "Lyon"}."""
+"""Corrects the temperature by an offset. Settings: {"offset": -0.5}."""
 
 import json
 
 from componentize_py_types import Err, Ok
 from wit_world import exports
-from wit_world.exports.transforming import Interest, NewBody_Text
+from wit_world.exports.transforming import Interest, NewBody_Text, NewBody_Unchanged
 from wit_world.imports.types import BodyForm, MetaFields, State
 
-# Every call has an object of its own: what outlives it stands here.
-site = None
+# Each call gets a new object, so the settings are kept in a global variable.
+offset = None
 
 
 class Transforming(exports.Transforming):
     def configure(self, settings):
-        global site
+        global offset
         try:
-            site = str(json.loads(settings)["site"])
+            offset = float(json.loads(settings)["offset"])
         except (ValueError, TypeError, KeyError):
-            raise Err('settings must be like {"site": "Lyon"}')
-        # Say what you read, and no more: what isn't handed over costs nothing.
+            raise Err('settings must be like {"offset": -0.5}')
+        # Request only the data that you read. The gateway skips the rest, which saves time.
         return Interest(MetaFields(0), BodyForm.TEXT, State.NONE)
 
     def apply(self, batch):
@@ -28,8 +28,12 @@ class Transforming(exports.Transforming):
 def new_body(message):
     try:
         body = json.loads(message.body.value)
-        body["site"] = site
+        # The body keeps the form of a measurement, so that every output format still finds its values.
+        body["temperature"]["temperature"]["value"] += offset
         return Ok(NewBody_Text(json.dumps(body, ensure_ascii=False, separators=(",", ":"))))
-    except (ValueError, TypeError) as error:
-        # A fault of this message alone; what is not caught costs the instance.
+    except (KeyError, TypeError):
+        # The message has no temperature.
+        return Ok(NewBody_Unchanged())
+    except ValueError as error:
+        # An error affects only this message. An uncaught exception restarts the plugin.
         return Err(str(error))

@@ -52,8 +52,8 @@ impl Guest for Plugin {
         let Payload { temperature } = serde_json::from_slice(&message.payload).map_err(|error| error.to_string())?;
         // The gateway adds `source`, and the time of arrival unless the body has a `time`.
         let body = json!({
-            "type": "c8y_Temperature",
-            "c8y_Temperature": {"T": {"value": temperature, "unit": settings.unit.as_deref().unwrap_or("C")}},
+            "type": "telemetry",
+            "temperature": {"temperature": {"value": temperature, "unit": settings.unit.as_deref().unwrap_or("C")}},
         });
         let measurement = DecodedObject {
             api: "measurements".to_owned(),

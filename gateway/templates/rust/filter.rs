@@ -29,7 +29,7 @@ impl Guest for Plugin {
             // Request only the data that you read. The gateway skips the rest, which saves time.
             meta: MetaFields::empty(),
             body: BodyForm::None,
-            pointers: vec!["/c8y_Temperature/T/value".to_owned()],
+            pointers: vec!["/temperature/temperature/value".to_owned()],
             state: State::None,
         })
     }

@@ -47,7 +47,7 @@ impl Guest for Plugin {
         let mut state = read_state(&context)?;
         // An error affects only this message, and leaves the state and the timer unchanged.
         let body: Value = serde_json::from_str(&message.body).map_err(|error| error.to_string())?;
-        let temperature = body["c8y_Temperature"]["T"]["value"].as_f64();
+        let temperature = body["temperature"]["temperature"]["value"].as_f64();
         if let Some(temperature) = temperature {
             state.sum += temperature;
             state.count += 1;
@@ -73,7 +73,7 @@ impl Guest for Plugin {
             "source": {"id": context.source},
             "type": "meanTemperature",
             "time": state.last_time,
-            "c8y_Temperature": {"T": {"value": state.sum / f64::from(state.count)}},
+            "temperature": {"mean": {"value": state.sum / f64::from(state.count)}},
         });
         let mean = Message {
             api: "measurements".to_owned(),

@@ -1,11 +1,11 @@
-//! Adds a `site` field to each message body. Settings: `{"site": "Lyon"}`.
+//! Corrects the temperature by an offset. Settings: `{"offset": -0.5}`.
 
 use std::panic;
 use std::sync::OnceLock;
 
 use exports::tidegate::plugin::transforming::{Body, BodyForm, Guest, Interest, Message, MetaFields, NewBody, State};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tidegate::plugin::log::{self, Level};
 
 wit_bindgen::generate!({ path: "wit", world: "transform" });
@@ -13,7 +13,7 @@ wit_bindgen::generate!({ path: "wit", world: "transform" });
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
-    site: String,
+    offset: f64,
 }
 
 static SETTINGS: OnceLock<Settings> = OnceLock::new();
@@ -32,17 +32,21 @@ impl Guest for Plugin {
 
     fn apply(batch: Vec<Message>) -> Vec<Result<NewBody, String>> {
         let settings = SETTINGS.get().expect("configured first");
-        batch.iter().map(|message| add_site(message, settings)).collect()
+        batch.iter().map(|message| correct(message, settings)).collect()
     }
 }
 
-fn add_site(message: &Message, settings: &Settings) -> Result<NewBody, String> {
+fn correct(message: &Message, settings: &Settings) -> Result<NewBody, String> {
     let Body::Bytes(text) = &message.body else {
         return Ok(NewBody::Unchanged);
     };
     // An error affects only this message, not the rest of the batch.
-    let mut body: Map<String, Value> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    body.insert("site".to_owned(), settings.site.as_str().into());
+    let mut body: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    // The body keeps the form of a measurement, so that every output format still finds its values.
+    let Some(temperature) = body["temperature"]["temperature"]["value"].as_f64() else {
+        return Ok(NewBody::Unchanged);
+    };
+    body["temperature"]["temperature"]["value"] = (temperature + settings.offset).into();
     serde_json::to_vec(&body).map(NewBody::Bytes).map_err(|error| error.to_string())
 }
 

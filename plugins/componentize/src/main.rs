@@ -5,8 +5,8 @@ use std::{env, error::Error, fs};
 
 use wit_component::{ComponentEncoder, DecodedWasm};
 
-/// The prefix that every import name must have.
-const ALLOWED_IMPORT_PREFIX: &str = "tidegate:plugin/";
+/// Every import name must have one of these prefixes.
+const ALLOWED_IMPORT_PREFIXES: [&str; 2] = ["tidegate:plugin/", "wasi:"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -14,7 +14,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: componentize MODULE COMPONENT".into());
     };
     let encoded = ComponentEncoder::default().validate(true).module(&fs::read(module)?)?.encode()?;
-    if let Some(import) = imports(&encoded)?.iter().find(|import| !import.starts_with(ALLOWED_IMPORT_PREFIX)) {
+    let is_allowed = |import: &str| ALLOWED_IMPORT_PREFIXES.iter().any(|prefix| import.starts_with(prefix));
+    if let Some(import) = imports(&encoded)?.iter().find(|import| !is_allowed(import)) {
         return Err(format!("{module} imports {import}").into());
     }
     Ok(fs::write(component, encoded)?)

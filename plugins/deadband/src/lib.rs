@@ -6,7 +6,7 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, Number, PerSource, Reading, ValuePointer};
+use kit::{Missing, Number, Reading, ValuePointer};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -18,13 +18,11 @@ struct Settings {
     missing: Missing,
 }
 
-/// The filter and its per-source state.
+/// The filter.
 #[derive(Debug)]
 pub struct Deadband {
     settings: Settings,
     band: Number,
-    /// The last value that passed, for each source.
-    last: PerSource<Option<Number>>,
 }
 
 impl Deadband {
@@ -38,7 +36,7 @@ impl Deadband {
             return Err("`band` must not be negative".to_owned());
         }
         let band = Number::in_field(settings.band, text, "band");
-        Ok(Self { settings, band, last: PerSource::default() })
+        Ok(Self { settings, band })
     }
 
     /// The JSON pointer to the value in the message body.
@@ -47,12 +45,11 @@ impl Deadband {
         self.settings.value.0.as_str()
     }
 
-    /// Returns whether the message passes, and updates the state of its source.
-    pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
+    /// Returns whether the message passes, and updates `last`, the last value of its source that passed.
+    pub fn passes(&self, last: &mut Option<Number>, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();
         };
-        let last = self.last.of(source);
         let (pointer, band) = (&self.settings.value.0, self.band);
         let passes = last.is_none_or(|last| {
             value.compare(pointer, last, band).is_gt() || value.compare(pointer, last, -band).is_lt()

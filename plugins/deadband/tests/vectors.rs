@@ -5,9 +5,9 @@ use kit::Reading;
 
 #[test]
 fn vectors() {
-    vectors::filter("deadband", Deadband::parse, |filter, message| {
+    vectors::filter("deadband", Deadband::parse, |filter, state, message| {
         let fetch = |pointer: &str| message.json(pointer);
         let value = message.number(filter.pointer()).map(|rounded| Reading { rounded, fetch: &fetch });
-        filter.passes(&message.source, value)
+        filter.passes(state, value)
     });
 }

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State, Value};
+use tidegate::plugin::source_state;
 
 use crate::{Geofence, Position};
 
@@ -19,28 +20,35 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = Geofence::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE | MetaFields::API,
+            meta: MetaFields::API,
             body: BodyForm::None,
             pointers: filter.pointers().into(),
-            state: if filter.keeps_state() { State::PerSource } else { State::None },
+            state: State::None,
         };
+        if filter.keeps_state() {
+            source_state::enable();
+        }
         FILTER.set(Some(filter));
         Ok(interest)
     }
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
-        FILTER.with_borrow_mut(|filter| {
-            let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
+        FILTER.with_borrow(|filter| {
+            let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
-                Ok(kit::is_states(message.meta.api.as_deref()) || filter.passes(source(message), position(message)))
+                if kit::is_states(message.meta.api.as_deref()) {
+                    return Ok(true);
+                }
+                if !filter.keeps_state() {
+                    return Ok(filter.passes(&mut None, position(message)));
+                }
+                Ok(kit::update_state(&source_state::get(), source_state::set, |side| {
+                    filter.passes(side, position(message))
+                }))
             };
             batch.iter().map(passes).collect()
         })
     }
-}
-
-fn source(message: &Message) -> &str {
-    message.meta.source.as_deref().unwrap_or_default()
 }
 
 /// Returns the position if the message has both a numeric latitude and a numeric longitude.

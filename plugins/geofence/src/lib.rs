@@ -7,7 +7,7 @@
 mod component;
 mod fence;
 
-use kit::{Missing, PerSource, Pointer, ValuePointer};
+use kit::{Missing, Pointer, ValuePointer};
 use serde::Deserialize;
 
 pub use fence::{MAX_VERTICES, Position};
@@ -42,15 +42,13 @@ enum Pass {
     Crossings,
 }
 
-/// The filter and its per-source state.
+/// The filter.
 #[derive(Debug)]
 pub struct Geofence {
     pointers: [String; 2],
     fence: Fence,
     pass: Pass,
     missing: Missing,
-    /// Whether each source was last inside the fence. `None` before its first message.
-    inside: PerSource<Option<bool>>,
 }
 
 impl Geofence {
@@ -72,7 +70,7 @@ impl Geofence {
             _ => return Err("either `latitude` and `longitude`, or `position` is needed".to_owned()),
         };
         let fence = Fence::new(circle, polygon)?;
-        Ok(Self { pointers, fence, pass, missing, inside: PerSource::default() })
+        Ok(Self { pointers, fence, pass, missing })
     }
 
     /// The JSON pointers to the latitude and the longitude in the message body.
@@ -87,23 +85,19 @@ impl Geofence {
         !matches!(self.pass, Pass::Inside | Pass::Outside)
     }
 
-    /// Returns whether the message passes, and updates the state of its source.
-    pub fn passes(&mut self, source: &str, position: Option<Position>) -> bool {
+    /// Returns whether the message passes, and updates `side`, which says whether its source is inside the fence.
+    pub fn passes(&self, side: &mut Option<bool>, position: Option<Position>) -> bool {
         let Some(position) = position else {
             return self.missing.passes();
         };
         let inside = self.fence.contains(position);
+        let mut has_crossed = || side.replace(inside) != Some(inside);
         match self.pass {
             Pass::Inside => inside,
             Pass::Outside => !inside,
-            Pass::Enter => self.update_side(source, inside) && inside,
-            Pass::Leave => self.update_side(source, inside) && !inside,
-            Pass::Crossings => self.update_side(source, inside),
+            Pass::Enter => has_crossed() && inside,
+            Pass::Leave => has_crossed() && !inside,
+            Pass::Crossings => has_crossed(),
         }
-    }
-
-    /// Records the source's side of the fence. Returns true if the side changed or was unknown.
-    fn update_side(&mut self, source: &str, inside: bool) -> bool {
-        self.inside.of(source).replace(inside) != Some(inside)
     }
 }

@@ -11,6 +11,7 @@ use readings::number;
 use readings::text::{boolean, is_no_reading};
 
 use crate::message::MessageState;
+use crate::value_objects::{FieldRole, FieldRoles, ObjectUnit};
 use crate::values::{LeftOut, last_word};
 
 /// Few names are longer, so their buffers rarely grow.
@@ -38,6 +39,8 @@ pub(crate) struct Collector<'a, 'b> {
     is_suspect: bool,
     /// Whether the device has marked the numbers of the current object as invalid.
     is_marked_invalid: bool,
+    /// The unit beside the nearest field `value` on the way to the current value, even without `valueObjects`.
+    object_unit: Option<ObjectUnit<'a>>,
     collected: Collected<'a>,
 }
 
@@ -50,6 +53,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             series: String::with_capacity(USUAL_NAME_BYTES),
             is_suspect: false,
             is_marked_invalid: false,
+            object_unit: None,
             collected: Collected::default(),
         }
     }
@@ -67,11 +71,45 @@ impl<'a, 'b> Collector<'a, 'b> {
                 self.visit(last_key, root)?;
             }
         } else if root.kind() == Kind::Object {
-            root.fields().try_for_each(|(key, value)| self.visit_fragment(&key, value))?;
+            self.visit_fields(None, root)?;
         } else {
             self.visit_fragment(name, root)?;
         }
         Ok(self.collected)
+    }
+
+    /// `object_key` is `None` for the outermost object, whose keys are the fragments.
+    fn visit_fields(&mut self, object_key: Option<&str>, object: Value<'a>) -> Result<(), String> {
+        let reads_value_objects = self.state.decoder.reads_value_objects;
+        let roles = FieldRoles::new(object);
+        for (key, field) in object.fields() {
+            match roles.get(&key, field) {
+                FieldRole::Value(unit) => {
+                    let outer_unit = self.object_unit.take();
+                    self.object_unit = unit.or_else(|| outer_unit.clone());
+                    match object_key {
+                        Some(object_key) if reads_value_objects => self.visit(object_key, field)?,
+                        _ => self.visit_named(object_key.is_none(), &key, field)?,
+                    }
+                    self.object_unit = outer_unit;
+                }
+                FieldRole::Unit if reads_value_objects => {}
+                FieldRole::Unit | FieldRole::Other => self.visit_named(object_key.is_none(), &key, field)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits a field whose key becomes the fragment, or else a part of the series.
+    fn visit_named(&mut self, is_fragment: bool, key: &str, value: Value<'a>) -> Result<(), String> {
+        if is_fragment {
+            return self.visit_fragment(key, value);
+        }
+        let length = self.series.len();
+        push_key(key, &mut self.series);
+        self.visit_field(key, value)?;
+        self.series.truncate(length);
+        Ok(())
     }
 
     fn visit_fragment(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
@@ -115,11 +153,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             Kind::Object => {
                 let was_marked_invalid = self.is_marked_invalid;
                 self.is_marked_invalid |= is_shelly && is_marked_invalid(value);
-                for (key, child) in value.fields() {
-                    push_key(&key, &mut self.series);
-                    self.visit_field(&key, child)?;
-                    self.series.truncate(length);
-                }
+                self.visit_fields(Some(key), value)?;
                 self.is_marked_invalid = was_marked_invalid;
             }
             Kind::Array => {
@@ -223,7 +257,8 @@ impl<'a, 'b> Collector<'a, 'b> {
                 format!("`{}` is stored, but is not a reading", selector(fragment, series))
             });
         }
-        let unit = self.unit(key, written_unit);
+        let object_unit = self.object_unit.as_ref().and_then(ObjectUnit::text).filter(|_| decoder.reads_value_objects);
+        let unit = self.unit(key, written_unit.or(object_unit));
         // The last key does not always name the quantity, as in `ext_temperature/0`.
         let key = if key == "value" || key.starts_with(|char: char| char.is_ascii_digit()) { fragment } else { key };
         let named = NamedNumber { json: number, key, unit, family: decoder.family, is_marked_invalid };
@@ -232,6 +267,9 @@ impl<'a, 'b> Collector<'a, 'b> {
             self.state.notices.left_out("number", &selector(fragment, series), &reason);
             self.add_unavailable();
             return Ok(());
+        }
+        if let Some(lost) = self.object_unit.as_ref().filter(|_| unit.is_none() && !self.is_suspect) {
+            lost.report_lost(&selector(fragment, series), decoder.reads_value_objects, &mut self.state.notices);
         }
         self.collected.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
     }
@@ -295,7 +333,8 @@ impl<'a, 'b> Collector<'a, 'b> {
         if is_momentary(key) || decoder.rules.is_event(fragment, series) || pointers.any(|own| own.last_key() == key) {
             return false;
         }
-        if reason != LeftOut::Blank || self.unit(key, None).is_some() {
+        let has_object_unit = decoder.reads_value_objects && self.object_unit.is_some();
+        if reason != LeftOut::Blank || has_object_unit || self.unit(key, None).is_some() {
             return true;
         }
         // A whole payload has no quotes that would tell a text from a number.

@@ -8,6 +8,7 @@ mod component;
 mod message;
 mod selectors;
 mod usage;
+mod value_objects;
 mod values;
 
 use readings::document::Pointer;
@@ -42,6 +43,7 @@ const SETTINGS: &[&str] = &[
     "states",
     "numericStrings",
     "numbersWithUnits",
+    "valueObjects",
     "decimalSeparator",
     "keepErrorCodes",
     "commands",
@@ -59,6 +61,8 @@ pub struct Json {
     times: TimeReader,
     rules: SeriesRules,
     values: ValueReader,
+    /// Whether `{"value":2.5,"unit":"kPa"}` is one value with a unit.
+    reads_value_objects: bool,
     /// Whether numbers such as -127 °C are readings.
     keeps_error_codes: bool,
     commands: Commands,
@@ -101,6 +105,7 @@ impl Json {
             times: TimeReader::parse(&settings)?,
             rules: SeriesRules::parse(&settings)?,
             values: ValueReader::parse(&settings, family.is_some())?,
+            reads_value_objects: settings.flag("valueObjects")?.unwrap_or(false),
             keeps_error_codes: settings.flag("keepErrorCodes")?.unwrap_or(false),
             commands,
         })

@@ -7,7 +7,7 @@ use readings::settings::Settings;
 
 use crate::usage::WatchedSelectors;
 
-const MAX_UNIT_BYTES: usize = 64;
+pub(crate) const MAX_UNIT_BYTES: usize = 64;
 
 /// A value for each selector.
 #[derive(Debug)]

@@ -69,6 +69,11 @@ fn odd_payloads_are_read_or_reported() {
 }
 
 #[test]
+fn objects_with_a_value_and_a_unit_are_read_or_reported() {
+    vectors::decoder("value-objects", Json::parse, objects);
+}
+
+#[test]
 fn families_read_the_usual_topics_of_their_devices() {
     vectors::decoder("families", Json::parse, objects);
 }

@@ -39,6 +39,20 @@ impl Decimal {
         Some(Self { digits, exponent: self.exponent.checked_add(other.exponent)? })
     }
 
+    /// A JSON number that [`Decimal::parse`] reads back with the same value.
+    pub(crate) fn to_stored_text(self) -> String {
+        let digits = self.digits.unsigned_abs().to_string();
+        let sign = if self.digits < 0 { "-" } else { "" };
+        match usize::try_from(-i64::from(self.exponent)) {
+            Ok(0) => format!("{sign}{digits}"),
+            Ok(decimals) if decimals < digits.len() => {
+                let (whole, fraction) = digits.split_at(digits.len() - decimals);
+                format!("{sign}{whole}.{fraction}")
+            }
+            _ => format!("{sign}{digits}e{}", self.exponent),
+        }
+    }
+
     pub(crate) fn negated(self) -> Option<Self> {
         Some(Self { digits: self.digits.checked_neg()?, ..self })
     }

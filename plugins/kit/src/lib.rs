@@ -2,18 +2,16 @@
 
 mod decimal;
 mod number;
+mod selector;
+mod state;
 
-use std::num::NonZeroUsize;
-
-use lru::LruCache;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::decimal::Decimal;
 pub use self::number::{Number, Reading};
-
-/// The maximum number of sources for which a plugin keeps state.
-pub const MAX_SOURCES: usize = 10_000;
+pub use self::selector::{MessageParts, Selector};
+pub use self::state::{StoredValue, update_state};
 
 /// Parses JSON settings.
 ///
@@ -111,40 +109,9 @@ impl Missing {
     }
 }
 
-/// Per-source state. Beyond [`MAX_SOURCES`] sources, the least recently used one is evicted.
-#[derive(Debug)]
-pub struct PerSource<T>(LruCache<String, T>);
-
-impl<T: Default> PerSource<T> {
-    /// Returns the state of `source`. A new or evicted source starts with the default value.
-    pub fn of(&mut self, source: &str) -> &mut T {
-        self.0.get_or_insert_mut_ref(source, T::default)
-    }
-}
-
-impl<T> Default for PerSource<T> {
-    fn default() -> Self {
-        const CAPACITY: NonZeroUsize = NonZeroUsize::new(MAX_SOURCES).expect("invariant: not zero");
-        Self(LruCache::new(CAPACITY))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn least_recently_used_source_is_evicted() {
-        let mut seen = PerSource::<bool>::default();
-        for source in 0..MAX_SOURCES {
-            *seen.of(&source.to_string()) = true;
-        }
-        assert!(*seen.of("0"), "no source should be evicted yet");
-        *seen.of("new") = true;
-        assert!(*seen.of("0"));
-        assert!(*seen.of("2"));
-        assert!(!*seen.of("1"), "the least recently used source should be evicted");
-    }
 
     #[test]
     fn pointer_must_start_with_a_slash() {

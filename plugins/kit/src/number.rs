@@ -6,10 +6,10 @@ use std::ops::Neg;
 
 use serde_json::value::RawValue;
 
-use crate::{Decimal, Pointer};
+use crate::{Decimal, Pointer, StoredValue};
 
 /// A number, as both an `f64` and an exact decimal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Number {
     rounded: f64,
     /// `None` if it has too many digits for a [`Decimal`].
@@ -24,6 +24,16 @@ impl Number {
     #[must_use]
     pub fn in_field(rounded: f64, parent: &str, name: &str) -> Self {
         Self { rounded, exact: field(parent, name).map_or_else(|| Decimal::of(rounded), Decimal::parse) }
+    }
+}
+
+impl StoredValue for Number {
+    fn to_text(self) -> String {
+        self.exact.map_or_else(|| format!("{:e}", self.rounded), Decimal::to_stored_text)
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        Some(Self { rounded: text.parse().ok()?, exact: Decimal::parse(text) })
     }
 }
 
@@ -72,7 +82,7 @@ impl Reading<'_> {
 }
 
 /// Returns the JSON text of an object's field or an array's element. If a key is duplicated, the last one wins.
-fn field<'a>(parent: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn field<'a>(parent: &'a str, name: &str) -> Option<&'a str> {
     let value = if parent.starts_with('[') {
         *serde_json::from_str::<Vec<&RawValue>>(parent).ok()?.get(name.parse::<usize>().ok()?)?
     } else {

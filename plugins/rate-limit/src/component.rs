@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State};
+use tidegate::plugin::source_state;
 
 use crate::RateLimit;
 
@@ -19,29 +20,28 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = RateLimit::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE | MetaFields::TIME | MetaFields::API,
+            meta: MetaFields::TIME | MetaFields::API,
             body: BodyForm::None,
             pointers: Vec::new(),
-            state: State::PerSource,
+            state: State::None,
         };
+        source_state::enable();
         FILTER.set(Some(filter));
         Ok(interest)
     }
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
-        FILTER.with_borrow_mut(|filter| {
-            let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
+        FILTER.with_borrow(|filter| {
+            let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
                 Ok(kit::is_states(message.meta.api.as_deref())
-                    || filter.passes(source(message), message.meta.time.as_deref()))
+                    || kit::update_state(&source_state::get(), source_state::set, |state| {
+                        filter.passes(state, message.meta.time.as_deref())
+                    }))
             };
             batch.iter().map(passes).collect()
         })
     }
-}
-
-fn source(message: &Message) -> &str {
-    message.meta.source.as_deref().unwrap_or_default()
 }
 
 export!(Component);

@@ -10,7 +10,6 @@
 mod component;
 mod time;
 
-use kit::PerSource;
 use serde::Deserialize;
 
 /// The maximum interval, in seconds: one year.
@@ -22,12 +21,10 @@ struct Settings {
     seconds: f64,
 }
 
-/// The filter and its per-source state.
+/// The filter.
 #[derive(Debug)]
 pub struct RateLimit {
     interval_ms: i64,
-    /// The timestamp of the last message that passed, for each source.
-    last: PerSource<Option<i64>>,
 }
 
 impl RateLimit {
@@ -40,15 +37,14 @@ impl RateLimit {
         if !(seconds > 0.0 && seconds <= MAX_SECONDS) {
             return Err(format!("`seconds` must be more than 0 and at most {MAX_SECONDS}"));
         }
-        Ok(Self { interval_ms: (seconds * 1000.0) as i64, last: PerSource::default() })
+        Ok(Self { interval_ms: (seconds * 1000.0) as i64 })
     }
 
-    /// Returns whether the message passes, and updates the state of its source.
-    pub fn passes(&mut self, source: &str, time: Option<&str>) -> bool {
+    /// Returns whether the message passes, and updates `last`, the time of its source's last message that passed.
+    pub fn passes(&self, last: &mut Option<i64>, time: Option<&str>) -> bool {
         let Some(time) = time.and_then(time::parse) else {
             return true;
         };
-        let last = self.last.of(source);
         // Use the absolute difference, so that a device whose clock was set back is not blocked until it catches up.
         let passes = last.is_none_or(|last| (time - last).abs() >= self.interval_ms);
         if passes {

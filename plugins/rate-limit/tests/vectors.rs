@@ -4,7 +4,7 @@ use rate_limit::RateLimit;
 
 #[test]
 fn vectors() {
-    vectors::filter("rate-limit", RateLimit::parse, |filter, message| {
-        filter.passes(&message.source, message.time.as_deref())
+    vectors::filter("rate-limit", RateLimit::parse, |filter, state, message| {
+        filter.passes(state, message.time.as_deref())
     });
 }

@@ -59,6 +59,15 @@ impl<'a> Notices<'a> {
         }
     }
 
+    /// Reports that the value `name` is stored without its unit. `problem` follows "the unit" in a sentence.
+    pub fn lost_unit(&mut self, name: &str, problem: &str) {
+        if self.subjects.len() < MAX_VALUE_NOTICES {
+            self.report(&["unit:", name].concat(), &|| {
+                format!("`{name}` is stored without its unit, because the unit {problem}; give it a unit in `units`")
+            });
+        }
+    }
+
     /// Replaces the notice of an [`Expectation`] with one that names what the user probably meant.
     pub fn near_miss(&mut self, subject: &str, setting: &str, written: &str, found: &str) {
         self.host.confirm(subject);

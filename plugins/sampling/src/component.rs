@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State};
+use tidegate::plugin::source_state;
 
 use crate::Sampling;
 
@@ -22,19 +23,28 @@ impl Guest for Component {
             meta: MetaFields::SOURCE | MetaFields::API,
             body: BodyForm::None,
             pointers: Vec::new(),
-            state: if filter.keeps_state() { State::PerSource } else { State::None },
+            state: State::None,
         };
+        if filter.keeps_state() {
+            source_state::enable();
+        }
         FILTER.set(Some(filter));
         Ok(interest)
     }
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
-        FILTER.with_borrow_mut(|filter| {
-            let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            // A share selects devices, and so applies to their states too.
-            let counts_messages = filter.keeps_state();
+        FILTER.with_borrow(|filter| {
+            let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
-                Ok((counts_messages && kit::is_states(message.meta.api.as_deref())) || filter.passes(source(message)))
+                let source = source(message);
+                // A share selects devices, and so applies to their states too.
+                if !filter.keeps_state() {
+                    return Ok(filter.passes(&mut None, source));
+                }
+                if kit::is_states(message.meta.api.as_deref()) {
+                    return Ok(true);
+                }
+                Ok(kit::update_state(&source_state::get(), source_state::set, |left| filter.passes(left, source)))
             };
             batch.iter().map(passes).collect()
         })

@@ -8,7 +8,6 @@ mod component;
 
 use std::hash::Hasher as _;
 
-use kit::PerSource;
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -18,16 +17,11 @@ struct Settings {
     share: Option<f64>,
 }
 
-/// The filter and its per-source state.
+/// The filter.
 #[derive(Debug)]
 pub enum Sampling {
     /// Passes every n-th message of each source, starting with the first.
-    Every {
-        /// The sampling interval, in messages.
-        every: u32,
-        /// The number of messages to drop before the next one passes, for each source.
-        left: PerSource<u32>,
-    },
+    Every(u32),
     /// Passes all messages from the sources whose hash, scaled to `0..1`, is below this fraction.
     Share(f64),
 }
@@ -40,7 +34,7 @@ impl Sampling {
     pub fn parse(settings: &str) -> Result<Self, String> {
         let Settings { every, share } = kit::settings(settings)?;
         match (every, share) {
-            (Some(every @ 1..), None) => Ok(Self::Every { every, left: PerSource::default() }),
+            (Some(every @ 1..), None) => Ok(Self::Every(every)),
             (None, Some(share @ 0.0..=1.0)) => Ok(Self::Share(share)),
             (Some(_), None) => Err("`every` must be at least 1".to_owned()),
             (None, Some(_)) => Err("`share` must be from 0 to 1".to_owned()),
@@ -52,16 +46,16 @@ impl Sampling {
     /// Whether these settings require per-source state.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
-        matches!(self, Self::Every { .. })
+        matches!(self, Self::Every(_))
     }
 
-    /// Returns whether the message passes, and updates the state of its source.
-    pub fn passes(&mut self, source: &str) -> bool {
+    /// Returns whether the message passes, and updates `left`, the number of its source's messages to drop before the
+    /// next one passes.
+    pub fn passes(&self, left: &mut Option<u32>, source: &str) -> bool {
         match self {
-            Self::Every { every, left } => {
-                let left = left.of(source);
-                let passes = *left == 0;
-                *left = if passes { *every } else { *left } - 1;
+            Self::Every(every) => {
+                let passes = left.is_none();
+                *left = Some(left.unwrap_or(*every).saturating_sub(1)).filter(|left| *left > 0);
                 passes
             }
             Self::Share(share) => hash_to_fraction(source) < *share,
@@ -87,8 +81,8 @@ mod tests {
     #[test]
     fn share_selects_that_fraction_of_sources() {
         let passing = |share| {
-            let mut sampling = Sampling::Share(share);
-            (0..10_000).filter(|source: &u32| sampling.passes(&source.to_string())).count()
+            let sampling = Sampling::Share(share);
+            (0..10_000).filter(|source: &u32| sampling.passes(&mut None, &source.to_string())).count()
         };
         assert_eq!((passing(0.0), passing(1.0)), (0, 10_000));
         for share in [0.01, 0.1, 0.5, 0.9] {
@@ -100,8 +94,8 @@ mod tests {
     #[test]
     fn larger_share_includes_smaller_share() {
         let passing = |share| -> Vec<u32> {
-            let mut sampling = Sampling::Share(share);
-            (0..1000).filter(|source| sampling.passes(&source.to_string())).collect()
+            let sampling = Sampling::Share(share);
+            (0..1000).filter(|source| sampling.passes(&mut None, &source.to_string())).collect()
         };
         let larger = passing(0.3);
         assert!(passing(0.2).iter().all(|source| larger.contains(source)));

@@ -4,5 +4,5 @@ use sampling::Sampling;
 
 #[test]
 fn vectors() {
-    vectors::filter("sampling", Sampling::parse, |filter, message| filter.passes(&message.source));
+    vectors::filter("sampling", Sampling::parse, |filter, state, message| filter.passes(state, &message.source));
 }

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State, Value};
 use kit::Reading;
-use tidegate::plugin::body_access;
+use tidegate::plugin::{body_access, source_state};
 
 use crate::Threshold;
 
@@ -21,32 +21,35 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = Threshold::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE | MetaFields::API,
+            meta: MetaFields::API,
             body: BodyForm::None,
             pointers: vec![filter.pointer().to_owned()],
-            state: State::PerSource,
+            state: State::None,
         };
+        if filter.keeps_state() {
+            source_state::enable();
+        }
         FILTER.set(Some(filter));
         Ok(interest)
     }
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
-        FILTER.with_borrow_mut(|filter| {
-            let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
+        FILTER.with_borrow(|filter| {
+            let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |(index, message): (u32, &Message)| {
                 if kit::is_states(message.meta.api.as_deref()) {
                     return Ok(true);
                 }
                 let fetch = |pointer: &str| fetch_json(index, pointer);
-                Ok(filter.passes(source(message), number(message).map(|rounded| Reading { rounded, fetch: &fetch })))
+                let value = number(message).map(|rounded| Reading { rounded, fetch: &fetch });
+                if !filter.keeps_state() {
+                    return Ok(filter.passes(&mut None, value));
+                }
+                Ok(kit::update_state(&source_state::get(), source_state::set, |state| filter.passes(state, value)))
             };
             (0..).zip(&batch).map(passes).collect()
         })
     }
-}
-
-fn source(message: &Message) -> &str {
-    message.meta.source.as_deref().unwrap_or_default()
 }
 
 /// Returns the value at the configured pointer, if it is a number.

@@ -7,7 +7,7 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, Number, PerSource, Pointer, Reading, ValuePointer};
+use kit::{Missing, Number, Pointer, Reading, ValuePointer};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -52,14 +52,12 @@ impl Limit {
     }
 }
 
-/// The filter and its per-source state.
+/// The filter.
 #[derive(Debug)]
 pub struct Threshold {
     settings: Settings,
     limit: Limit,
     hysteresis: Number,
-    /// Whether each source was last beyond the limit. `None` before its first message.
-    beyond: PerSource<Option<bool>>,
 }
 
 impl Threshold {
@@ -85,7 +83,7 @@ impl Threshold {
             return Err("`hysteresis` must not be negative".to_owned());
         }
         let hysteresis = Number::in_field(settings.hysteresis, text, "hysteresis");
-        Ok(Self { settings, limit, hysteresis, beyond: PerSource::default() })
+        Ok(Self { settings, limit, hysteresis })
     }
 
     /// The JSON pointer to the value in the message body.
@@ -94,12 +92,17 @@ impl Threshold {
         self.settings.value.0.as_str()
     }
 
-    /// Returns whether the message passes, and updates the state of its source.
-    pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
+    /// Whether a verdict can depend on the source's earlier messages.
+    #[must_use]
+    pub fn keeps_state(&self) -> bool {
+        matches!(self.settings.pass, Pass::Crossings) || self.hysteresis != Number::ZERO
+    }
+
+    /// Returns whether the message passes, and updates `side`, which says whether its source is beyond the limit.
+    pub fn passes(&self, side: &mut Option<bool>, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();
         };
-        let side = self.beyond.of(source);
         let previous = *side;
         let current = self.limit.is_beyond(value, &self.settings.value.0, previous == Some(true), self.hysteresis);
         *side = Some(current);

@@ -5,9 +5,9 @@ use threshold::Threshold;
 
 #[test]
 fn vectors() {
-    vectors::filter("threshold", Threshold::parse, |filter, message| {
+    vectors::filter("threshold", Threshold::parse, |filter, state, message| {
         let fetch = |pointer: &str| message.json(pointer);
         let value = message.number(filter.pointer()).map(|rounded| Reading { rounded, fetch: &fetch });
-        filter.passes(&message.source, value)
+        filter.passes(state, value)
     });
 }

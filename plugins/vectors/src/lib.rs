@@ -159,9 +159,15 @@ pub fn decoder<D>(
 ///
 /// # Panics
 /// Panics if a case fails.
-pub fn filter<F>(name: &str, parse: impl Fn(&str) -> Result<F, String>, passes: impl Fn(&mut F, &Message) -> bool) {
-    run_cases(name, parse, |case, filter, message: &Message| {
-        assert_eq!(passes(filter, message), message.passes, "{case}: {message:?}");
+pub fn filter<F, S>(
+    name: &str,
+    parse: impl Fn(&str) -> Result<F, String>,
+    passes: impl Fn(&F, &mut Option<S>, &Message) -> bool,
+) {
+    let parse = |settings: &str| Ok((parse(settings)?, BTreeMap::new()));
+    run_cases(name, parse, |case, (filter, states), message: &Message| {
+        let state = states.entry(message.source.clone()).or_default();
+        assert_eq!(passes(filter, state, message), message.passes, "{case}: {message:?}");
     });
 }
 

@@ -40,6 +40,7 @@ const PLUGIN_READERS: Access =
     Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ");
 const PLUGIN_CODE_READERS: Access =
     Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN");
+const TABLE_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN INVENTORY_ADMIN");
 const INPUT_READERS: Access = Roles("TIDEGATE_INPUT_ADMIN TIDEGATE_CONFIG_READ");
 const COMMAND_READERS: Access = Roles("TIDEGATE_VALUE_SET DEVICE_CONTROL_READ");
 
@@ -201,6 +202,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/inputs/{name}/frames", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/query", Roles("TIDEGATE_INPUT_ADMIN+TIDEGATE_OPERATOR")),
     ("GET DELETE", "/tidegate/v1/inputs/{name}/held", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("GET DELETE", "/tidegate/v1/inputs/{name}/state", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/release", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET", "/tidegate/v1/inputs/{name}/samples", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET", "/tidegate/v1/live", AnyUser),
@@ -240,12 +242,18 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("POST", "/tidegate/v1/plugins", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("GET", "/tidegate/v1/plugins/{name}", PLUGIN_READERS),
     ("DELETE", "/tidegate/v1/plugins/{name}", Roles("TIDEGATE_PLUGIN_ADMIN")),
+    ("GET", "/tidegate/v1/plugins/{name}/logs", PLUGIN_READERS),
     ("POST", "/tidegate/v1/plugins/{name}/release", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("GET", "/tidegate/v1/plugins/{name}/versions/{version}", PLUGIN_READERS),
     ("DELETE", "/tidegate/v1/plugins/{name}/versions/{version}", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("POST", "/tidegate/v1/plugins/{name}/versions/{version}/release", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("POST", "/tidegate/v1/plugins/{name}/versions/{version}/try", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("GET", "/tidegate/v1/plugins/{name}/versions/{version}/wasm", PLUGIN_CODE_READERS),
+    ("GET", "/tidegate/v1/tables", TABLE_READERS),
+    ("GET", "/tidegate/v1/tables/{name}", TABLE_READERS),
+    ("PUT DELETE", "/tidegate/v1/tables/{name}", Roles("TIDEGATE_PLUGIN_ADMIN")),
+    ("GET", "/tidegate/v1/tables/{name}/file", TABLE_READERS),
+    ("GET", "/tidegate/v1/tables/{name}/rows/{key}", TABLE_READERS),
     ("GET", "/tidegate/v1/serial-ports", Roles("TIDEGATE_INPUT_ADMIN+TIDEGATE_OPERATOR")),
     ("GET", "/tidegate/v1/streams", Roles("TIDEGATE_STREAM_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/streams/{name}", Roles("TIDEGATE_STREAM_ADMIN")),
@@ -268,6 +276,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("POST", "/tidegate/v1/subscriptions/{id}/rollback", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/explain", Roles("NOTIFICATION_2_ADMIN")),
     ("GET DELETE", "/tidegate/v1/subscriptions/{id}/held", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET DELETE", "/tidegate/v1/subscriptions/{id}/state", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/release", Roles("NOTIFICATION_2_ADMIN")),
     (
         "GET",

@@ -132,7 +132,7 @@ async fn an_oversized_notification_is_a_fault_of_only_its_message() {
 
 #[tokio::test]
 async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
-    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 6").await;
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 6\nmemory_bytes = 16777216").await;
     let (neighbour, wasm) = (gateway.tenant("plant").await, component("faulty/hostile-decoder"));
     let hostile = dropping(input("hostile/+", "hostile"));
     for user in [USER, &neighbour] {

@@ -68,7 +68,7 @@ impl FaultyPluginFixture {
 
 /// Posts `count` measurements that go through the faulty plugin, interleaved with as many that do not.
 async fn assert_fault_is_contained(plugin: &str, guest: &str, count: u64) {
-    let mut fixture = FaultyPluginFixture::new(plugin, guest, "").await;
+    let mut fixture = FaultyPluginFixture::new(plugin, guest, "memory_bytes = 16777216").await;
     let faults_before = fixture.gateway.metric("tidegate_plugin_faults_total").await;
     assert_eq!(faults_before, 0.0);
     let mut rss_after_warm_up = 0;

@@ -213,7 +213,7 @@ async fn fault_does_not_reset_the_state_of_other_subscriptions() {
     const ONCE: &str = "(message, settings, state) => {
         if (message.body.c8y_Reading.R.value >= 1000) for (;;);
         const first = !state.seen;
-        state.seen = true;
+        state.seen = new Set(); // Stays in the instance.
         return first;
     }";
     tenant.script("once&world=filter", ONCE).await.expect(201);
@@ -225,6 +225,7 @@ async fn fault_does_not_reset_the_state_of_other_subscriptions() {
     let _consumer = tenant.consumer("One").await;
     tenant.measure(&two, 0).await;
     assert_eq!(value_of(&consumer.receive().await.json()), 0);
+    tenant.measure(&one, 0).await;
     tenant.measure(&one, 1_000).await;
     tenant.measure(&two, 1).await;
     assert_eq!(consumer.drain().await, [], "the plugin remembers the first message");
@@ -317,8 +318,13 @@ async fn instance_limit_does_not_evict_other_tenants() {
     const MAX_INSTANCES: usize = 6;
     let gateway = Gateway::with_config(&format!("[plugins]\ninstances = {MAX_INSTANCES}\n")).await;
     let attacker = Tenant::attacker(&gateway).await;
+    // This version keeps its state in its instance.
+    let sampling = std::fs::read(concat!(repository_root!(), "/tests/plugins/contract-1.1.0/sampling.wasm")).unwrap();
+    crate::plugins::registry::upload(&gateway, "old-sampling", &sampling).await.expect(201);
+    attacker.wasm("old-sampling", sampling).await.expect(201);
     // Passes the first message of each source, and then none for a long time.
-    let first_only = |number: usize| json!({"filters": [{"plugin": "sampling", "settings": {"every": 1000 + number}}]});
+    let first_only =
+        |number: usize| json!({"filters": [{"plugin": "old-sampling", "settings": {"every": 1000 + number}}]});
     let device = gateway.device("pump").await;
     let mut subscription = measurement_subscription("Sub1", &device);
     subscription["tidegate"] = first_only(0);

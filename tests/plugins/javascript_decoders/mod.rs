@@ -187,7 +187,7 @@ async fn decoders_get_the_message_and_the_context_of_data_preparation() {
         ("decoder", "function onMessage() {}", "the script does not export onMessage"),
         ("decoder", "export function onMessage() {\n  return 1 +;\n}", "(line 2, column 13)"),
         ("decoder", "export async function onMessage() { await 1 }", "`await` is not supported"),
-        ("decoder", "import x from 'cbor2.js';\nexport function onMessage() {}", "nothing can be imported"),
+        ("decoder", "import x from 'cbor2.js';\nexport function onMessage() {}", "can be imported, so bundle other"),
         ("decoder", "export const onMessage = 1", "onMessage must be a function"),
         ("decoder", "export const sourceKey = 1;\nexport function onMessage() {}", "sourceKey must be a string"),
         ("decoder", "function decodeUplink(input) {", "the script ends too early"),
@@ -403,6 +403,7 @@ async fn assert_series_match_the_json_decoder(site: &mut Site) {
     let files = [
         include_str!(concat!(repository_root!(), "/tests/vectors/json.json")),
         include_str!(concat!(repository_root!(), "/tests/vectors/odd-payloads.json")),
+        include_str!(concat!(repository_root!(), "/tests/vectors/value-objects.json")),
     ];
     for case in files.into_iter().flat_map(|file| serde_json::from_str::<Vec<Value>>(file).unwrap()) {
         let mut settings = case["settings"].clone();

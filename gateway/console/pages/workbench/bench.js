@@ -8,6 +8,7 @@ import { INPUT_ON_FAULT, webhookUrl } from "../../lib/inputs.js";
 import { isSameJson } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
+import { pluginLogCard } from "../../lib/plugin-log.js";
 import { describeUse } from "../../lib/plugins.js";
 import { draft as storedDraft, hasRole } from "../../lib/session.js";
 import { badge, button, card, confirmAction, copyable, errorNotice, notice, pageHeader, toast } from "../../lib/ui.js";
@@ -307,6 +308,7 @@ export async function showBench(page, target, plugins) {
 
   showActions();
   const { previous, webhook } = deployment ?? {};
+  const loggedPlugin = (deployed ?? initial)?.plugin;
   fill(page.root,
     pageHeader(target.title,
       { parent: ["Workbench", "#/workbench"], description: target.description, status: state, actions }),
@@ -326,6 +328,7 @@ export async function showBench(page, target, plugins) {
         nameField && card({}, h("div", { class: "fields" }, nameField, otherFields)),
         codeCard.element),
       preview.element,
-      versions));
+      versions),
+    loggedPlugin && pluginLogCard(loggedPlugin, signal));
   void preview.run();
 }

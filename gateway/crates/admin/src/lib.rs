@@ -61,6 +61,8 @@ pub struct AdminState {
     pub commands: Arc<Commands>,
     /// The rules and site settings of all tenants.
     pub rules: Arc<Rules>,
+    /// The lookup tables of all tenants.
+    pub tables: tidegate_engine::tables::TableRegistry,
     /// Limits concurrent trials of rules.
     pub rule_trials: TrialPermits,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.

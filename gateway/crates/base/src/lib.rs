@@ -16,6 +16,7 @@ pub mod fast_hash;
 pub mod generated_docs;
 pub mod json;
 pub mod locks;
+pub mod media_type;
 pub mod message;
 pub mod net;
 pub mod notification_frame;

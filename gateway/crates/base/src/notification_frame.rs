@@ -3,13 +3,14 @@
 //! The stored frame is the same for all consumers. Each delivery adds its own header lines; see
 //! `tidegate_engine::delivery`.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::IgnoredAny;
 
+use super::media_type;
 use super::message::{Action, Message, Tenant};
 
 /// The maximum number of bytes that a delivery adds to a stored frame: the acknowledgement line and the `message-id`
@@ -19,26 +20,49 @@ pub const MAX_DELIVERY_HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
 /// The header line that marks a Base64-encoded body. Other bodies have no such line.
 pub const BASE64_HEADER: &str = "content-transfer-encoding:base64";
 
+/// The start of the header line that has the media type of a body, if a transform has declared one.
+pub const CONTENT_TYPE_HEADER: &str = "content-type:";
+
 /// Encodes `message` as a stored frame; see [`encode_frame`].
 ///
 /// A body that is not valid UTF-8 is encoded as Base64 and marked by a header line.
 #[must_use]
 pub fn encode_message(message: &Message, kind: &str, body: &[u8]) -> Bytes {
+    encode_typed_message(message, kind, body, None)
+}
+
+/// Like [`encode_message`] for a body whose media type may be declared. If that is not a type of text, the body is
+/// always encoded as Base64, so that all messages of one type look alike.
+#[must_use]
+pub fn encode_typed_message(message: &Message, kind: &str, body: &[u8], content_type: Option<&str>) -> Bytes {
     let encode = |headers: &str, body: &[u8]| {
         encode_frame(&message.tenant, kind, message.source.as_str(), message.action, headers, body)
     };
-    match std::str::from_utf8(body) {
-        Ok(_) => encode("", body),
-        Err(_) => encode(&format!("{BASE64_HEADER}\n"), STANDARD.encode(body).as_bytes()),
+    let type_line = content_type.map(|declared| format!("{CONTENT_TYPE_HEADER}{declared}\n")).unwrap_or_default();
+    if is_sent_as_text(body, content_type) {
+        encode(&type_line, body)
+    } else {
+        encode(&format!("{type_line}{BASE64_HEADER}\n"), STANDARD.encode(body).as_bytes())
     }
+}
+
+fn is_sent_as_text(body: &[u8], content_type: Option<&str>) -> bool {
+    content_type.is_none_or(media_type::is_text) && str::from_utf8(body).is_ok()
 }
 
 /// An upper bound on the size of the delivered frame for `message` with this body. It assumes the longest `kind` (see
 /// [`encode_frame`]) of the message's API.
 #[must_use]
 pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
+    typed_frame_bytes(message, body, None)
+}
+
+/// Like [`frame_bytes`] for the frame of [`encode_typed_message`].
+#[must_use]
+pub fn typed_frame_bytes(message: &Message, body: &[u8], content_type: Option<&str>) -> usize {
     let base64_bytes = || BASE64_HEADER.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
-    let body_bytes = str::from_utf8(body).map_or_else(|_| base64_bytes(), str::len);
+    let type_bytes = content_type.map_or(0, |declared| CONTENT_TYPE_HEADER.len() + declared.len() + 1);
+    let body_bytes = type_bytes + if is_sent_as_text(body, content_type) { body.len() } else { base64_bytes() };
     let parts = header_parts(&message.tenant, "", message.source.as_str(), message.action, "");
     let header_bytes: usize = parts.iter().map(|part| part.len()).sum();
     MAX_DELIVERY_HEADER_BYTES + header_bytes + message.api.max_type_bytes() + body_bytes
@@ -85,8 +109,10 @@ pub struct ParsedNotification {
     pub action: Bytes,
     /// The object, or the output of a transform.
     pub body: Bytes,
-    /// The media type of the body.
-    pub media_type: &'static str,
+    /// The media type of the body: the declared one, or else a guess.
+    pub media_type: Cow<'static, str>,
+    /// Whether the frame has the body in Base64.
+    pub is_base64: bool,
 }
 
 impl ParsedNotification {
@@ -97,15 +123,26 @@ impl ParsedNotification {
         let mut lines = stored[..blank_line.start].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
         let (description, action) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
         let mut body = stored.slice(blank_line.end..);
-        let mut media_type = "application/octet-stream";
-        if lines.any(|line| line == BASE64_HEADER) {
+        let mut is_base64 = false;
+        let mut declared = None;
+        for line in lines {
+            is_base64 |= line == BASE64_HEADER;
+            if let Some(text) = line.strip_prefix(CONTENT_TYPE_HEADER.as_bytes()) {
+                // A line that was corrupted on disk must not become a header of an output.
+                declared = str::from_utf8(text).ok().filter(|text| media_type::is_valid(text)).map(str::to_owned);
+            }
+        }
+        if is_base64 {
             // A body that was corrupted on disk is passed on undecoded.
             body = STANDARD.decode(&body).map_or(body, Bytes::from);
-        } else {
-            let is_json = serde_json::from_slice::<IgnoredAny>(&body).is_ok();
-            media_type = if is_json { "application/json" } else { "text/plain;charset=utf-8" };
         }
-        Self { description, action, body, media_type }
+        let media_type = match declared {
+            Some(declared) => declared.into(),
+            None if is_base64 => "application/octet-stream".into(),
+            None if media_type::looks_like_json(&body) => "application/json".into(),
+            None => "text/plain;charset=utf-8".into(),
+        };
+        Self { description, action, body, media_type, is_base64 }
     }
 }
 
@@ -125,6 +162,7 @@ mod tests {
             (b"{\"a\":\"\xff\"}", "content-transfer-encoding:base64\n", "eyJhIjoi/yJ9", "application/octet-stream"),
             (b"eyJhIjoi/yJ9", "", "eyJhIjoi/yJ9", text),
             (b"a,b\n\n1,2\n", "", "a,b\n\n1,2\n", text),
+            (b"\n\t123456789", "", "\n\t123456789", text),
             (b"", "", "", text),
         ] {
             let stored = encode_message(&message, "measurements", body);
@@ -132,9 +170,18 @@ mod tests {
             assert_eq!(stored, format!("/edge/measurements/1001\nCREATE\n{header}\n{sent}"));
             let notification = ParsedNotification::parse(&stored);
             assert_eq!(
-                (&*notification.description, &*notification.action, &*notification.body, notification.media_type),
+                (&*notification.description, &*notification.action, &*notification.body, &*notification.media_type),
                 (&b"/edge/measurements/1001"[..], &b"CREATE"[..], body, media_type)
             );
+        }
+        for (declared, sent) in
+            [("text/csv", "\n\n1"), ("application/cbor", "\ncontent-transfer-encoding:base64\n\nMQ==")]
+        {
+            let stored = encode_typed_message(&message, "measurements", b"1", Some(declared));
+            assert_eq!(stored, format!("/edge/measurements/1001\nCREATE\ncontent-type:{declared}{sent}"));
+            assert_eq!(typed_frame_bytes(&message, b"1", Some(declared)), stored.len() + MAX_DELIVERY_HEADER_BYTES);
+            let notification = ParsedNotification::parse(&stored);
+            assert_eq!((&*notification.body, &*notification.media_type), (&b"1"[..], declared));
         }
         // Unusual and truncated frames can be parsed too.
         for (stored, body) in [("/t/a/1\nDELETE\n\n\n\n", "\n\n"), ("/t/a/1", "")] {

@@ -85,7 +85,7 @@ pub struct App {
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
     /// What users have set for devices and their values.
-    pub device_settings: SettingsIndex,
+    pub device_settings: Arc<SettingsIndex>,
     /// The availability of monitored devices.
     pub availability: AvailabilityMonitor,
     /// The devices that are connected.

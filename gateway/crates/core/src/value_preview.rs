@@ -63,6 +63,7 @@ fn add_step(batch: &mut Change, step: Change) {
         awaited_messages: _,
         skip_full: _,
         late_rows: _,
+        states: _,
     } = step;
     batch.effect = batch.effect.max(effect);
     batch.invalidates_series |= invalidates_series;

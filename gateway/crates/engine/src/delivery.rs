@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use tidegate_base::media_type;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, ParsedNotification, find_blank_line};
 use tidegate_base::random::random;
@@ -74,7 +75,7 @@ fn append_with_id(mut frame: String, id: u64, stored: &str) -> String {
 /// Base64 if the output is binary.
 fn json_body(stored: &Bytes) -> Bytes {
     let ParsedNotification { body, media_type, .. } = ParsedNotification::parse(stored);
-    if media_type == "application/json" {
+    if media_type::is_json(&media_type) {
         return body;
     }
     serde_json::Value::from(to_text(&stored[find_blank_line(stored).end..])).to_string().into()
@@ -230,7 +231,14 @@ mod tests {
         let message = Message::example(Bytes::from_static(b"{}"));
         let stored = encode_message(&message, "measurements", &message.body);
         assert_eq!(&stored[..], b"/edge/measurements/1001\nCREATE\n\n{}");
-        let held = HeldMetadata { subscription: 1, step: 0, api: message.api.clone(), kind: None, time: "".into() };
+        let held = HeldMetadata {
+            results: Vec::new(),
+            subscription: 1,
+            step: 0,
+            api: message.api.clone(),
+            kind: None,
+            time: "".into(),
+        };
         let (original, kind) = decode_held(&message.tenant, &stored, &held).unwrap();
         assert_eq!((&*kind, encode_message(&original, &kind, &original.body)), ("measurements", stored.clone()));
         let longer = encode_message(&message, "measurementsWithChildren", &message.body);

@@ -12,12 +12,14 @@
 //! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
 //! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
-//! - [`plugin_registry`], [`plugin_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
+//! - [`plugin_registry`], [`plugin_state`], [`subscription_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
+//! - [`tables`]: the tables in which plugins look up rows.
 
 pub mod audit;
 pub mod backlog;
 pub mod canary;
 pub mod consumer;
+pub mod decoder_keys;
 pub mod delivery;
 pub mod held_retries;
 mod id_map;
@@ -33,4 +35,6 @@ pub mod state_message;
 pub mod stateful_calls;
 pub mod subscription_extension;
 pub mod subscription_plugin_loader;
+pub mod subscription_state;
+pub mod tables;
 pub mod writer;

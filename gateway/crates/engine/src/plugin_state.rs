@@ -1,4 +1,4 @@
-//! The durable state and timers of the decoder of one input, the processors of one subscription, or the rules of one
+//! The durable state and timers of the decoder of one input, the plugins of one subscription, or the rules of one
 //! tenant.
 //!
 //! All states are in memory. On disk they are a log, because updating a row per source would write a page per source
@@ -11,7 +11,7 @@
 //! outdated, a commit also deletes the oldest segments and appends their current records again.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::ops::AddAssign;
+use std::ops::{AddAssign, Sub};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -29,7 +29,14 @@ const MIN_OUTDATED_BYTES: usize = 4 << 10;
 /// The overhead per source in the limit on bytes, which bounds the number of small states.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
-/// The index of the plugin among a subscription's transforms, or 0 for a decoder, and the source.
+/// The overhead in the scopes from [`FIRST_DERIVED_SCOPE`] on. Only the limit on bytes bounds their number of entries,
+/// so it is close to their cost in memory.
+const DERIVED_RECORD_OVERHEAD_BYTES: usize = 160;
+/// The scopes from this one on hold the state of filters and transforms, and keys. See
+/// [`crate::subscription_state::StateScope`].
+pub(crate) const FIRST_DERIVED_SCOPE: usize = 1 << 30;
+
+/// A scope, and a source or a key in it. A decoder's scope is 0, and a processor's its index among the transforms.
 pub type StateKey = (usize, SourceId);
 
 /// The state and timer of one source.
@@ -37,22 +44,26 @@ pub type StateKey = (usize, SourceId);
 pub struct SourceState {
     /// What the plugin returned.
     pub bytes: Bytes,
-    /// When to wake the plugin, in backlog time.
+    /// When to wake the plugin, or when a key expires, in backlog time.
     pub wake_ms: Option<i64>,
 }
 
 impl SourceState {
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.wake_ms.is_none()
     }
 
-    fn record_bytes(&self, (_, source): &StateKey) -> usize {
-        RECORD_OVERHEAD_BYTES + source.as_str().len() + self.bytes.len()
+    fn record_bytes(&self, (scope, source): &StateKey) -> usize {
+        let overhead = if *scope < FIRST_DERIVED_SCOPE { RECORD_OVERHEAD_BYTES } else { DERIVED_RECORD_OVERHEAD_BYTES };
+        overhead + source.as_str().len() + self.bytes.len()
     }
 
     /// How many sources and bytes this counts as towards the limits.
-    fn usage(&self, key: &StateKey) -> (isize, isize) {
-        if self.is_empty() { (0, 0) } else { (1, self.record_bytes(key).cast_signed()) }
+    pub(crate) fn usage(&self, key: &StateKey) -> StateUsage {
+        if self.is_empty() {
+            return StateUsage::default();
+        }
+        StateUsage { sources: isize::from(key.0 < FIRST_DERIVED_SCOPE), bytes: self.record_bytes(key).cast_signed() }
     }
 }
 
@@ -61,11 +72,32 @@ impl SourceState {
 pub struct StateLimits {
     sources: usize,
     bytes: usize,
+    /// For the tables of all subscriptions together.
+    pub(crate) all_subscriptions_bytes: usize,
+}
+
+impl StateLimits {
+    /// Refuses a change that grows a table to `usage`, if that is beyond a limit.
+    pub(crate) fn check(self, usage: StateUsage, growth: StateUsage) -> Result<(), PluginFault> {
+        let fault = |text: String| Err(PluginFault::Output(text.into()));
+        if growth.sources > 0 && usage.sources > self.sources.cast_signed() {
+            return fault(format!("state for more than {} sources (plugins.state_sources)", self.sources));
+        }
+        if growth.bytes > 0 && usage.bytes > self.bytes.cast_signed() {
+            return fault(format!("more than {} bytes of state in total (plugins.state_total_bytes)", self.bytes));
+        }
+        Ok(())
+    }
 }
 
 impl From<&Config> for StateLimits {
     fn from(config: &Config) -> Self {
-        Self { sources: config.plugins.state_sources, bytes: config.plugins.state_total_bytes }
+        let plugins = &config.plugins;
+        Self {
+            sources: plugins.state_sources,
+            bytes: plugins.state_total_bytes,
+            all_subscriptions_bytes: plugins.state_memory_bytes,
+        }
     }
 }
 
@@ -82,6 +114,14 @@ impl AddAssign for StateUsage {
     fn add_assign(&mut self, other: Self) {
         self.sources += other.sources;
         self.bytes += other.bytes;
+    }
+}
+
+impl Sub for StateUsage {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { sources: self.sources - other.sources, bytes: self.bytes - other.bytes }
     }
 }
 
@@ -132,6 +172,8 @@ pub struct StateTable {
     states: HashMap<StateKey, (SourceState, i64)>,
     timers: BTreeSet<(i64, StateKey)>,
     segments: VecDeque<Segment>,
+    /// The sources that count towards the limit on sources.
+    limited_sources: isize,
     current_bytes: usize,
     log_bytes: usize,
     /// Staging builds on these changes: those that are being committed, and those that wait for the next commit.
@@ -151,6 +193,7 @@ impl StateTable {
             states,
             timers,
             segments,
+            limited_sources: 0,
             current_bytes: 0,
             log_bytes: 0,
             committing: StateChanges::default(),
@@ -201,17 +244,30 @@ impl StateTable {
         self.find_staged(changes, key).map(|state| state.bytes.clone()).unwrap_or_default()
     }
 
-    fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
-        let changed =
-            [changes, &self.uncommitted, &self.committing].into_iter().find_map(|layer| layer.states.get(key));
+    pub(crate) fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
+        changes.states.get(key).or_else(|| self.latest(key))
+    }
+
+    /// The state that staging builds on. It may be empty.
+    pub(crate) fn latest(&self, key: &StateKey) -> Option<&SourceState> {
+        let changed = [&self.uncommitted, &self.committing].into_iter().find_map(|layer| layer.states.get(key));
         changed.or_else(|| self.states.get(key).map(|(state, _)| state))
+    }
+
+    /// All states that staging builds on, in no particular order.
+    pub(crate) fn iter_latest(&self) -> impl Iterator<Item = (&StateKey, &SourceState)> {
+        let is_uncommitted = |key: &StateKey| self.uncommitted.states.contains_key(key);
+        let committing = self.committing.states.iter().filter(move |(key, _)| !is_uncommitted(key));
+        let committed = self.states.iter().map(|(key, (state, _))| (key, state));
+        let committed =
+            committed.filter(move |(key, _)| !is_uncommitted(key) && !self.committing.states.contains_key(key));
+        self.uncommitted.states.iter().chain(committing).chain(committed).filter(|(_, state)| !state.is_empty())
     }
 
     /// What the table would use if `changes` were committed.
     #[must_use]
     pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
-        let mut usage =
-            StateUsage { sources: self.states.len().cast_signed(), bytes: self.current_bytes.cast_signed() };
+        let mut usage = StateUsage { sources: self.limited_sources, bytes: self.current_bytes.cast_signed() };
         for layer in [changes, &self.uncommitted, &self.committing] {
             usage += StateUsage { sources: layer.added_sources, bytes: layer.added_bytes };
         }
@@ -221,13 +277,7 @@ impl StateTable {
     /// The number of sources with a state or a timer.
     #[must_use]
     pub fn source_count(&self) -> usize {
-        self.states.len()
-    }
-
-    /// The number of sources for which the plugin at `step` has a state or a timer.
-    #[must_use]
-    pub(crate) fn source_count_at(&self, step: usize) -> usize {
-        self.states.keys().filter(|key| key.0 == step).count()
+        self.limited_sources.cast_unsigned()
     }
 
     /// All committed states, in no particular order.
@@ -247,6 +297,11 @@ impl StateTable {
         }
     }
 
+    /// Changes a state in memory only: for a table that is never stored, or to drop a record that has expired.
+    pub(crate) fn set_in_memory(&mut self, key: &StateKey, state: SourceState) {
+        self.set(key, state, 0);
+    }
+
     /// Adds a change to `changes`. With `limits`, a change that grows the table beyond them is refused.
     ///
     /// # Errors
@@ -262,21 +317,11 @@ impl StateTable {
         if before.map_or(state.is_empty(), |before| *before == state) {
             return Ok(());
         }
-        let (before, after) = (before.map_or((0, 0), |before| before.usage(&key)), state.usage(&key));
-        let growth = StateUsage { sources: after.0 - before.0, bytes: after.1 - before.1 };
-        let mut usage = self.staged_usage(changes);
-        usage += growth;
+        let growth = state.usage(&key) - before.map(|before| before.usage(&key)).unwrap_or_default();
         if let Some(limits) = limits {
-            let fault = |text: String| Err(PluginFault::Output(text.into()));
-            if growth.sources > 0 && usage.sources.cast_unsigned() > limits.sources {
-                return fault(format!("state for more than {} sources (plugins.state_sources)", limits.sources));
-            }
-            if growth.bytes > 0 && usage.bytes.cast_unsigned() > limits.bytes {
-                return fault(format!(
-                    "more than {} bytes of state in total (plugins.state_total_bytes)",
-                    limits.bytes
-                ));
-            }
+            let mut usage = self.staged_usage(changes);
+            usage += growth;
+            limits.check(usage, growth)?;
         }
         changes.added_sources += growth.sources;
         changes.added_bytes += growth.bytes;
@@ -284,16 +329,32 @@ impl StateTable {
         Ok(())
     }
 
-    /// Adds the changes that move the states and timers of each step to `new_step`, or delete them if that is `None`.
-    pub(crate) fn stage_moves(&self, changes: &mut StateChanges, new_step: impl Fn(usize) -> Option<usize>) {
-        let moved = || self.states.iter().filter(|((step, _), _)| new_step(*step) != Some(*step));
-        // Delete first, because a state may move to where another one was.
-        let deletions = moved().map(|(key, _)| (key.clone(), SourceState::default()));
-        let insertions = moved()
-            .filter_map(|((step, source), (state, _))| Some(((new_step(*step)?, source.clone()), state.clone())));
-        for (key, state) in deletions.chain(insertions) {
-            self.stage(changes, key, state, None).expect("invariant: no limits apply");
+    /// By how much `entries` would grow the table. Each key occurs once.
+    #[must_use]
+    pub fn growth(&self, changes: &StateChanges, entries: &[(StateKey, SourceState)]) -> StateUsage {
+        let mut growth = StateUsage::default();
+        for (key, state) in entries {
+            let before = self.find_staged(changes, key).map(|before| before.usage(key));
+            growth += state.usage(key) - before.unwrap_or_default();
         }
+        growth
+    }
+
+    /// Like [`StateTable::stage`], for all of `entries` or none.
+    ///
+    /// # Errors
+    /// The fault names the setting.
+    pub fn stage_all(
+        &self,
+        changes: &mut StateChanges,
+        entries: Vec<(StateKey, SourceState)>,
+        limits: StateLimits,
+    ) -> Result<(), PluginFault> {
+        let growth = self.growth(changes, &entries);
+        let mut usage = self.staged_usage(changes);
+        usage += growth;
+        limits.check(usage, growth)?;
+        entries.into_iter().try_for_each(|(key, state)| self.stage(changes, key, state, None))
     }
 
     /// Keeps staged changes for a later commit. Further changes are staged on top of them.
@@ -308,6 +369,28 @@ impl StateTable {
     pub fn prepare_uncommitted(&mut self, statements: &mut Vec<Statement>) -> PreparedStates {
         self.committing = std::mem::take(&mut self.uncommitted);
         self.prepare(self.committing.clone(), statements)
+    }
+
+    /// Like [`StateTable::prepare_uncommitted`], with `further` changes that are not kept if the commit fails. Call
+    /// [`StateTable::keep_uncommitted`] then.
+    pub(crate) fn prepare_uncommitted_and(
+        &mut self,
+        further: impl Iterator<Item = (StateKey, SourceState)>,
+        statements: &mut Vec<Statement>,
+    ) -> PreparedStates {
+        self.committing = std::mem::take(&mut self.uncommitted);
+        let mut changes = self.committing.clone();
+        for (key, state) in further {
+            self.stage(&mut changes, key, state, None).expect("invariant: no limits apply");
+        }
+        self.prepare(changes, statements)
+    }
+
+    /// Keeps the changes of a failed commit for the next one. Returns whether there are any.
+    pub(crate) fn keep_uncommitted(&mut self) -> bool {
+        let newer = std::mem::replace(&mut self.uncommitted, std::mem::take(&mut self.committing));
+        self.add_uncommitted(newer);
+        !self.uncommitted.states.is_empty()
     }
 
     /// Returns to the committed states.
@@ -344,6 +427,7 @@ impl StateTable {
                 // The owner may have been deleted while its plugin ran.
                 sql: "INSERT INTO plugin_state(owner, segment, records) SELECT ?1, ?2, ?3
                       WHERE EXISTS (SELECT 1 FROM subscription WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM ngsi_subscription WHERE id = ?1)
                          OR EXISTS (SELECT 1 FROM input WHERE id = ?1)
                          OR EXISTS (SELECT 1 FROM rule_site WHERE id = ?1)",
                 values: vec![owner(), Value::Int(number), Value::Blob(list.encode_to_vec().into())],
@@ -393,6 +477,7 @@ impl StateTable {
 
     fn set(&mut self, key: &StateKey, state: SourceState, segment: i64) {
         let wake_ms = state.wake_ms;
+        self.limited_sources += state.usage(key).sources;
         let replaced = if state.is_empty() {
             self.states.remove(key)
         } else {
@@ -400,6 +485,7 @@ impl StateTable {
             self.states.insert(key.clone(), (state, segment))
         };
         if let Some((before, _)) = replaced {
+            self.limited_sources -= before.usage(key).sources;
             self.current_bytes -= before.record_bytes(key);
             if let Some(wake_ms) = before.wake_ms {
                 self.timers.remove(&(wake_ms, key.clone()));

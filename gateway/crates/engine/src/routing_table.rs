@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{SourceId, Tenant};
 use tidegate_plugin::{PluginFault, PluginId, PluginInstance, World};
@@ -16,6 +16,7 @@ use super::canary::ActiveCanary;
 use super::consumer::slot_of;
 use super::plugin_state::StateTable;
 use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginPosition, SubscriptionExtension};
+use super::subscription_state::{StatePool, SubscriptionState};
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]
@@ -86,6 +87,16 @@ impl SubscriptionRoute {
             OnFault::Hold if self.topic.non_persistent => OnFault::Drop,
             policy => policy,
         }
+    }
+
+    /// Whether a message on which a plugin fails is held.
+    pub(super) fn holds_failed_messages(&self) -> bool {
+        self.extension.on_fault.unwrap_or_default() == OnFault::Hold && !self.topic.non_persistent
+    }
+
+    /// Whether one of the plugins must not be called for a message that is then refused, because that cannot be undone.
+    pub(super) fn may_remember_messages(&self) -> bool {
+        self.filters.iter().chain(&self.transforms).any(PluginInstance::may_remember_messages)
     }
 
     fn uses_plugin(&self, plugin: &PluginId) -> bool {
@@ -177,6 +188,7 @@ pub struct RoutingTable {
     tenants: RwLock<FastHashMap<Tenant, TenantRoutes>>,
     /// A route that gets every message of every tenant.
     catch_all: OnceLock<Arc<SubscriptionRoute>>,
+    state_pool: Arc<StatePool>,
 }
 
 #[derive(Default)]
@@ -184,11 +196,17 @@ struct TenantRoutes {
     by_id: BTreeMap<u64, Arc<SubscriptionRoute>>,
     /// Number of subscriptions that request gap messages, by topic.
     gap_requests: FastHashMap<Arc<TopicKey>, usize>,
-    /// The state of processors, by subscription. It outlives changes to the route.
-    states: BTreeMap<u64, Arc<Mutex<StateTable>>>,
+    /// The state of plugins, by subscription.
+    states: BTreeMap<u64, Arc<SubscriptionState>>,
 }
 
 impl RoutingTable {
+    /// Creates an empty table. The writer that has this pool stores the state of the subscriptions' plugins.
+    #[must_use]
+    pub fn new(state_pool: Arc<StatePool>) -> Self {
+        Self { state_pool, ..Self::default() }
+    }
+
     /// Activates a subscription.
     pub fn insert(&self, route: SubscriptionRoute) {
         self.write().entry(route.topic.tenant.clone()).or_default().insert(Arc::new(route));
@@ -202,43 +220,59 @@ impl RoutingTable {
         })
     }
 
-    /// Loads the stored state of the subscriptions' processors.
+    /// Loads the stored state of the subscriptions' plugins. Their routes may be inserted before or after.
     ///
     /// # Errors
     /// Fails if the database cannot be read.
     pub async fn load_states(&self, store: &sqlx::SqlitePool) -> Result<(), StoreError> {
-        let sql = "SELECT tenant, id FROM subscription WHERE EXISTS (SELECT 1 FROM plugin_state WHERE owner = id)";
+        let sql = "SELECT tenant, id FROM (SELECT tenant, id FROM subscription UNION ALL SELECT tenant, id FROM ngsi_subscription)
+                   WHERE EXISTS (SELECT 1 FROM plugin_state WHERE owner = id)";
         let owners: Vec<(String, i64)> = sqlx::query_as(sql).fetch_all(store).await?;
         for (tenant, id) in owners {
-            let table = Arc::new(Mutex::new(StateTable::load(store, id.cast_unsigned()).await?));
-            self.write().entry(tenant.as_str().into()).or_default().states.insert(id.cast_unsigned(), table);
+            let id = id.cast_unsigned();
+            let state = SubscriptionState::new(StateTable::load(store, id).await?, id, true, self.state_pool.clone());
+            let mut tenants = self.write();
+            let routes = tenants.entry(tenant.as_str().into()).or_default();
+            if let Some(route) = routes.by_id.get(&id) {
+                state.follow_route(route);
+            }
+            routes.states.insert(id, state);
         }
         Ok(())
     }
 
-    /// The state of a subscription's processors, or `None` if the subscription has been deleted.
-    pub(super) fn state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
-        let mut tenants = self.write();
-        let routes = tenants.get_mut(tenant).filter(|routes| routes.by_id.contains_key(&id))?;
-        Some(routes.states.entry(id).or_insert_with(|| Arc::new(Mutex::new(StateTable::new(id)))).clone())
+    /// The state of a subscription's plugins, or `None` if the subscription has been deleted.
+    pub(super) fn state(&self, tenant: &Tenant, id: u64) -> Option<Arc<SubscriptionState>> {
+        self.existing_state(tenant, id).or_else(|| {
+            let mut tenants = self.write();
+            let routes = tenants.get_mut(tenant)?;
+            let route = routes.by_id.get(&id)?;
+            let is_stored = !route.topic.non_persistent;
+            let state = SubscriptionState::new(StateTable::new(id), id, is_stored, self.state_pool.clone());
+            state.follow_route(route);
+            Some(routes.states.entry(id).or_insert(state).clone())
+        })
     }
 
-    /// The state of a subscription's processors, or `None` if they have never run.
-    pub(super) fn existing_state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
+    /// The state of a subscription's plugins, or `None` if they have never used any.
+    #[must_use]
+    pub fn existing_state(&self, tenant: &Tenant, id: u64) -> Option<Arc<SubscriptionState>> {
         self.read().get(tenant)?.states.get(&id).cloned()
     }
 
-    /// The tenant's subscriptions that have processor state.
-    pub(super) fn state_tables(&self, tenant: &Tenant) -> Vec<(Arc<SubscriptionRoute>, Arc<Mutex<StateTable>>)> {
+    /// The tenant's subscriptions whose plugins have used state.
+    pub(super) fn states(&self, tenant: &Tenant) -> Vec<(Arc<SubscriptionRoute>, Arc<SubscriptionState>)> {
         let tenants = self.read();
         let Some(TenantRoutes { by_id, states, .. }) = tenants.get(tenant) else { return Vec::new() };
-        states.iter().filter_map(|(id, table)| Some((by_id.get(id)?.clone(), table.clone()))).collect()
+        states.iter().filter_map(|(id, state)| Some((by_id.get(id)?.clone(), state.clone()))).collect()
     }
 
-    /// The backlog time of the earliest timer of the tenant's processors.
+    /// The backlog time at which the next timer of the tenant's processors is due, or the next key expires.
     pub(super) fn next_timer_ms(&self, tenant: &Tenant) -> Option<i64> {
         let tenants = self.read();
-        tenants.get(tenant)?.states.values().filter_map(|table| Some(table.lock().timers().next()?.0)).min()
+        let TenantRoutes { by_id, states, .. } = tenants.get(tenant)?;
+        let active = states.iter().filter(|(id, _)| by_id.contains_key(id));
+        active.filter_map(|(_, state)| state.next_due_ms()).min()
     }
 
     /// Replaces a subscription's route. Returns false if the subscription has been deleted. Messages that were already
@@ -338,6 +372,9 @@ impl TenantRoutes {
     fn insert(&mut self, route: Arc<SubscriptionRoute>) {
         if route.requests_gap_messages() {
             *self.gap_requests.entry(route.topic.clone()).or_default() += 1;
+        }
+        if let Some(state) = self.states.get(&route.id) {
+            state.follow_route(&route);
         }
         self.by_id.insert(route.id, route);
     }

@@ -48,8 +48,12 @@ pub async fn call_stateful(
             ..input.clone()
         };
         let round: Vec<StatefulInput> = round.map(with_state).collect();
-        let mut canary_results =
-            call(plugins, &canary.instance, round.iter().filter(is_covered).cloned().collect()).await;
+        let mut canary_results = call(
+            plugins,
+            &canary.instance.clone().with_store_of(current),
+            round.iter().filter(is_covered).cloned().collect(),
+        )
+        .await;
         for (input, result) in round.iter().zip(call(plugins, current, round.clone()).await) {
             let result = match is_covered(&input).then(|| canary_results.next()).flatten() {
                 // If only one version was evaluated, its result must not stand in for the other's.

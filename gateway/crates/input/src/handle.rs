@@ -10,6 +10,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::deferred_data::DeferredDataSource;
 use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_engine::subscription_state::{StateListing, StateSelection};
 use tidegate_plugin::{DriverKey, Fingerprint, StatefulEvent};
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
@@ -187,6 +188,13 @@ impl Input {
     /// Deletes all held messages, and returns their number.
     pub async fn discard_all(&self) -> Result<u64, ApiError> {
         Ok(self.lock_idle_worker().await.discard_all().await?)
+    }
+
+    /// Deletes a part of the decoder's state between two batches, and returns its size. It must run to completion.
+    pub async fn reset_decoder_state(&self, selection: &StateSelection) -> Result<StateListing, ApiError> {
+        let deleted = self.lock_idle_worker().await.reset_state(selection).await;
+        self.queue.wakeup.notify_one();
+        Ok(deleted?)
     }
 
     /// Replaces the placeholders of a stored input with its plugins, which may have to be compiled. Messages wait in

@@ -30,9 +30,11 @@
 //! - [`sources`]: the kinds of input.
 //! - [`command`]: sets the values of devices, and publishes for rules.
 //! - [`Discovery`]: the devices that have announced themselves. [`InputStatistics`]: counters and last errors.
+//! - [`GatewayDevices`]: the areas and attributes that plugins read.
 
 pub mod command;
 mod context;
+mod device_directory;
 mod discovery;
 mod driver;
 mod handle;
@@ -47,6 +49,7 @@ mod worker;
 pub use self::command::routes::CommandRoute;
 use self::command::routes::{CommandMessage, CommandToEncode};
 pub use self::context::InputContext;
+pub use self::device_directory::GatewayDevices;
 pub use self::discovery::catalog::DiscoveryCounts;
 pub use self::discovery::device_details::AnnouncedDetails;
 pub use self::discovery::entry::{CatalogEntry, EntryState};

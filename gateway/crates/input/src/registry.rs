@@ -138,6 +138,20 @@ impl Inputs {
         selected.flat_map(|(_, inputs)| inputs.values().cloned()).collect()
     }
 
+    /// The first result of `find` among the tenant's inputs that use discovery, in the order of [`Inputs::list`].
+    pub(crate) fn find_in_discovering<T>(&self, tenant: &Tenant, find: impl Fn(&Input) -> Option<T>) -> Option<T> {
+        // `find` takes other locks, so the registry's is released first.
+        let inputs: Vec<Arc<Input>> = self
+            .by_tenant
+            .read()
+            .get(tenant)?
+            .values()
+            .filter(|input| input.queue.discovery.is_some())
+            .cloned()
+            .collect();
+        inputs.iter().find_map(|input| find(input))
+    }
+
     /// The tenant's inputs whose decoder or canary is this plugin.
     pub fn using_plugin(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<Input>> {
         self.list(Some(tenant)).into_iter().filter(|input| input.active().uses_plugin(plugin)).collect()

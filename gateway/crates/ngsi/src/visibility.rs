@@ -19,7 +19,8 @@ pub(super) const MIRRORED_ID_PREFIX: &str = "urn:ngsi-ld:ManagedObject:";
 pub(super) const ACCESS_DENIED_MESSAGE: &str = "Access is denied. The entity of a device is shown to its owner, and to \
     users with ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and ROLE_ALARM_READ.";
 
-const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
+/// A user with all of these roles may read every entity.
+pub const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
 
 /// The mirrored entities that a user may read. Other entities are always included.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tidegate_base::message::{SourceId, Tenant};
@@ -11,17 +12,25 @@ use super::calls::outcome::{BatchResults, PluginFault, Verdict};
 use super::faults::usage_and_failures::TenantUsage;
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
-use super::sandbox::instance_cache::StatefulPermit;
-use super::{Plugin, PluginUsage};
+use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
+use super::{Plugin, PluginUsage, StateStore, digest};
 
 /// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
-/// instance. A stateful plugin instead gets one per subscription, and holds a permit from the limit on stateful
+/// instance. A plugin that may keep state in its instance gets one per subscription, and holds a permit from the limit on stateful
 /// instances.
 #[derive(Clone)]
 pub struct PluginInstance(
     pub(super) Arc<InstanceKey>,
     #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<StatefulPermit>>,
+    pub(super) CallOptions,
 );
+
+/// How the calls through one handle treat their batch. Handles that differ only in this are equal.
+#[derive(Clone, Default)]
+pub(super) struct CallOptions {
+    pub(super) store: Option<Arc<dyn StateStore>>,
+    pub(super) stops_failed_sources: bool,
+}
 
 pub(super) struct InstanceKey {
     pub(super) hash: u64,
@@ -31,6 +40,15 @@ pub(super) struct InstanceKey {
     pub(super) settings: Box<str>,
     /// The subscription that owns the instance, if it keeps state.
     pub(super) owner: Option<u64>,
+    /// The subscription, input or rule that this handle was configured for. A trial has none.
+    pub(super) configured_for: Option<u64>,
+    /// See [`PluginInstance::fingerprint`].
+    pub(super) fingerprint: u32,
+    pub(super) uses_store: bool,
+    /// Whether the guest gets several messages per call.
+    pub(super) takes_batches: bool,
+    /// How many messages of such a guest fit in the time limit, by the cost of its last call.
+    pub(super) batch_size: AtomicUsize,
     /// The tenant's total usage of the plugin.
     pub(super) usage: Arc<TenantUsage>,
     /// The usage by the subscription that this handle was configured for. Equal instances of other subscriptions have
@@ -47,12 +65,73 @@ pub(super) struct InstanceKey {
 
 impl PluginInstance {
     pub(super) fn new(key: InstanceKey, permit: Option<StatefulPermit>) -> Self {
-        Self(Arc::new(key), permit.map(Arc::new))
+        Self(Arc::new(key), permit.map(Arc::new), CallOptions::default())
     }
 
     /// A handle for use as a lookup key, which does not hold the permit.
     pub(super) fn without_permit(&self) -> Self {
-        Self(Arc::clone(&self.0), None)
+        Self(Arc::clone(&self.0), None, CallOptions::default())
+    }
+
+    /// Returns a handle whose calls use this state. Without a store, the state is empty and changes are lost.
+    #[must_use]
+    pub fn with_store(mut self, store: Arc<dyn StateStore>) -> Self {
+        self.2.store = Some(store);
+        self
+    }
+
+    /// Returns a handle whose calls use the same state as those of `other`.
+    #[must_use]
+    pub fn with_store_of(mut self, other: &Self) -> Self {
+        self.2.store.clone_from(&other.2.store);
+        self
+    }
+
+    /// Returns a handle for a batch whose failed messages will be retried. A guest that gets one message at a time is
+    /// then not called for later messages of the same source, which get [`PluginFault::Stopped`].
+    #[must_use]
+    pub fn stopping_failed_sources(mut self) -> Self {
+        self.2.stops_failed_sources = true;
+        self
+    }
+
+    /// Whether the gateway keeps the state of each source, or keys, for this filter or transform. For a processor,
+    /// whether it uses keys.
+    #[must_use]
+    pub fn uses_store(&self) -> bool {
+        self.0.uses_store
+    }
+
+    /// Whether the plugin is known to keep state in its instance.
+    #[must_use]
+    pub fn has_instance_state(&self) -> bool {
+        self.0.subscription_usage.has_instance_state()
+    }
+
+    /// Whether a second call for a message could give another result than the first, because the instance remembers
+    /// it. The gateway cannot tell whether a script has variables of its own, and assumes so unless it uses other state.
+    #[must_use]
+    pub fn may_remember_messages(&self) -> bool {
+        let is_plain_script = self.plugin().0.script_module().is_some_and(|script| script.imports.is_empty());
+        self.has_instance_state() || (is_plain_script && !self.uses_store())
+    }
+
+    /// Identifies the plugin's name, version and settings. It is stored, and must stay the same in later releases.
+    #[must_use]
+    pub fn fingerprint(&self) -> u32 {
+        self.0.fingerprint
+    }
+
+    /// Records that the state of a source was discarded to stay within the limit on sources.
+    pub fn record_evicted_source(&self) {
+        self.0.subscription_usage.record_evicted_source();
+        self.0.usage.record_evicted_source();
+        state_lost_counter("sources").increment(1);
+    }
+
+    pub(super) fn record_instance_state(&self) {
+        self.0.subscription_usage.record_instance_state();
+        self.0.usage.record_instance_state();
     }
 
     /// The plugin.
@@ -92,6 +171,9 @@ impl PluginInstance {
 
     /// Records a result for this handle's subscription, with its share of the call's CPU time.
     pub fn record_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>, cpu_time: Duration) {
+        if matches!(result, Err(PluginFault::Stopped)) {
+            return;
+        }
         let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
         self.0.subscription_usage.record_messages(1, usize::from(dropped));
         if let Err(fault) = result {
@@ -161,6 +243,9 @@ impl PluginInstance {
 
     /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
     pub fn record_shared_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>) {
+        if matches!(result, Err(PluginFault::Stopped)) {
+            return;
+        }
         let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
         self.0.usage.record_messages(1, usize::from(dropped));
         if let Err(fault) = result {
@@ -201,7 +286,15 @@ impl InstanceKey {
         settings: &str,
         owner: Option<u64>,
     ) -> Self {
+        let id = plugin.id();
+        let version = id.tenant.as_ref().map_or(0, |_| id.version);
+        let identity = digest(format!("{}\n{version}\n{settings}", id.name).as_bytes());
         Self {
+            configured_for: None,
+            fingerprint: u32::from_str_radix(&identity[..8], 16).expect("invariant: a digest is hexadecimal"),
+            uses_store: false,
+            takes_batches: false,
+            batch_size: AtomicUsize::new(usize::MAX),
             hash: hasher.hash_one((tenant, plugin, settings, owner)),
             tenant: tenant.clone(),
             plugin: plugin.clone(),
@@ -219,7 +312,7 @@ impl InstanceKey {
 
 impl PartialEq for PluginInstance {
     fn eq(&self, other: &Self) -> bool {
-        fn content(PluginInstance(key, _): &PluginInstance) -> (u64, Option<u64>, &Plugin, &Tenant, &str) {
+        fn content(PluginInstance(key, ..): &PluginInstance) -> (u64, Option<u64>, &Plugin, &Tenant, &str) {
             (key.hash, key.owner, &key.plugin, &key.tenant, &key.settings)
         }
         Arc::ptr_eq(&self.0, &other.0) || content(self) == content(other)

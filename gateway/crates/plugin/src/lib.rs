@@ -5,8 +5,8 @@
 //! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
 //! messages that cause the failure get a [`PluginFault`]. No other crate uses wasmtime.
 //!
-//! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
-//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
+//! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/` and WASI without
+//! capabilities. A plugin has no clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
 //! and encoders get the gateway's time, as an argument, and drivers through their [`DriverHost`].
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
@@ -28,9 +28,11 @@ mod host;
 pub mod loading;
 mod manager;
 pub mod model;
+mod recent_logs;
 mod sandbox;
 mod scripts;
 mod settings_error;
+mod state_store;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -41,7 +43,9 @@ pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverS
 pub use self::calls::encoder::{EncodeRequest, EncodedCommand, TimerRequest};
 pub use self::calls::live_driver::LiveDriver;
 use self::calls::outcome::Interest;
-pub use self::calls::outcome::{BatchResults, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict};
+pub use self::calls::outcome::{
+    BatchResults, NewBody, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
+};
 pub use self::calls::rule::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
 pub use self::calls::stateful::{StatefulEvent, StatefulInput};
 pub use self::calls::trials::{TrialResult, TrialRunner};
@@ -53,8 +57,9 @@ pub use self::expressions::{Expression, ExpressionBatch};
 use self::faults::quarantine::Quarantine;
 pub use self::faults::quarantine::{QuarantineChange, QuarantineEntry};
 pub use self::faults::usage_and_failures::{LastFault, PluginUsage};
+pub use self::host::directories::{DeviceDirectory, SourceDirectory, TableDirectory};
 pub use self::host::driver::state::DriverHost;
-pub use self::host::functions::{LogLine, SourceDirectory};
+pub use self::host::guest_log::LogLine;
 pub use self::host::notices::{DecoderNotices, Notice};
 pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::loading::code_cache::digest;
@@ -70,6 +75,9 @@ pub use self::model::device_value::DeviceValue;
 pub use self::model::exchange::{ExchangeEntry, ExchangeLine};
 pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
 pub use self::model::source_key::SourceKey;
+pub use self::recent_logs::{LogEntry, RecentLog};
 pub use self::sandbox::limits::PluginLimits;
+pub use self::scripts::module::ScriptModule;
 pub use self::scripts::position::ScriptPosition;
+pub use self::state_store::{KeyWrite, STATE_IN_INSTANCE, StateStore, StateWrites};
 pub use self::workers::pool::MAX_DECODING_TIME;

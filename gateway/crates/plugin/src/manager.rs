@@ -25,12 +25,13 @@ use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
 use super::workers::pool::WorkerPool;
 use super::{
-    BatchResults, BuiltInPlugin, CachedVerdicts, Plugin, PluginError, PluginFault, PluginId, PluginInstance,
-    PluginLimits, PluginUsage, Quarantine, SourceDirectory, StatefulOutcome, TrialResult, TrialRunner, World,
+    BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, NewBody, Plugin, PluginError, PluginFault, PluginId,
+    PluginInstance, PluginLimits, PluginUsage, Quarantine, RecentLog, SourceDirectory, StatefulOutcome, TableDirectory,
+    TrialResult, TrialRunner, World,
 };
 
 /// The limit on the text of a script.
-pub const MAX_SCRIPT_BYTES: usize = 256 << 10;
+pub const MAX_SCRIPT_BYTES: usize = 1 << 20;
 /// Replaces [`PluginLimits::settings_bytes`] for drivers, whose settings contain register maps.
 const MAX_DRIVER_SETTINGS_BYTES: usize = 512 << 10;
 /// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
@@ -43,7 +44,7 @@ const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub enum PluginSource<'a> {
     /// A component of one of the worlds in `wit/plugin.wit`.
     Component(&'a [u8]),
-    /// A JavaScript function, which the script runner compiles. `plugins/script-runner/runner.js` defines what is
+    /// A JavaScript function, which the script runner compiles. `plugins/script-runner/script.js` defines what is
     /// allowed.
     Script {
         /// The script's world.
@@ -295,10 +296,20 @@ impl Plugins {
             }
             let properties =
                 self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
-            let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key, commands } =
-                properties;
-            let key = key(keeps_state.then_some(subscription));
-            Ok((InstanceKey { is_cacheable, is_slow_to_configure, source_key, commands, ..key }, keeps_state))
+            let InstanceProperties { keeps_state, uses_store, .. } = properties;
+            let mut key = key(keeps_state.then_some(subscription));
+            key.configured_for = Some(subscription);
+            key.uses_store = uses_store;
+            key.takes_batches = properties.takes_batches;
+            key.is_cacheable = properties.is_cacheable;
+            key.is_slow_to_configure = properties.is_slow_to_configure;
+            key.source_key = properties.source_key;
+            key.commands = properties.commands;
+            // Whether a script's state stays in its instance shows only when it runs.
+            if keeps_state && !plugin.is_script() {
+                key.subscription_usage.record_instance_state();
+            }
+            Ok((key, keeps_state))
         })
     }
 
@@ -413,7 +424,7 @@ impl Plugins {
     ///
     /// A new body may have any format, but JSON is put on one line. It is at most `output_bytes` long and fits in a
     /// frame of `frame_bytes`. Unchanged bodies may be longer.
-    pub async fn transform(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<Bytes>> {
+    pub async fn transform(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<NewBody>> {
         self.0.pool.run::<TransformCall>(batches).await
     }
 
@@ -440,7 +451,23 @@ impl Plugins {
 
     /// Sets where plugins look up devices. Only the first call has an effect.
     pub fn set_source_directory(&self, directory: Arc<dyn SourceDirectory>) {
-        self.0.pool.directory().get_or_init(|| directory);
+        self.0.pool.services().sources.get_or_init(|| directory);
+    }
+
+    /// Sets where plugins get the areas and attributes of devices. Only the first call has an effect.
+    pub fn set_device_directory(&self, directory: Arc<dyn DeviceDirectory>) {
+        self.0.pool.services().devices.get_or_init(|| directory);
+    }
+
+    /// Sets where plugins look up the rows of tables. Only the first call has an effect.
+    pub fn set_table_directory(&self, directory: Arc<dyn TableDirectory>) {
+        self.0.pool.services().tables.get_or_init(|| directory);
+    }
+
+    /// The recent lines and faults of all versions of a plugin, from the entry after the one with the number `after`.
+    #[must_use]
+    pub fn recent_log(&self, tenant: &Tenant, plugin: &str, after: u64) -> RecentLog {
+        self.0.pool.services().logs.read(tenant, plugin, after)
     }
 
     /// Calls a metadata plugin, and returns the entries to send with a notification as a JSON object of strings. The

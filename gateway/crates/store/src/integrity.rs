@@ -227,7 +227,8 @@ const RULES: [ConsistencyRule; 32] = [
         since_migration: 37,
         violation: ORPHANED_STATE,
         query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state WHERE owner NOT IN (
-                  SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site)",
+                  SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site
+                  UNION ALL SELECT id FROM ngsi_subscription)",
     },
     ConsistencyRule {
         since_migration: 37,

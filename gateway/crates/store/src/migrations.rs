@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 53] = files![
+const FILES: [(&str, &str); 55] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -68,6 +68,8 @@ const FILES: [(&str, &str); 53] = files![
     "0052_audit",
     "0053_sites",
     "0054_value_origins",
+    "0055_lookup_tables",
+    "0056_filter_state",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -103,7 +105,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 53] = [
+    const RELEASED: [(i64, &str); 55] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -157,5 +159,7 @@ mod tests {
         (52, "27d629ece79f"),
         (53, "5e592c08c2cf"),
         (54, "ed3466ee641f"),
+        (55, "487654b18c21"),
+        (56, "45d3c2ddb1f6"),
     ];
 }

@@ -232,7 +232,7 @@ fn parse_decoder(text: &str) -> Result<DecoderChoice, &'static str> {
     // Plugin names have no dots.
     let extension = Path::new(text).extension().map(|extension| extension.to_string_lossy().to_lowercase());
     match (extension.as_deref(), text.split_once('@')) {
-        (Some("js" | "wasm"), _) => Ok(DecoderChoice::File(text.into())),
+        (Some("js" | "mjs" | "cjs" | "ts" | "wasm"), _) => Ok(DecoderChoice::File(text.into())),
         (_, Some((name, version))) => Ok(DecoderChoice::Named(name.to_owned(), parse_version(version)?.parse().ok())),
         (Some(_), None) => Err("the name of a decoder's file must end in .js or .wasm"),
         (None, None) => Ok(DecoderChoice::Named(text.to_owned(), None)),

@@ -61,7 +61,11 @@ async fn list(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<
     if total > messages.len() as u64 {
         eprint(&format!("these are the oldest {} of {total} held messages", messages.len()));
     }
-    print_result(json, response, &lines, "there are no held messages")
+    print_result(json, response, &lines, "there are no held messages")?;
+    if !json && !messages.is_empty() {
+        eprint("`tidegate plugin logs NAME` shows the faults of a plugin with their stacks");
+    }
+    Ok(())
 }
 
 async fn release(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {

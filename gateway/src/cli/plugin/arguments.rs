@@ -1,9 +1,11 @@
 //! Argument parsers and helpers shared by the plugin commands.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_admin::api::inputs::INPUTS_PATH;
@@ -56,9 +58,38 @@ pub(super) fn input_path(name: &str) -> String {
 
 /// Infers the plugin's language from the file extension.
 pub(crate) fn detect_language(file: &Path) -> PluginLanguage {
-    match file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("js")) {
+    match has_extension(file, &["js", "mjs"]) {
         true => PluginLanguage::JavaScript,
         false => PluginLanguage::Wasm,
+    }
+}
+
+fn has_extension(file: &Path, extensions: &[&str]) -> bool {
+    file.extension().is_some_and(|actual| extensions.iter().any(|extension| actual.eq_ignore_ascii_case(extension)))
+}
+
+/// Reads a component or a script. Refuses source files that need a build, which would be taken for broken components.
+pub(super) fn read_plugin_file(file: &Path) -> anyhow::Result<Vec<u8>> {
+    ensure!(
+        !has_extension(file, &["ts", "mts", "cts"]),
+        "{} is TypeScript: build it first, and pass the .js file; in a project from `tidegate plugin new --lang ts`, \
+         run `npm run build`",
+        file.display()
+    );
+    ensure!(
+        !has_extension(file, &["cjs"]),
+        "{} is a CommonJS module, but a script must be an ES module: use `export` and name the file .js, or convert it \
+         with `esbuild --bundle --format=esm`",
+        file.display()
+    );
+    fs::read(file).with_context(|| format!("cannot read {}", file.display()))
+}
+
+/// Parses `NAME=FILE`.
+pub(super) fn parse_table_file(text: &str) -> Result<(String, PathBuf), &'static str> {
+    match text.split_once('=') {
+        Some((name, file)) if !name.is_empty() && !file.is_empty() => Ok((name.to_owned(), file.into())),
+        _ => Err("expected NAME=FILE, such as limits=limits.csv"),
     }
 }
 

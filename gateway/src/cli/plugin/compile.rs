@@ -40,7 +40,7 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
         embedded_components().try_for_each(|(name, wasm)| compile_one(name, &wasm))?;
     }
     args.files.iter().try_for_each(|file| {
-        let is_script = file.extension().is_some_and(|extension| extension == "js");
+        let is_script = file.extension().is_some_and(|extension| extension == "js" || extension == "mjs");
         ensure!(
             !is_script,
             "{}: scripts are not compiled; use --built-in to compile the JavaScript engine",

@@ -2,6 +2,8 @@
 //!
 //! The messages come from standard input, or are stored messages that a subscription selects, or an input's samples.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, anyhow, ensure};
 use hyper::Method;
 use serde::Serialize;
@@ -15,13 +17,15 @@ use tidegate_admin::api::plugins::plugin_json::PluginSummary;
 use tidegate_admin::api::plugins::samples;
 use tidegate_admin::api::plugins::trial::{NewTrial, TrialReport};
 use tidegate_admin::api::plugins::usage::{SubscriptionPluginUsage, SubscriptionUsage};
-use tidegate_base::json::JsonLimits;
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_plugin::World;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::download::download;
 use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
+use super::plain_values::{SampleConverter, is_timers_line};
 use super::raw_samples::{self, PayloadArgs};
+use super::sample_devices::SampleDevices;
 use super::sample_input::InputSample;
 use super::{explain_input, explain_subscription, sample_input};
 use crate::cli::client::{self, ClientArgs, GatewayClient, decode, decode_all};
@@ -35,6 +39,14 @@ use crate::cli::terminal::{eprint, parse_subscription_id, print, table, text};
 /// Fails if the gateway refuses the request, if a sample is invalid, or if the plugin fails on a message or on the
 /// batch of all messages.
 pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
+    if !args.plugin_file.tables.is_empty() {
+        ensure!(
+            args.built_in_name().is_some(),
+            "--table only applies to a file or a built-in plugin that runs locally; on the gateway, '{name}' reads the \
+             gateway's tables"
+        );
+        return offline::run_try(gateway, args).await;
+    }
     let lookup = client_with_plugin(gateway, name).await;
     if let (Err(error), Some(_)) = (&lookup, args.built_in_name())
         && args.input.is_none()
@@ -69,7 +81,7 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
         Some(message) => Some(vec![message]),
         None if subscription.is_some() || input.is_some() => None,
         None if world == World::Decoder => Some(raw_samples::read_stdin()?),
-        None => Some(read_samples()?),
+        None => Some(read_trial_samples()?),
     };
     let subscription = subscription.map(|id| id.to_string());
     let trial = NewTrial { settings, messages, subscription, last, input, topic: filter, with_bodies: None };
@@ -114,6 +126,30 @@ async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<
     Ok((client, plugin))
 }
 
+/// Like [`read_samples`], but also accepts plain values and test files.
+fn read_trial_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
+    let limits = JsonLimits::default();
+    let devices = Arc::new(SampleDevices::default());
+    let mut converter = SampleConverter::new(devices.clone(), limits).keeping_flat_bodies(None);
+    let mut messages = Vec::new();
+    for line in sample_input::from_stdin() {
+        let line = line?;
+        let locate = |error: InvalidInput| anyhow!("{}: {error}", line.location());
+        let fields = JsonFields::parse(line.text.as_bytes(), &limits).map_err(locate)?;
+        if !is_timers_line(&fields) {
+            let text = converter.convert(&fields).map_err(locate)?;
+            messages.push(samples::to_sample(&text, &limits).map_err(locate)?);
+        }
+    }
+    if devices.has_details() {
+        eprint(
+            "on the gateway, the plugin does not see the device, name, area and attributes of these lines: pass a \
+             plugin file, or use `tidegate plugin test`",
+        );
+    }
+    Ok(messages)
+}
+
 /// Reads all samples from standard input.
 fn read_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
     let to_sample = |sample: InputSample| {
@@ -140,7 +176,7 @@ pub(crate) struct ExplainTarget {
     input: Option<String>,
     #[command(flatten)]
     payload: PayloadArgs,
-    /// Start decoders and processors with a copy of their stored state
+    /// Start the plugins with a copy of their stored state
     #[arg(long)]
     with_state: bool,
     /// With --input: read raw messages from standard input
@@ -242,7 +278,7 @@ pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: u64) -> an
     Ok(client.get(&format!("/tidegate/v1/subscriptions/{subscription}/usage")).await?)
 }
 
-/// One line per plugin in evaluation order, then the numbers of late and held messages.
+/// One line per plugin in evaluation order, then notes on late messages and state, and the number of held messages.
 pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
     const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
     let row = |SubscriptionPluginUsage { plugin, version, world, counters }: &SubscriptionPluginUsage| {
@@ -258,8 +294,15 @@ pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
     };
     let mut rows = table(HEADERS, 3, usage.plugins.iter().map(row));
     for SubscriptionPluginUsage { plugin, version, counters, .. } in &usage.plugins {
+        let name = versioned_name(plugin, *version);
         if counters.late > 0 {
-            rows.push(format!("{} messages were late for {}", counters.late, versioned_name(plugin, *version)));
+            rows.push(format!("{} messages were late for {name}", counters.late));
+        }
+        if let Some(count) = counters.evicted_sources {
+            rows.push(format!("{count} sources were evicted from the state of {name}, which is limited to 10000"));
+        }
+        if counters.state_in_instance == Some(true) {
+            rows.push(format!("{name} keeps state in its instance, where a restart or a crash loses it"));
         }
     }
     rows.push(format!("{} messages are held", usage.held_messages));

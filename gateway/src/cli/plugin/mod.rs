@@ -1,27 +1,31 @@
 //! `tidegate plugin`: defines the subcommands, and implements listing and uploading.
 //!
-//! [`inspect`] runs messages through a gateway's plugins, [`rollout`] changes versions, and [`offline`] works without a
-//! gateway.
+//! [`inspect`] runs messages through a gateway's plugins, [`rollout`] changes versions, and [`offline`] and
+//! [`test_run`] work without a gateway.
 
 pub(super) mod arguments;
 mod compile;
 mod download;
+mod expectation;
 mod explain_input;
 mod explain_steps;
 mod explain_subscription;
 mod inspect;
+mod logs;
 mod new_project;
 mod offline;
+mod plain_values;
 mod raw_samples;
 mod replay;
 pub(super) mod rollout;
+mod sample_devices;
 mod sample_input;
 mod simulated_input;
+mod state;
+mod test_run;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -36,10 +40,13 @@ use self::inspect::ExplainTarget;
 use self::new_project::NewArgs;
 use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
+use self::state::StateArgs;
+use self::test_run::TestArgs;
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{optional_cell, parse_subscription_id, print, print_pages, print_response, table};
 use crate::cli::plugin::arguments::{
-    LATEST, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
+    LATEST, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, read_plugin_file,
+    wait_until_loaded,
 };
 
 /// `tidegate plugin`
@@ -111,6 +118,8 @@ enum PluginCommand {
     },
     /// Run sample messages, or a driver's exchange, through a local plugin file or a plugin of a running gateway
     Try(TryArgs),
+    /// Run messages through a local or built-in plugin, and compare the results with the expected ones
+    Test(TestArgs),
     /// Show what subscriptions or an input would do with a message; same as `tidegate explain`
     Explain(ExplainTarget),
     /// Show message counts and CPU time for the plugins of a subscription
@@ -118,6 +127,16 @@ enum PluginCommand {
         /// Subscription id
         #[arg(value_parser = parse_subscription_id)]
         subscription: u64,
+    },
+    /// Show or reset the stored state of the plugins of a subscription, an output or an input
+    State(StateArgs),
+    /// Show the lines that a plugin has recently logged, and its faults with their stacks
+    Logs {
+        /// Plugin name
+        name: String,
+        /// Keep printing new lines; with --json, one response per line
+        #[arg(long, short)]
+        follow: bool,
     },
     /// Validate a plugin file with the checks that a gateway applies to uploads
     Check(PluginCheckArgs),
@@ -150,7 +169,8 @@ pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
 /// Runs `tidegate plugin`.
 ///
 /// # Errors
-/// Fails if the gateway is unreachable or refuses the request, on a file I/O error, or if a plugin fails during `try`.
+/// Fails if the gateway is unreachable or refuses the request, on a file I/O error, or if a plugin fails during `try`
+/// or `test`.
 pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     let PluginArgs { gateway, json, command } = args;
     let client = || gateway.client();
@@ -191,11 +211,14 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             }
             None => offline::run_try(&gateway, args).await,
         },
+        PluginCommand::Test(args) => test_run::run(args, json).await,
         PluginCommand::Explain(target) => inspect::explain(&client()?, &target, json).await,
         PluginCommand::Usage { subscription } => {
             let usage = inspect::fetch_usage(&client()?, subscription).await?;
             print_response(json, &usage, inspect::usage_table)
         }
+        PluginCommand::State(args) => state::run(&client()?, &args, json).await,
+        PluginCommand::Logs { name, follow } => logs::run(&client()?, &name, follow, json).await,
         PluginCommand::Check(args) => {
             let report = offline::check(args).await?;
             let rows = field_lines(&report);
@@ -219,7 +242,7 @@ pub(super) async fn upload(
     world: Option<World>,
     settings: Option<Box<RawValue>>,
 ) -> anyhow::Result<Value> {
-    let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let body = read_plugin_file(file)?;
     let stem = || file.file_stem().unwrap_or_default().to_string_lossy().replace('_', "-");
     let world = world.map(|world| world.name().to_owned());
     let settings = settings.map(|settings| settings.get().to_owned());
@@ -330,9 +353,12 @@ mod tests {
 
     #[test]
     fn language_comes_from_the_file_extension() {
-        for (file, language) in
-            [("a/b.js", PluginLanguage::JavaScript), ("b.wasm", PluginLanguage::Wasm), ("b", PluginLanguage::Wasm)]
-        {
+        for (file, language) in [
+            ("a/b.js", PluginLanguage::JavaScript),
+            ("b.MJS", PluginLanguage::JavaScript),
+            ("b.wasm", PluginLanguage::Wasm),
+            ("b", PluginLanguage::Wasm),
+        ] {
             assert_eq!(super::detect_language(Path::new(file)), language, "{file}");
         }
     }

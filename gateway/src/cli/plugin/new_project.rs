@@ -17,13 +17,18 @@ type TemplateFile = (&'static str, &'static str);
 const EXAMPLE_FILTER: &str = "sensors/+";
 const EXAMPLE_ADDRESS: &str = "tcp://192.168.1.20:4000";
 
+/// The step in the README of those Rust projects that have tests.
+const RUST_TEST_STEP: &str = "Test it against the expected results in `tests.jsonl`:\n\n    tidegate plugin test \
+    target/wasm32-unknown-unknown/release/plugin.wasm{{try options}} --settings '{{settings}}'\n\n";
+
 /// `tidegate plugin new`
 #[derive(clap::Args, Debug)]
 pub(super) struct NewArgs {
     /// Language of the plugin
     #[arg(long = "lang", value_enum)]
     language: TemplateLanguage,
-    /// Kind of plugin; Rust has templates for all, JavaScript for all but metadata, C and Python for the first two
+    /// Kind of plugin; Rust has templates for all, JavaScript for all but metadata, TypeScript for filter, transform,
+    /// decoder and processor, C and Python for the first two
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
     /// Name of the plugin and its directory: up to 64 lower-case letters, digits and hyphens, starting with a letter
@@ -35,6 +40,8 @@ enum TemplateLanguage {
     Rust,
     #[value(name = "js", alias = "javascript")]
     JavaScript,
+    #[value(name = "ts", alias = "typescript")]
+    TypeScript,
     C,
     Python,
 }
@@ -53,11 +60,12 @@ pub(super) fn run(args: &NewArgs) -> anyhow::Result<()> {
         *world != World::Metadata || *language == TemplateLanguage::Rust,
         "there is no template for a metadata plugin in this language: use --lang rust"
     );
-    ensure!(
-        !world.has_stored_state() || matches!(language, TemplateLanguage::Rust | TemplateLanguage::JavaScript),
-        "there is no template for a {} in this language: use --lang js or --lang rust",
-        world.name()
-    );
+    let has_template = match language {
+        TemplateLanguage::Rust | TemplateLanguage::JavaScript => true,
+        TemplateLanguage::TypeScript => !matches!(world, World::Driver | World::Rule),
+        TemplateLanguage::C | TemplateLanguage::Python => matches!(world, World::Filter | World::Transform),
+    };
+    ensure!(has_template, "there is no template for a {} in this language: use --lang js or --lang rust", world.name());
     ensure!(
         !is_reserved_name(name),
         "{name} is the name of a built-in plugin, and uploads cannot use it: choose another name"
@@ -84,7 +92,11 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
         _ => (world.name(), "a subscription"),
     };
     let try_options = if world == World::Decoder { format!(" --filter '{EXAMPLE_FILTER}'") } else { String::new() };
+    let rust_test = if tests_file(world).is_some() { RUST_TEST_STEP } else { "" };
+    // For a string in package.json.
+    let escaped_settings = example_settings(world).replace('"', "\\\"");
     let fill = |text: &str| {
+        let text = text.replace("{{rust test}}", rust_test).replace("{{settings as string}}", &escaped_settings);
         let text = text.replace("{{kind}}", kind).replace("{{where}}", target);
         let text = text.replace("{{use}}", &usage_example(name, world)).replace("{{try options}}", &try_options);
         let text = text.replace("{{name}}", name).replace("{{world}}", world.name());
@@ -122,7 +134,8 @@ fn example_settings(world: World) -> &'static str {
         World::Filter | World::Processor | World::Rule => r#"{"limit": 20}"#,
         World::Decoder => r#"{"unit": "C"}"#,
         World::Driver => r#"{"device": "oven"}"#,
-        World::Transform | World::Metadata => r#"{"site": "Lyon"}"#,
+        World::Transform => r#"{"offset": -0.5}"#,
+        World::Metadata => r#"{"site": "Lyon"}"#,
     }
 }
 
@@ -142,6 +155,35 @@ macro_rules! template {
 
 const WIT: TemplateFile = ("wit/plugin.wit", include_str!("../../../../wit/plugin.wit"));
 
+/// The input for `tidegate plugin test`, which is the same in every language.
+fn tests_file(world: World) -> Option<TemplateFile> {
+    let tests = match world {
+        World::Filter => template!("tests/filter.jsonl"),
+        World::Transform => template!("tests/transform.jsonl"),
+        World::Processor => template!("tests/processor.jsonl"),
+        World::Decoder => template!("tests/decoder.jsonl"),
+        World::Metadata | World::Rule | World::Driver => return None,
+    };
+    Some(("tests.jsonl", tests))
+}
+
+fn typescript_files(world: World) -> Vec<TemplateFile> {
+    let source = match world {
+        World::Filter => template!("typescript/filter.ts"),
+        World::Transform => template!("typescript/transform.ts"),
+        World::Processor => template!("typescript/processor.ts"),
+        _ => template!("typescript/decoder.ts"),
+    };
+    vec![
+        ("README.md", template!("typescript/README.md")),
+        ("package.json", template!("typescript/package.json")),
+        ("tsconfig.json", template!("typescript/tsconfig.json")),
+        ("tidegate.d.ts", template!("typescript/tidegate.d.ts")),
+        (".gitignore", template!("typescript/gitignore")),
+        ("src/{{name}}.ts", source),
+    ]
+}
+
 fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile> {
     let (samples, rust_source) = match world {
         World::Filter => (template!("filter.jsonl"), template!("rust/filter.rs")),
@@ -155,13 +197,8 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
     // For the languages that have only these two templates.
     let by_world =
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
-    // Scripts read values by name, and components read the body.
-    let samples = match (language, world) {
-        (TemplateLanguage::JavaScript, World::Filter) => template!("javascript/filter.jsonl"),
-        (TemplateLanguage::JavaScript, World::Processor) => template!("javascript/processor.jsonl"),
-        _ => samples,
-    };
     let mut files = vec![(samples_file(world), samples)];
+    files.extend(tests_file(world));
     if world == World::Rule {
         files.push(("site.toml", template!("rule.toml")));
     }
@@ -184,6 +221,7 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
             };
             vec![("README.md", readme), ("{{name}}.js", script)]
         }
+        TemplateLanguage::TypeScript => typescript_files(world),
         TemplateLanguage::C => vec![
             ("README.md", template!("c/README.md")),
             ("Makefile", template!("c/Makefile")),

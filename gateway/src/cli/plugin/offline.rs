@@ -23,18 +23,23 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::{environment, executable_path};
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
+use tidegate_engine::tables::LocalTables;
 use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins, digest};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::request::json_limits;
 
 use super::new_project::is_valid_name;
+use super::plain_values::{EXPECT_FIELD, SampleConverter, is_timers_line};
 use super::raw_samples::{PayloadArgs, RemoteInput, fetch_frames};
 use super::replay::Exchange;
+use super::sample_devices::SampleDevices;
 use super::sample_input::{self, InputSample};
 use super::simulated_input::SimulatedInput;
 use crate::cli::client::ClientArgs;
-use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_version, wait_until_loaded};
+use crate::cli::plugin::arguments::{
+    detect_language, parse_raw_json, parse_table_file, parse_version, read_plugin_file, wait_until_loaded,
+};
 use crate::cli::terminal::{eprint, parse_subscription_id, print};
 
 /// `tidegate plugin try`
@@ -114,7 +119,8 @@ pub(super) struct PluginCheckArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct PluginFileArgs {
-    /// WebAssembly component or .js script; `try` also accepts the name of a built-in or uploaded plugin
+    /// WebAssembly component or .js script; `try` and `test` also accept the name of a built-in plugin, and `try` that
+    /// of an uploaded one
     pub(crate) file: PathBuf,
     /// JSON settings to pass to the plugin's `configure` (default: {})
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
@@ -125,6 +131,9 @@ pub(crate) struct PluginFileArgs {
     /// Gateway configuration file to read the plugin limits from
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// CSV or JSON file to use as the lookup table of this name; can be repeated
+    #[arg(long = "table", value_name = "NAME=FILE", value_parser = parse_table_file)]
+    pub(crate) tables: Vec<(String, PathBuf)>,
 }
 
 /// A sample, with its position if it was read from standard input.
@@ -266,26 +275,29 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
 }
 
 /// A plugin loaded into its own sandbox.
-struct LocalSandbox {
+pub(super) struct LocalSandbox {
     plugins: Plugins,
-    plugin: Plugin,
+    pub(super) plugin: Plugin,
     /// The file's contents. Empty for a built-in plugin.
     body: Vec<u8>,
     tenant: Tenant,
-    config: Config,
+    pub(super) config: Config,
+    /// What the samples have said about their devices.
+    devices: Arc<SampleDevices>,
     /// Holds the compiled code if the user has no cache directory.
     _cache: Option<TempDir>,
 }
 
 impl LocalSandbox {
     /// Loads the built-in plugin of that name, or else the file.
-    async fn open(args: &PluginFileArgs, built_in: Option<&str>) -> anyhow::Result<Self> {
-        let PluginFileArgs { file, world, config, .. } = args;
+    pub(super) async fn open(args: &PluginFileArgs, built_in: Option<&str>) -> anyhow::Result<Self> {
+        let PluginFileArgs { file, world, config, tables, .. } = args;
         let config = Config::load(config.as_deref(), environment())?;
         let body = match built_in {
             Some(_) => Vec::new(),
-            None => fs::read(file).with_context(|| format!("cannot read {}", file.display()))?,
+            None => read_plugin_file(file)?,
         };
+        let tables = read_tables(tables)?;
         let source = plugin_source(detect_language(file), *world, &body)?;
         let (cache, temp_dir) = match user_cache_dir() {
             Some(cache) => (cache, None),
@@ -296,6 +308,10 @@ impl LocalSandbox {
         let builtin_dir = config.plugins.builtin_dir.clone();
         let start = move || Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref());
         let plugins = tokio::task::spawn_blocking(start).await??;
+        let devices = Arc::new(SampleDevices::default());
+        plugins.set_source_directory(devices.clone());
+        plugins.set_device_directory(devices.clone());
+        plugins.set_table_directory(Arc::new(tables));
         let tenant = Tenant::from(DEFAULT_TENANT);
         let load_result = if let Some(name) = built_in {
             plugins.load_built_in(name).await.expect("invariant: the name is that of a built-in plugin")
@@ -311,7 +327,27 @@ impl LocalSandbox {
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
             bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
         }
-        Ok(Self { plugins, plugin, body, tenant, config, _cache: temp_dir })
+        Ok(Self { plugins, plugin, body, tenant, config, devices, _cache: temp_dir })
+    }
+
+    /// Returns a converter whose samples can describe their devices to this sandbox's plugin.
+    pub(super) fn converter(&self) -> SampleConverter {
+        SampleConverter::new(self.devices.clone(), json_limits(&self.config))
+    }
+
+    /// Parses a line of input as the kind of message that the plugin takes.
+    pub(super) fn parse_sample(
+        &self,
+        fields: &JsonFields<'_>,
+        converter: &mut SampleConverter,
+        decoder: &DecoderOptions,
+    ) -> Result<Sample, InvalidInput> {
+        if self.plugin.world() == World::Decoder {
+            return decoder.parse_sample(&fields.without(&[EXPECT_FIELD]), Clock::system().now_ms());
+        }
+        let text = converter.convert(fields)?;
+        let message = samples::parse_message_or_body(&self.tenant, text.as_bytes(), &json_limits(&self.config))?;
+        Ok(Sample::Message(message.into()))
     }
 
     /// Returns the given message, or else the input's samples, or else the samples from standard input.
@@ -333,16 +369,23 @@ impl LocalSandbox {
                 unlocated(fields.and_then(|fields| parse_raw(&fields, now_ms)).map(|raw| Sample::Raw(Arc::new(raw))))
             }));
         }
-        if self.plugin.world() == World::Decoder {
-            return Box::new(sample_input::raw_from_stdin().map(move |sample| {
-                located(&sample?, |text| decoder.parse_sample(&JsonFields::parse(text, &limits)?, now_ms))
-            }));
-        }
-        Box::new(sample_input::from_stdin().map(move |sample| {
-            located(&sample?, |text| {
-                Ok(Sample::Message(samples::parse_message_or_body(&self.tenant, text, &limits)?.into()))
-            })
-        }))
+        let lines: Box<dyn Iterator<Item = anyhow::Result<InputSample>>> = match self.plugin.world() {
+            World::Decoder => Box::new(sample_input::raw_from_stdin()),
+            _ => Box::new(sample_input::from_stdin()),
+        };
+        let script = str::from_utf8(&self.body).ok().filter(|_| self.plugin.is_script());
+        let mut converter = self.converter().keeping_flat_bodies(script);
+        let mut parse = move |line: InputSample| -> anyhow::Result<Option<LocatedSample>> {
+            let locate = |error: InvalidInput| anyhow!("{}: {error}", line.location());
+            let fields = JsonFields::parse(line.text.as_bytes(), &limits).map_err(locate)?;
+            // `try` runs the timers after the last message in any case.
+            if is_timers_line(&fields) {
+                return Ok(None);
+            }
+            let sample = self.parse_sample(&fields, &mut converter, decoder).map_err(locate)?;
+            Ok(Some(LocatedSample { sample, line: Some(line.line), element: line.element }))
+        };
+        Box::new(lines.filter_map(move |line| line.and_then(&mut parse).transpose()))
     }
 
     async fn replay(&self, exchange: Exchange, settings: &str, decoder: SampleRunner<'_>) -> anyhow::Result<()> {
@@ -355,7 +398,7 @@ impl LocalSandbox {
         replayed.and(summary)
     }
 
-    async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {
+    pub(super) async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {
         self.try_configure(settings).await.map_err(to_rejection)
     }
 
@@ -368,12 +411,13 @@ fn unlocated(sample: Result<Sample, InvalidInput>) -> anyhow::Result<LocatedSamp
     Ok(LocatedSample { sample: sample?, line: None, element: None })
 }
 
-fn located(
-    input: &InputSample,
-    parse: impl FnOnce(&[u8]) -> Result<Sample, InvalidInput>,
-) -> anyhow::Result<LocatedSample> {
-    let sample = parse(input.text.as_bytes()).map_err(|error| anyhow!("{}: {error}", input.location()))?;
-    Ok(LocatedSample { sample, line: Some(input.line), element: input.element })
+fn read_tables(files: &[(String, PathBuf)]) -> anyhow::Result<LocalTables> {
+    let mut tables = LocalTables::default();
+    for (name, file) in files {
+        let contents = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        tables.insert(name, &contents).map_err(|reason| anyhow!("--table {name}={}: {reason}", file.display()))?;
+    }
+    Ok(tables)
 }
 
 fn to_rejection(error: PluginError) -> anyhow::Error {

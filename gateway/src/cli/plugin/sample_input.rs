@@ -1,4 +1,4 @@
-//! Reads sample messages from standard input.
+//! Reads sample messages from standard input or from a test file.
 //!
 //! Accepts one message per line, pretty-printed messages, arrays of messages, and saved list responses of the gateway.
 //! Lines are first grouped into JSON texts, and lists are then split into samples.
@@ -47,6 +47,11 @@ pub(super) fn text_from_stdin() -> anyhow::Result<String> {
 /// Reads samples lazily from standard input.
 pub(super) fn from_stdin() -> impl Iterator<Item = anyhow::Result<InputSample>> {
     SampleReader { texts: JsonSplitter::new(io::stdin().lock()), pending: VecDeque::new() }
+}
+
+/// Reads samples from the contents of a file.
+pub(super) fn from_bytes(bytes: &[u8]) -> impl Iterator<Item = anyhow::Result<InputSample>> {
+    SampleReader { texts: JsonSplitter::new(bytes), pending: VecDeque::new() }
 }
 
 /// Like [`from_stdin`], for raw messages. Also splits a saved list of an input's samples or held messages.
@@ -238,7 +243,7 @@ mod tests {
     use super::*;
 
     fn read(input: &[u8]) -> Vec<(String, String)> {
-        let samples = SampleReader { texts: JsonSplitter::new(input), pending: VecDeque::new() };
+        let samples = from_bytes(input);
         let compact = |text: &str| text.split_whitespace().collect::<String>();
         samples.map(|sample| sample.map(|sample| (sample.location(), compact(&sample.text))).unwrap()).collect()
     }

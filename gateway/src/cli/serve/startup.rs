@@ -57,12 +57,13 @@ use tidegate_engine::plugin_registry::{PluginRegistry, RegistryLimits};
 use tidegate_engine::plugin_state::StateLimits;
 use tidegate_engine::quarantine_storage;
 use tidegate_engine::routing_table::RoutingTable;
+use tidegate_engine::tables::{TableLimits, TableRegistry};
 use tidegate_engine::writer::{ConsumerLimits, Writer};
 use tidegate_fleet::link::{Centre, SiteLinks};
 use tidegate_fleet::sites::Sites;
 use tidegate_homeassistant::{HomeAssistantContext, HomeAssistantOutputs};
 use tidegate_input::command::Commands;
-use tidegate_input::{InputContext, Inputs};
+use tidegate_input::{GatewayDevices, InputContext, Inputs};
 use tidegate_ngsi::tenants::NgsiTenantData;
 use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::{PluginLimits, Plugins};
@@ -156,8 +157,15 @@ pub(super) async fn start_components(
     let ids = ObjectIds::load(&readers).await?;
     let plugins = plugins.await??;
     plugins.set_source_directory(inventory.clone());
+    let device_settings = Arc::new(SettingsIndex::load(&readers, inventory.clone()).await?);
+    let devices = Arc::new(GatewayDevices::new(inventory.clone(), device_settings.clone(), readers.clone()));
+    plugins.set_device_directory(devices.clone());
+    let table_limits = TableLimits::for_profile(config.limits.profile);
+    let tables = TableRegistry::load(readers.clone(), writer.clone(), table_limits).await.with_context(open_error)?;
+    plugins.set_table_directory(tables.loaded().clone());
     quarantine_storage::load(&readers, &plugins).await?;
-    let (subscription_index, routes) = (Arc::new(SubscriptionIndex::default()), Arc::new(RoutingTable::default()));
+    let (subscription_index, routes) =
+        (Arc::new(SubscriptionIndex::default()), Arc::new(RoutingTable::new(writer.state_pool())));
     let callback_routes = routes.clone();
     topics.set_gap_messages_callback(move |topic| callback_routes.requests_gap_messages(topic));
     let registry_limits =
@@ -236,7 +244,6 @@ pub(super) async fn start_components(
         writer: writer.clone(),
         max_backoff: Duration::from_secs(config.plugins.retry_seconds),
     };
-    tokio::spawn(supervised("held messages", held_retrier.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
     let memory_timeout = Duration::from_secs(config.limits.request_seconds) / 3;
     let body_budget = BodyBudget::new(2 * config.limits.bulk_bytes, memory_timeout);
@@ -274,7 +281,7 @@ pub(super) async fn start_components(
     let core = App {
         broker: Broker::start(&shared).await?,
         range_counts: RangeCounts::default(),
-        device_settings: SettingsIndex::load(&shared.store, inventory.clone()).await?,
+        device_settings,
         shared,
         inventory,
         availability,
@@ -305,6 +312,9 @@ pub(super) async fn start_components(
         tasks: TaskTracker::new(),
     };
     let inputs = Arc::new(Inputs::start(input_context).await?);
+    devices.set_inputs(&inputs);
+    // Held messages must see the announced areas too. The inputs' own messages wait for the rules.
+    tokio::spawn(supervised("held messages", held_retrier.run(core.stopping.clone())));
     let centre = Centre::new(sites.clone(), dsh.closing.clone());
     inputs.sites.get_or_init(|| centre.clone());
     let bridges = Bridges::load(&core, &core.broker).await?;
@@ -327,6 +337,7 @@ pub(super) async fn start_components(
         centre,
         commands,
         rules,
+        tables,
         rule_trials: TrialPermits::default(),
         influx: Arc::new(tidegate_influx::InfluxApp::new(core.clone())),
         core,

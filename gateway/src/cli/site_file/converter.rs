@@ -8,7 +8,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
-use tidegate_admin::site_file::{FieldError, PLUGIN_CONTENT, can_be_reference};
+use tidegate_admin::site_file::{FILE_SECTIONS, FieldError, PLUGIN_CONTENT, can_be_reference};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -36,7 +36,7 @@ pub(super) struct ConversionReport {
     pub(super) unsubstituted: Vec<Vec<String>>,
     /// The values of the references and of the secret variables.
     pub(super) secrets: Vec<String>,
-    /// The digests of the plugins and of the drivers' files.
+    /// The digests of the plugins, of the tables and of the drivers' files.
     pub(super) file_digests: BTreeSet<String>,
     /// For each key with a variable, by its path, how the file spells it.
     pub(super) written_keys: BTreeMap<Vec<String>, String>,
@@ -113,7 +113,7 @@ impl<'a> Converter<'a> {
     }
 
     fn convert_table(&mut self, table: &DeTable<'_>) -> Map<String, Value> {
-        let is_plugin = matches!(&self.path[..], [section, _] if section == "plugins");
+        let has_file = matches!(&self.path[..], [section, _] if FILE_SECTIONS.contains(&section.as_str()));
         let failures_before = self.failure_count();
         let mut fields = Map::new();
         for (key, value) in table {
@@ -133,9 +133,9 @@ impl<'a> Converter<'a> {
             self.report.errors.push(FieldError { path: self.path.clone(), message });
         }
         // The path of the file may itself be a reference that could not be resolved.
-        if is_plugin
+        if has_file
             && self.failure_count() == failures_before
-            && let Err(message) = self.include_plugin(&mut fields)
+            && let Err(message) = self.include_item_file(&mut fields)
         {
             self.report.errors.push(FieldError { path: [&self.path[..], &["file".to_owned()]].concat(), message });
         }
@@ -276,8 +276,9 @@ impl<'a> Converter<'a> {
         Ok(secret.into())
     }
 
-    /// Adds the content of a plugin's file, and replaces its path by its name. The gateway reports a missing `file`.
-    fn include_plugin(&mut self, fields: &mut Map<String, Value>) -> Result<(), String> {
+    /// Adds the content of a plugin's or a table's file, and replaces its path by its name. The gateway reports a
+    /// missing `file`.
+    fn include_item_file(&mut self, fields: &mut Map<String, Value>) -> Result<(), String> {
         let Some(Value::String(path)) = fields.get_mut("file") else { return Ok(()) };
         let (file, mut content) = (self.directory.join(&*path), Vec::new());
         *path = file.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -1,4 +1,4 @@
-//! `tidegate export`: writes the state of a running gateway as a site file, with its plugin files.
+//! `tidegate export`: writes the state of a running gateway as a site file, with its plugins and tables.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde_json::Value;
 use tidegate_admin::site_file::toml_writer::{format_site_file, secret_variables};
-use tidegate_admin::site_file::{PLUGIN_CONTENT, SITE_FILE_PATH};
+use tidegate_admin::site_file::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
 use tidegate_base::telemetry::escape_controls;
 
 use crate::cli::client::ClientArgs;
@@ -18,7 +18,7 @@ use crate::cli::terminal::{eprint, print, text};
 /// `tidegate export`
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
-    /// Write the site file here, and the plugins beside it (default: print it without the plugins' files)
+    /// Write the site file here, and the plugins and tables beside it (default: print it without their files)
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Replace existing files that have other content
@@ -34,19 +34,19 @@ pub(crate) struct ExportArgs {
 /// Fails if the gateway is unreachable or refuses the request, or if a file cannot be written.
 pub(crate) async fn run(ExportArgs { output, force, gateway }: ExportArgs) -> anyhow::Result<()> {
     let mut site = gateway.client()?.get_unlimited(SITE_FILE_PATH).await?;
-    let plugins = take_plugin_files(&mut site)?;
+    let included = take_files(&mut site)?;
     let toml = format_site_file(&site)?;
     if let Some(output) = output {
         let mut files: Vec<_> =
-            plugins.into_iter().map(|(name, content)| (output.with_file_name(name), content)).collect();
+            included.into_iter().map(|(name, content)| (output.with_file_name(name), content)).collect();
         // The site file comes last, so that it never refers to a plugin that was not written.
         files.push((output, toml.into_bytes()));
         write_files(&files, force)?;
     } else {
         print(&toml.lines().collect::<Vec<_>>())?;
-        if !plugins.is_empty() {
-            let names = plugins.iter().map(|(name, _)| escape_controls(name)).collect::<Vec<_>>().join(", ");
-            eprint(&format!("the site file needs these plugin files, which only --output FILE writes: {names}"));
+        if !included.is_empty() {
+            let names = included.iter().map(|(name, _)| escape_controls(name)).collect::<Vec<_>>().join(", ");
+            eprint(&format!("the site file needs these files, which only --output FILE writes: {names}"));
         }
     }
     let variables: Vec<_> = secret_variables(&site).into_iter().map(escape_controls).collect();
@@ -72,19 +72,21 @@ fn has_connection_field(site: &Value, field: &str) -> bool {
     outputs.chain(items("inputs").map(|input| &input["broker"])).any(|item| item.get(field).is_some())
 }
 
-/// Removes the content of each plugin from the site file, and returns it with its file name.
-fn take_plugin_files(site: &mut Value) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
-    let plugins = site.get_mut("plugins").and_then(Value::as_object_mut).into_iter().flatten();
-    let take_file = |(_, plugin): (&String, &mut Value)| {
-        let name = text(&plugin["file"]).to_owned();
+/// Removes the content of each plugin and table from the site file, and returns it with its file name.
+fn take_files(site: &mut Value) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
+    let sections = site.as_object_mut().into_iter().flatten();
+    let sections = sections.filter(|(name, _)| FILE_SECTIONS.contains(&name.as_str()));
+    let items = sections.filter_map(|(_, section)| section.as_object_mut()).flatten();
+    let take_file = |(_, item): (&String, &mut Value)| {
+        let name = text(&item["file"]).to_owned();
         // The response must not be able to choose another directory or a hidden file.
         ensure!(!name.is_empty() && !name.starts_with('.') && !name.contains('/'), "{name:?} is not a file name");
-        let content = plugin.as_object_mut().and_then(|fields| fields.remove(PLUGIN_CONTENT));
+        let content = item.as_object_mut().and_then(|fields| fields.remove(PLUGIN_CONTENT));
         let content = content.and_then(|content| STANDARD.decode(content.as_str()?).ok());
         let content = content.with_context(|| format!("the gateway's response lacks the content of {name:?}"))?;
         Ok((name, content))
     };
-    plugins.map(take_file).collect()
+    items.map(take_file).collect()
 }
 
 /// Checks all files before it writes one, because the directory may have the user's own site file and plugin sources.
@@ -130,7 +132,7 @@ mod tests {
         for (name, is_valid) in [("a.js", true), ("../a.js", false), ("/a.js", false), (".profile", false), ("", false)]
         {
             let mut site = json!({"plugins": {"a": {"file": name, "contentBase64": "YQ=="}}});
-            assert_eq!(take_plugin_files(&mut site).is_ok(), is_valid, "{name}");
+            assert_eq!(take_files(&mut site).is_ok(), is_valid, "{name}");
         }
     }
 }

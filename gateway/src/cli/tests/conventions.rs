@@ -26,6 +26,8 @@ fn omitted_verbs(noun: &str) -> &'static [&'static str] {
         "subscription" => &["create", "update"],
         // Versions are uploaded, and never change.
         "plugin" => &["create", "update"],
+        // An upload creates or replaces a table.
+        "table" => &["create", "update"],
         // These have no settings.
         "context" | "tenant" => &["update"],
         // A destination is only an address.

@@ -3,27 +3,65 @@
 #include <stdlib.h>
 #include <string.h>
 
-// Imported Functions from `tidegate:plugin/body-access@1.4.0`
+// Imported Functions from `tidegate:plugin/body-access@1.5.0`
 
-__attribute__((__import_module__("tidegate:plugin/body-access@1.4.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/body-access@1.5.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_body_access_get(int32_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-access@1.4.0`
+// Imported Functions from `tidegate:plugin/source-access@1.5.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("external-id")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("external-id")))
 extern void __wasm_import_tidegate_plugin_source_access_external_id(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("name")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("name")))
 extern void __wasm_import_tidegate_plugin_source_access_name(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/log@1.4.0`
+// Imported Functions from `tidegate:plugin/source-details@1.5.0`
 
-__attribute__((__import_module__("tidegate:plugin/log@1.4.0"), __import_name__("write")))
+__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("area")))
+extern void __wasm_import_tidegate_plugin_source_details_area(uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("attributes")))
+extern void __wasm_import_tidegate_plugin_source_details_attributes(uint8_t *, size_t, uint8_t *);
+
+// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+
+__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("enable")))
+extern void __wasm_import_tidegate_plugin_source_state_enable(void);
+
+__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("get")))
+extern void __wasm_import_tidegate_plugin_source_state_get(uint8_t *);
+
+__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("set")))
+extern void __wasm_import_tidegate_plugin_source_state_set(uint8_t *, size_t);
+
+// Imported Functions from `tidegate:plugin/keys@1.5.0`
+
+__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("enable")))
+extern void __wasm_import_tidegate_plugin_keys_enable(void);
+
+__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("get")))
+extern void __wasm_import_tidegate_plugin_keys_get(uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("set")))
+extern void __wasm_import_tidegate_plugin_keys_set(uint8_t *, size_t, uint8_t *, size_t, int32_t, double);
+
+__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("delete")))
+extern void __wasm_import_tidegate_plugin_keys_delete(uint8_t *, size_t);
+
+// Imported Functions from `tidegate:plugin/tables@1.5.0`
+
+__attribute__((__import_module__("tidegate:plugin/tables@1.5.0"), __import_name__("lookup")))
+extern void __wasm_import_tidegate_plugin_tables_lookup(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
+// Imported Functions from `tidegate:plugin/log@1.5.0`
+
+__attribute__((__import_module__("tidegate:plugin/log@1.5.0"), __import_name__("write")))
 extern void __wasm_import_tidegate_plugin_log_write(int32_t, uint8_t *, size_t);
 
-// Exported Functions from `tidegate:plugin/filtering@1.4.0`
+// Exported Functions from `tidegate:plugin/filtering@1.5.0`
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.4.0#configure")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.5.0#configure")))
 void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8_t * arg0) {
   switch ((int32_t) (int32_t) *((uint8_t*) (arg0 + 0))) {
     case 0: {
@@ -50,7 +88,7 @@ void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8
   }
 }
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.4.0#evaluate")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.5.0#evaluate")))
 void __wasm_export_exports_tidegate_plugin_filtering_evaluate_post_return(uint8_t * arg0) {
   size_t len = *((size_t*) (arg0 + sizeof(void*)));
   if (len > 0) {
@@ -149,6 +187,33 @@ void tidegate_plugin_types_body_free(tidegate_plugin_types_body_t *ptr) {
 
 void tidegate_plugin_body_access_value_free(tidegate_plugin_body_access_value_t *ptr) {
   tidegate_plugin_types_value_free(ptr);
+}
+
+void tidegate_plugin_source_details_result_string_string_free(tidegate_plugin_source_details_result_string_string_t *ptr) {
+  if (!ptr->is_err) {
+    filter_string_free(&ptr->val.ok);
+  } else {
+    filter_string_free(&ptr->val.err);
+  }
+}
+
+void filter_option_list_u8_free(filter_option_list_u8_t *ptr) {
+  if (ptr->is_some) {
+    filter_list_u8_free(&ptr->val);
+  }
+}
+
+void filter_option_f64_free(filter_option_f64_t *ptr) {
+  if (ptr->is_some) {
+  }
+}
+
+void tidegate_plugin_tables_result_option_string_string_free(tidegate_plugin_tables_result_option_string_string_t *ptr) {
+  if (!ptr->is_err) {
+    filter_option_string_free(&ptr->val.ok);
+  } else {
+    filter_string_free(&ptr->val.err);
+  }
 }
 
 void exports_tidegate_plugin_filtering_meta_free(exports_tidegate_plugin_filtering_meta_t *ptr) {
@@ -341,11 +406,162 @@ bool tidegate_plugin_source_access_name(filter_string_t *source, filter_string_t
   return option.is_some;
 }
 
+bool tidegate_plugin_source_details_area(filter_string_t *source, filter_string_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_source_details_area((uint8_t *) (*source).ptr, (*source).len, ptr);
+  filter_option_string_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (filter_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+bool tidegate_plugin_source_details_attributes(filter_string_t *source, filter_string_t *ret, filter_string_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_source_details_attributes((uint8_t *) (*source).ptr, (*source).len, ptr);
+  tidegate_plugin_source_details_result_string_string_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (filter_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (filter_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+void tidegate_plugin_source_state_enable(void) {
+  __wasm_import_tidegate_plugin_source_state_enable();
+}
+
+void tidegate_plugin_source_state_get(filter_list_u8_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_source_state_get(ptr);
+  *ret = (filter_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
+}
+
+void tidegate_plugin_source_state_set(filter_list_u8_t *state) {
+  __wasm_import_tidegate_plugin_source_state_set((uint8_t *) (*state).ptr, (*state).len);
+}
+
+void tidegate_plugin_keys_enable(void) {
+  __wasm_import_tidegate_plugin_keys_enable();
+}
+
+bool tidegate_plugin_keys_get(filter_string_t *key, filter_list_u8_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_keys_get((uint8_t *) (*key).ptr, (*key).len, ptr);
+  filter_option_list_u8_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (filter_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+void tidegate_plugin_keys_set(filter_string_t *key, filter_list_u8_t *value, double *maybe_ttl_seconds) {
+  filter_option_f64_t ttl_seconds;
+  ttl_seconds.is_some = maybe_ttl_seconds != NULL;if (maybe_ttl_seconds) {
+    ttl_seconds.val = *maybe_ttl_seconds;
+  }
+  int32_t option;
+  double option1;
+  if ((ttl_seconds).is_some) {
+    const double *payload0 = &(ttl_seconds).val;
+    option = 1;
+    option1 = *payload0;
+  } else {
+    option = 0;
+    option1 = 0;
+  }
+  __wasm_import_tidegate_plugin_keys_set((uint8_t *) (*key).ptr, (*key).len, (uint8_t *) (*value).ptr, (*value).len, option, option1);
+}
+
+void tidegate_plugin_keys_delete(filter_string_t *key) {
+  __wasm_import_tidegate_plugin_keys_delete((uint8_t *) (*key).ptr, (*key).len);
+}
+
+bool tidegate_plugin_tables_lookup(filter_string_t *table, filter_string_t *key, filter_option_string_t *ret, filter_string_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_tables_lookup((uint8_t *) (*table).ptr, (*table).len, (uint8_t *) (*key).ptr, (*key).len, ptr);
+  tidegate_plugin_tables_result_option_string_string_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      filter_option_string_t option;
+      switch ((int32_t) *((uint8_t*) (ptr + sizeof(void*)))) {
+        case 0: {
+          option.is_some = false;
+          break;
+        }
+        case 1: {
+          option.is_some = true;
+          option.val = (filter_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.ok = option;
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (filter_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
 void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text) {
   __wasm_import_tidegate_plugin_log_write((int32_t) level, (uint8_t *) (*text).ptr, (*text).len);
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.4.0#configure")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.5.0#configure")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * arg, size_t arg0) {
   filter_string_t arg1 = (filter_string_t) { (uint8_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_result_interest_string_t ret;
@@ -374,7 +590,7 @@ uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * ar
   return ptr;
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.4.0#evaluate")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.5.0#evaluate")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_evaluate(uint8_t * arg, size_t arg0) {
   exports_tidegate_plugin_filtering_list_message_t arg8 = (exports_tidegate_plugin_filtering_list_message_t) { (exports_tidegate_plugin_filtering_message_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_list_result_bool_string_t ret;

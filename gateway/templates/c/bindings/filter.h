@@ -58,15 +58,15 @@ typedef uint8_t tidegate_plugin_types_body_form_t;
 // The JSON text as a string. Best for JavaScript and Python.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_TEXT 2
 
-// The state that a plugin keeps in memory between messages.
+// The state that a plugin keeps in its own memory between messages.
 typedef uint8_t tidegate_plugin_types_state_t;
 
-// The plugin is stateless. The gateway may share one instance among all subscriptions with the same settings, and
-// may recreate it at any time.
+// The plugin is stateless, or uses `source-state` and `keys`. The gateway may share one instance among all
+// subscriptions with the same settings, and may recreate it at any time.
 #define TIDEGATE_PLUGIN_TYPES_STATE_NONE 0
 // The plugin keeps state for each source. An instance belongs to one subscription and receives the messages of
 // each source in order. The state is lost when the gateway restarts, after a fault, and when the plugin's version
-// changes.
+// changes. `source-state` has none of these losses but the last.
 #define TIDEGATE_PLUGIN_TYPES_STATE_PER_SOURCE 1
 
 // The value at a JSON pointer in a message body.
@@ -113,6 +113,32 @@ typedef struct tidegate_plugin_types_body_t {
 #define TIDEGATE_PLUGIN_TYPES_BODY_TEXT 2
 
 typedef tidegate_plugin_types_value_t tidegate_plugin_body_access_value_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    filter_string_t ok;
+    filter_string_t err;
+  } val;
+} tidegate_plugin_source_details_result_string_string_t;
+
+typedef struct {
+  bool is_some;
+  filter_list_u8_t val;
+} filter_option_list_u8_t;
+
+typedef struct {
+  bool is_some;
+  double val;
+} filter_option_f64_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    filter_option_string_t ok;
+    filter_string_t err;
+  } val;
+} tidegate_plugin_tables_result_option_string_string_t;
 
 // The severity of a log line.
 typedef uint8_t tidegate_plugin_log_level_t;
@@ -193,22 +219,50 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_filtering_list_result_bool_string_t;
 
-// Imported Functions from `tidegate:plugin/body-access@1.4.0`
+// Imported Functions from `tidegate:plugin/body-access@1.5.0`
 // Returns the value at a JSON pointer (RFC 6901) in message `index` of the current batch. Returns `missing` if no
 // batch is being evaluated.
 extern void tidegate_plugin_body_access_get(uint32_t index, filter_string_t *pointer, tidegate_plugin_body_access_value_t *ret);
 
-// Imported Functions from `tidegate:plugin/source-access@1.4.0`
+// Imported Functions from `tidegate:plugin/source-access@1.5.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(filter_string_t *source, filter_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(filter_string_t *source, filter_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/log@1.4.0`
+// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Returns the device's area.
+extern bool tidegate_plugin_source_details_area(filter_string_t *source, filter_string_t *ret);
+// Returns the device's attributes as a JSON object.
+extern bool tidegate_plugin_source_details_attributes(filter_string_t *source, filter_string_t *ret, filter_string_t *err);
+
+// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Call this in `configure`. Without it, the other functions trap.
+extern void tidegate_plugin_source_state_enable(void);
+// Returns the state, which is empty for a new source.
+extern void tidegate_plugin_source_state_get(filter_list_u8_t *ret);
+// Replaces the state. An empty list deletes it.
+extern void tidegate_plugin_source_state_set(filter_list_u8_t *state);
+
+// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Call this in `configure`. Without it, the other functions trap.
+extern void tidegate_plugin_keys_enable(void);
+// Returns the value, or `none` if the key does not exist or has expired.
+extern bool tidegate_plugin_keys_get(filter_string_t *key, filter_list_u8_t *ret);
+// Sets the value, which may be empty. The key expires after `ttl-seconds`, or never.
+extern void tidegate_plugin_keys_set(filter_string_t *key, filter_list_u8_t *value, double *maybe_ttl_seconds);
+// Deletes the key, if it exists.
+extern void tidegate_plugin_keys_delete(filter_string_t *key);
+
+// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Returns the row with this key as a JSON object. The error says that the table does not exist.
+extern bool tidegate_plugin_tables_lookup(filter_string_t *table, filter_string_t *key, filter_option_string_t *ret, filter_string_t *err);
+
+// Imported Functions from `tidegate:plugin/log@1.5.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text);
 
-// Exported Functions from `tidegate:plugin/filtering@1.4.0`
+// Exported Functions from `tidegate:plugin/filtering@1.5.0`
 bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, exports_tidegate_plugin_filtering_interest_t *ret, filter_string_t *err);
 void exports_tidegate_plugin_filtering_evaluate(exports_tidegate_plugin_filtering_list_message_t *batch, exports_tidegate_plugin_filtering_list_result_bool_string_t *ret);
 
@@ -225,6 +279,14 @@ void filter_list_u8_free(filter_list_u8_t *ptr);
 void tidegate_plugin_types_body_free(tidegate_plugin_types_body_t *ptr);
 
 void tidegate_plugin_body_access_value_free(tidegate_plugin_body_access_value_t *ptr);
+
+void tidegate_plugin_source_details_result_string_string_free(tidegate_plugin_source_details_result_string_string_t *ptr);
+
+void filter_option_list_u8_free(filter_option_list_u8_t *ptr);
+
+void filter_option_f64_free(filter_option_f64_t *ptr);
+
+void tidegate_plugin_tables_result_option_string_string_free(tidegate_plugin_tables_result_option_string_string_t *ptr);
 
 void exports_tidegate_plugin_filtering_meta_free(exports_tidegate_plugin_filtering_meta_t *ptr);
 

@@ -19,6 +19,37 @@ typedef struct {
   transform_string_t val;
 } transform_option_string_t;
 
+typedef struct {
+  bool is_err;
+  union {
+    transform_string_t ok;
+    transform_string_t err;
+  } val;
+} tidegate_plugin_source_details_result_string_string_t;
+
+typedef struct {
+  uint8_t *ptr;
+  size_t len;
+} transform_list_u8_t;
+
+typedef struct {
+  bool is_some;
+  transform_list_u8_t val;
+} transform_option_list_u8_t;
+
+typedef struct {
+  bool is_some;
+  double val;
+} transform_option_f64_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    transform_option_string_t ok;
+    transform_string_t err;
+  } val;
+} tidegate_plugin_tables_result_option_string_string_t;
+
 // The severity of a log line.
 typedef uint8_t tidegate_plugin_log_level_t;
 
@@ -66,15 +97,15 @@ typedef uint8_t tidegate_plugin_types_body_form_t;
 // The JSON text as a string. Best for JavaScript and Python.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_TEXT 2
 
-// The state that a plugin keeps in memory between messages.
+// The state that a plugin keeps in its own memory between messages.
 typedef uint8_t tidegate_plugin_types_state_t;
 
-// The plugin is stateless. The gateway may share one instance among all subscriptions with the same settings, and
-// may recreate it at any time.
+// The plugin is stateless, or uses `source-state` and `keys`. The gateway may share one instance among all
+// subscriptions with the same settings, and may recreate it at any time.
 #define TIDEGATE_PLUGIN_TYPES_STATE_NONE 0
 // The plugin keeps state for each source. An instance belongs to one subscription and receives the messages of
 // each source in order. The state is lost when the gateway restarts, after a fault, and when the plugin's version
-// changes.
+// changes. `source-state` has none of these losses but the last.
 #define TIDEGATE_PLUGIN_TYPES_STATE_PER_SOURCE 1
 
 // The value at a JSON pointer in a message body.
@@ -100,11 +131,6 @@ typedef struct tidegate_plugin_types_value_t {
 #define TIDEGATE_PLUGIN_TYPES_VALUE_TEXT 4
 // An object or an array, as JSON text.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_JSON 5
-
-typedef struct {
-  uint8_t *ptr;
-  size_t len;
-} transform_list_u8_t;
 
 // A message body, in the form that the plugin requested.
 typedef struct tidegate_plugin_types_body_t {
@@ -185,17 +211,49 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_transforming_list_result_new_body_string_t;
 
-// Imported Functions from `tidegate:plugin/source-access@1.4.0`
+// Imported Functions from `tidegate:plugin/source-access@1.5.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(transform_string_t *source, transform_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(transform_string_t *source, transform_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/log@1.4.0`
+// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Returns the device's area.
+extern bool tidegate_plugin_source_details_area(transform_string_t *source, transform_string_t *ret);
+// Returns the device's attributes as a JSON object.
+extern bool tidegate_plugin_source_details_attributes(transform_string_t *source, transform_string_t *ret, transform_string_t *err);
+
+// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Call this in `configure`. Without it, the other functions trap.
+extern void tidegate_plugin_source_state_enable(void);
+// Returns the state, which is empty for a new source.
+extern void tidegate_plugin_source_state_get(transform_list_u8_t *ret);
+// Replaces the state. An empty list deletes it.
+extern void tidegate_plugin_source_state_set(transform_list_u8_t *state);
+
+// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Call this in `configure`. Without it, the other functions trap.
+extern void tidegate_plugin_keys_enable(void);
+// Returns the value, or `none` if the key does not exist or has expired.
+extern bool tidegate_plugin_keys_get(transform_string_t *key, transform_list_u8_t *ret);
+// Sets the value, which may be empty. The key expires after `ttl-seconds`, or never.
+extern void tidegate_plugin_keys_set(transform_string_t *key, transform_list_u8_t *value, double *maybe_ttl_seconds);
+// Deletes the key, if it exists.
+extern void tidegate_plugin_keys_delete(transform_string_t *key);
+
+// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Returns the row with this key as a JSON object. The error says that the table does not exist.
+extern bool tidegate_plugin_tables_lookup(transform_string_t *table, transform_string_t *key, transform_option_string_t *ret, transform_string_t *err);
+
+// Imported Functions from `tidegate:plugin/content-type@1.5.0`
+// Declares the media type, such as "application/x-protobuf", of the result for message `index` of the current batch.
+extern void tidegate_plugin_content_type_declare(uint32_t index, transform_string_t *media_type);
+
+// Imported Functions from `tidegate:plugin/log@1.5.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_string_t *text);
 
-// Exported Functions from `tidegate:plugin/transforming@1.4.0`
+// Exported Functions from `tidegate:plugin/transforming@1.5.0`
 bool exports_tidegate_plugin_transforming_configure(transform_string_t *settings, exports_tidegate_plugin_transforming_interest_t *ret, transform_string_t *err);
 void exports_tidegate_plugin_transforming_apply(exports_tidegate_plugin_transforming_list_message_t *batch, exports_tidegate_plugin_transforming_list_result_new_body_string_t *ret);
 
@@ -203,11 +261,19 @@ void exports_tidegate_plugin_transforming_apply(exports_tidegate_plugin_transfor
 
 void transform_option_string_free(transform_option_string_t *ptr);
 
+void tidegate_plugin_source_details_result_string_string_free(tidegate_plugin_source_details_result_string_string_t *ptr);
+
+void transform_list_u8_free(transform_list_u8_t *ptr);
+
+void transform_option_list_u8_free(transform_option_list_u8_t *ptr);
+
+void transform_option_f64_free(transform_option_f64_t *ptr);
+
+void tidegate_plugin_tables_result_option_string_string_free(tidegate_plugin_tables_result_option_string_string_t *ptr);
+
 void tidegate_plugin_types_meta_free(tidegate_plugin_types_meta_t *ptr);
 
 void tidegate_plugin_types_value_free(tidegate_plugin_types_value_t *ptr);
-
-void transform_list_u8_free(transform_list_u8_t *ptr);
 
 void tidegate_plugin_types_body_free(tidegate_plugin_types_body_t *ptr);
 

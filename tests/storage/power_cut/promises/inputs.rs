@@ -2,6 +2,8 @@
 //! processor `window`. Any other reading is in one of each, or in neither.
 //!
 //! The readings of one window are distinct powers of two, so the sum of an aggregate identifies its readings.
+//!
+//! The filter `sampling` passes exactly every other stored reading, because its state is committed with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +19,7 @@ use crate::storage::power_cut::recorder::Workload;
 use crate::storage::power_cut::verify::Check;
 
 const TOPIC: &str = "Windows";
+const SAMPLED_TOPIC: &str = "Sampled";
 const MEASUREMENT_TYPE: &str = "reading";
 const MQTT_TOPIC: &str = "readings/hall";
 const WEBHOOK_SECRET: &str = "the-secret-of-the-webhook";
@@ -62,17 +65,24 @@ pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
     }
     // The long grace period keeps windows open, so that most cuts find readings in the processor's state.
     let settings = json!({"seconds": WINDOW_SECONDS, "graceSeconds": 3600});
+    let token = subscribe(client, TOPIC, json!({"transforms": [{"plugin": "window", "settings": settings}]})).await?;
+    let every_other = json!({"filters": [{"plugin": "sampling", "settings": {"every": 2}}]});
+    Ok(json!({"token": token, "sampledToken": subscribe(client, SAMPLED_TOPIC, every_other).await?}))
+}
+
+/// Subscribes to the readings with these plugins, and returns the token of a consumer that is away.
+async fn subscribe(client: &Client<'_>, topic: &str, plugins: Value) -> Result<String> {
     let subscription = json!({
         "context": "tenant",
-        "subscription": TOPIC,
+        "subscription": topic,
         "subscriptionFilter": {"apis": ["measurements"], "typeFilter": MEASUREMENT_TYPE},
-        "tidegate": {"transforms": [{"plugin": "window", "settings": settings}]},
+        "tidegate": plugins,
     });
     client.post("/notification2/subscriptions", &subscription).await?;
-    let request = json!({"subscription": TOPIC, "subscriber": "away"});
+    let request = json!({"subscription": topic, "subscriber": "away"});
     let token = string_field(&client.post("/notification2/token", &request).await?, "token")?;
     client.consumer(&token).await?.close().await;
-    Ok(json!({"token": token}))
+    Ok(token)
 }
 
 /// Sends the reading of this round over both transports, and calls `acknowledged` for each acknowledgement.
@@ -133,6 +143,32 @@ async fn receive_aggregates(client: &Client<'_>, token: &str) -> Result<Vec<(Val
     Ok(aggregates)
 }
 
+/// Checks that each device's first, third, … measurement was forwarded. One of those is from after the cut.
+async fn check_sampling(client: &Client<'_>, token: &str, measurements: &[Value]) -> Result<()> {
+    let add_round = |rounds: &mut BTreeMap<String, Vec<u64>>, measurement: &Value| {
+        let round = number(measurement, "round", "value")? as u64;
+        rounds.entry(string_field(&measurement["source"], "id")?).or_default().push(round);
+        anyhow::Ok(round)
+    };
+    let mut expected = BTreeMap::new();
+    for measurement in measurements {
+        add_round(&mut expected, measurement)?;
+    }
+    for rounds in expected.values_mut() {
+        rounds.sort_unstable();
+        *rounds = rounds.iter().copied().step_by(2).collect();
+    }
+    let mut consumer = client.consumer(token).await?;
+    let mut forwarded = BTreeMap::new();
+    let mut finished = 0;
+    while finished < Transport::ALL.len() {
+        finished += usize::from(add_round(&mut forwarded, &consumer.next().await.json())? >= AFTER_CUT);
+    }
+    consumer.close().await;
+    ensure!(forwarded == expected, "`sampling` has passed {forwarded:?} instead of {expected:?}");
+    Ok(())
+}
+
 pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let client = check.client;
     // The first reading closes the window that was open at the cut. Its own aggregate, which the second reading
@@ -156,8 +192,10 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     };
     let (mut measured, mut aggregated) = (BTreeSet::new(), BTreeSet::new());
     let path = format!("/measurement/measurements?type={MEASUREMENT_TYPE}&pageSize=2000");
-    for measurement in client.list(&path, "/measurements").await? {
-        insert_once(&mut measured, &measurement, number(&measurement, "round", "value")? as u64)?;
+    let measurements = client.list(&path, "/measurements").await?;
+    check_sampling(client, &string_field(check.setup, "sampledToken")?, &measurements).await?;
+    for measurement in &measurements {
+        insert_once(&mut measured, measurement, number(measurement, "round", "value")? as u64)?;
     }
     for (aggregate, rounds) in &aggregates {
         rounds.iter().try_for_each(|round| insert_once(&mut aggregated, aggregate, *round))?;

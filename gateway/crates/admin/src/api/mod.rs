@@ -19,6 +19,7 @@ pub mod sessions;
 pub mod sites;
 pub mod storage;
 pub(crate) mod support;
+pub mod tables;
 pub mod tenants;
 pub mod topics;
 pub(crate) mod webhooks;

@@ -233,6 +233,7 @@ async fn delete(
     app.commands.remove_tenant(&tenant);
     app.inputs.remove_tenant(&tenant);
     app.device_settings.remove_tenant(&tenant);
+    app.tables.remove_tenant(&tenant).await;
     app.influx.remove_tenant(&tenant);
     app.broker.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);

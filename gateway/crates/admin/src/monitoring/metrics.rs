@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract::{FromRequestParts as _, Request, State};
@@ -10,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 use tidegate_base::config::FullStorePolicy;
-use tidegate_base::process::machine::MachineStatistics;
+use tidegate_base::process::machine::memory_limit;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::TenantStatistics;
 use tidegate_core::error::ApiError;
@@ -116,17 +115,6 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
 /// The system clock's time since the epoch. The gateway's own clock may differ from it.
 fn system_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-/// The process's memory limit: that of its cgroup, such as systemd's `MemoryMax=`, or else the machine's total memory.
-fn memory_limit() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    let limit = fs::read_to_string(format!("/sys/fs/cgroup{}/memory.max", group.trim_end_matches('/')));
-    if let Some(bytes) = limit.ok().and_then(|limit| limit.trim().parse().ok()) {
-        return Some(bytes);
-    }
-    MachineStatistics::read().map(|machine| machine.total_memory_bytes)
 }
 
 fn observe_broker(tenants: &[TenantStatistics]) {

@@ -1,4 +1,4 @@
-//! Tells the quarantines that need attention from those of plugin versions that nothing uses.
+//! Distinguishes the quarantines that need attention from those of plugin versions that nothing uses.
 //!
 //! An unused version stays in quarantine, so that it is not called at once if somebody selects it again.
 

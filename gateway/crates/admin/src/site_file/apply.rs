@@ -16,7 +16,7 @@ use super::plan::{PlannedStep, Planner};
 use super::report::{ChangeAction, ReportedChange, SiteFileReport};
 use super::{
     bridges, charts, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
-    subscriptions, topics,
+    subscriptions, tables, topics,
 };
 use crate::AdminState;
 
@@ -104,9 +104,11 @@ async fn plan(
     compiled_digests: &mut Vec<String>,
 ) -> Result<(), ApiError> {
     let device_items = items.remove(&ItemKind::DeviceSettings);
+    let table_items = items.remove(&ItemKind::Table);
     let mut take = |kind: ItemKind| items.remove(&kind).unwrap_or_default();
     destinations::plan(planner, take(ItemKind::Destination));
     let catalog = plugins::plan(planner, take(ItemKind::Plugin), compiled_digests).await?;
+    tables::plan_and_prune(planner, table_items).await;
     let file_streams = streams::plan(planner, take(ItemKind::Stream));
     let topic_items = take(ItemKind::Topic);
     inputs::plan(planner, take(ItemKind::Input), &catalog, &file_streams).await?;

@@ -23,6 +23,7 @@ pub(super) const SETTINGS_NAME: &str = "settings";
 pub enum ItemKind {
     Destination,
     Plugin,
+    Table,
     Stream,
     Topic,
     Output,
@@ -38,7 +39,7 @@ pub enum ItemKind {
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Plugin,
         Self::Stream,
         Self::Topic,
@@ -53,6 +54,7 @@ impl ItemKind {
         Self::Retention,
         Self::Chart,
         Self::DeviceSettings,
+        Self::Table,
     ];
 
     /// The names that lead to the section.
@@ -60,6 +62,7 @@ impl ItemKind {
         match self {
             Self::Destination => &["destinations"],
             Self::Plugin => &["plugins"],
+            Self::Table => &["tables"],
             Self::Stream => &["streams"],
             Self::Topic => &["topics"],
             Self::Output => &["outputs"],
@@ -78,7 +81,7 @@ impl ItemKind {
     /// The role that the kind's own routes require for changes.
     pub(super) fn role(self) -> Role {
         match self {
-            Self::Plugin => Role::TidegatePluginAdmin,
+            Self::Plugin | Self::Table => Role::TidegatePluginAdmin,
             Self::Stream => Role::TidegateStreamAdmin,
             Self::Destination | Self::Retention | Self::Topic => Role::TidegateOperator,
             Self::Output | Self::Subscription => Role::Notification2Admin,
@@ -107,7 +110,8 @@ pub(super) struct SiteFileItem {
     pub(super) fields: Fields,
 }
 
-/// Splits a site file into its items, sorted by name. Kinds without items are absent, except for an empty `[devices]`.
+/// Splits a site file into its items, sorted by name. Kinds without items are absent, except for an empty `[devices]`
+/// or `[tables]`.
 pub(super) fn split(document: Value, errors: &mut FieldErrors) -> BTreeMap<ItemKind, Vec<SiteFileItem>> {
     let mut items = BTreeMap::new();
     split_section(document, &[], &DocumentPath::default(), errors, &mut items);
@@ -127,9 +131,9 @@ fn split_section(
         items.insert(kind, vec![SiteFileItem { name: SETTINGS_NAME.to_owned(), path: path.clone(), fields: table }]);
         return;
     }
-    if kind == Some(ItemKind::DeviceSettings) {
-        // Settings are pruned only if the site file has their section.
-        items.entry(ItemKind::DeviceSettings).or_default();
+    if let Some(kind @ (ItemKind::DeviceSettings | ItemKind::Table)) = kind {
+        // These are pruned only if the site file has their section.
+        items.entry(kind).or_default();
     }
     for (name, value) in table {
         // Each table and each error below the name has a copy of it.

@@ -9,7 +9,7 @@ use super::document::{ItemKind, build_section};
 use super::plugins::PluginForm;
 use super::{
     bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
-    subscriptions, topics,
+    subscriptions, tables, topics,
 };
 use crate::AdminState;
 
@@ -27,6 +27,7 @@ pub(super) async fn describe(app: &AdminState, caller: &Caller, plugin_form: Plu
     let sections = [
         (ItemKind::Destination, destinations::export(app)),
         (ItemKind::Plugin, plugin_items),
+        (ItemKind::Table, tables::export(app, caller, plugin_form).await?),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
         (ItemKind::Output, outputs::export(app, tenant, &labels)),

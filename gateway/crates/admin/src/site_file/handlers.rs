@@ -28,7 +28,7 @@ use super::field_errors::with_field_errors;
 use super::hash::ShortHash;
 use super::report::SiteFileReport;
 use super::toml_writer::format_site_file;
-use super::{PLUGIN_CONTENT, SITE_FILE_PATH};
+use super::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const TOML: &str = "application/toml";
@@ -77,6 +77,15 @@ fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
                 "world": generator.subschema_for::<World>(),
             },
         })),
+        ItemKind::Table => named_items(json!({
+            "type": "object",
+            "required": ["file", PLUGIN_CONTENT],
+            "properties": {
+                "file": {"type": "string", "description": "The name of a CSV or JSON file."},
+                PLUGIN_CONTENT: {"type": "string"},
+                "key": {"type": "string", "description": "The column that has the keys. Default: the first."},
+            },
+        })),
         ItemKind::Destination => {
             let mut section = named_items(json!({"type": "object", "additionalProperties": false}));
             section["description"] = "The allowed private destinations, by `HOST:PORT`.".into();
@@ -109,7 +118,7 @@ fn describe_get() -> Operation {
         .description(
             "Needs the role of each section that has items. Each secret is replaced by `{\"env\": NAME}`. With \
              `Accept: application/toml`, the response is the site file that `tidegate export` prints, which names the \
-             plugins' files but does not contain them.",
+             files of plugins and tables but does not contain them.",
         )
         .response(200, "The current state, without ids and defaults.", schema::<SiteFileOutline>())
         .content(TOML, json!({"type": "string"}))
@@ -121,9 +130,11 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap
     if !accepts(&headers, &ACCEPT, TOML) {
         return Ok(ok(&document));
     }
-    let plugins = document.get_mut("plugins").and_then(Value::as_object_mut).into_iter().flatten();
-    for fields in plugins.filter_map(|(_, plugin)| plugin.as_object_mut()) {
-        fields.remove(PLUGIN_CONTENT);
+    for section in FILE_SECTIONS {
+        let items = document.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten();
+        for fields in items.filter_map(|(_, item)| item.as_object_mut()) {
+            fields.remove(PLUGIN_CONTENT);
+        }
     }
     let toml = format_site_file(&document).expect("invariant: an export has the structure of a site");
     Ok(([(CONTENT_TYPE, TOML)], toml).into_response())
@@ -174,7 +185,7 @@ fn require_any_section_role(caller: &Caller) -> Result<(), AuthError> {
     Err(AuthError::NotAllowed(Role::Notification2Admin))
 }
 
-/// The limit of a bulk request, plus the size of all plugins in Base64.
+/// The limit of a bulk request, plus the size of all plugins in Base64. Lookup tables share that allowance.
 fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
     if !caller.principal.allows(Role::TidegatePluginAdmin) {
         return app.bulk_limit();
@@ -186,18 +197,19 @@ fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
 
 fn check_body(app: &AdminState, body: &[u8]) -> Result<(), ApiError> {
     let sections = JsonFields::parse(body, &json_limits(&app.config))?;
-    // Only the plugins may exceed the usual limit.
-    if body.len() - sections.get("plugins").map_or(0, plugin_content_bytes) > app.config.limits.bulk_bytes {
+    // Only the files of plugins and tables may exceed the usual limit.
+    let file_bytes: usize = FILE_SECTIONS.iter().filter_map(|name| sections.get(name)).map(content_bytes).sum();
+    if body.len() - file_bytes > app.config.limits.bulk_bytes {
         return Err(too_large(app.bulk_limit()).into());
     }
     Ok(())
 }
 
-fn plugin_content_bytes(plugins: &str) -> usize {
+fn content_bytes(section: &str) -> usize {
     let mut bytes = 0;
     // Planning reports a section that has another shape.
-    let _ = for_each_field(plugins, |_, plugin| {
-        for_each_field(plugin, |name, raw| {
+    let _ = for_each_field(section, |_, item| {
+        for_each_field(item, |name, raw| {
             if name == PLUGIN_CONTENT && raw.starts_with('"') {
                 bytes += raw.len();
             }

@@ -40,6 +40,7 @@ mod settings;
 mod streams;
 mod subscription_source;
 mod subscriptions;
+mod tables;
 pub mod toml_writer;
 mod topics;
 
@@ -64,8 +65,10 @@ use crate::AdminState;
 
 /// The path of the tenant's site file.
 pub const SITE_FILE_PATH: &str = "/tidegate/v1/site";
-/// The field that carries a plugin's file in the JSON form.
+/// The field that carries the file of a plugin or a lookup table in the JSON form.
 pub const PLUGIN_CONTENT: &str = "contentBase64";
+/// The sections whose items have that field.
+pub const FILE_SECTIONS: [&str; 2] = ["plugins", "tables"];
 
 /// Why a site file could not be applied at startup.
 #[derive(Debug)]

@@ -138,7 +138,7 @@ pub(super) fn prune(planner: &mut Planner<'_>, catalog: &PluginCatalog) {
     }
 }
 
-/// What stands for a plugin's file in an export.
+/// What stands for the file of a plugin or a lookup table in an export.
 #[derive(Clone, Copy)]
 pub(super) enum PluginForm {
     Content,

@@ -57,6 +57,14 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
             plugin["required"] = json!(["file"]);
             plugin
         }
+        ItemKind::Table => {
+            let mut lookup_table = table(json!({
+                "file": field("string", "A CSV or JSON file, relative to the site file."),
+                "key": field("string", "The column that has the keys. Default: the first."),
+            }));
+            lookup_table["required"] = json!(["file"]);
+            lookup_table
+        }
         ItemKind::Stream => api["StreamSettings"].clone(),
         ItemKind::Topic => api["TopicSettings"].clone(),
         ItemKind::Output => {

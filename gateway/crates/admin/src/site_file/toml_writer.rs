@@ -23,6 +23,7 @@ const SECTION_ORDER: &[&str] = &[
     "site",
     "retention",
     "plugins",
+    "tables",
     "inputs",
     "devices",
     "rules",

@@ -171,6 +171,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("plugins.state_bytes", ValueRule::Number(1..=1_048_576)),
     ("plugins.state_sources", ValueRule::Number(1..=10_000_000)),
     ("plugins.state_total_bytes", ValueRule::Number(1_024..=1_073_741_824)),
+    ("plugins.state_memory_bytes", ValueRule::Number(1_024..=1_073_741_824)),
     ("plugins.wakeups_per_second", ValueRule::Number(1..=100_000)),
     ("dsh.streams", ValueRule::Number(1..=10_000)),
     ("dsh.api_clients", ValueRule::Number(1..=10_000)),

@@ -76,7 +76,11 @@ impl Config {
         config.mqtt.queue_bytes = MIB;
         config.backlog.tail_bytes = MIB;
         config.plugins.instances = 100;
+        config.plugins.memory_bytes = 16 * MIB;
         config.plugins.script_memory_bytes = 8 * MIB;
+        config.plugins.max_bytes = 4 * MIB as u64;
+        config.plugins.tenant_bytes = 64 * MIB as u64;
+        config.plugins.state_memory_bytes = 32 * MIB;
         // Compiling the JavaScript engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
         config.rules.max_rules = 2_000;

@@ -40,6 +40,10 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
         "100 MB → 10 MB (0.1 MB each, 0.3 MB for JavaScript)",
         "Fewer stateful plugins. Slower if subscriptions use many different plugin settings.",
     ),
+    ("plugins.memory_bytes", "67 MB → 17 MB per component", "Too little for components from jco."),
+    ("plugins.max_bytes", "34 MB → 4 MB per upload", "No components from Python or jco."),
+    ("plugins.tenant_bytes", "179 MB → 89 MB for a site file with plugins", "Fewer versions of large plugins."),
+    ("plugins.state_memory_bytes", "67 MB → 34 MB", "Less state and fewer keys."),
     ("plugins.script_memory_bytes", "34 MB → 8 MB per script", "JavaScript plugins can keep less data."),
     (
         "plugins.compile_bytes",

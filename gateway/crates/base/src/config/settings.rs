@@ -415,7 +415,7 @@ pub struct PluginsConfig {
     pub script_memory_bytes: usize,
     /// Maximum stack size of one call. Exceeding it is a failure.
     pub stack_bytes: usize,
-    /// Maximum CPU time of one call. Exceeding it is a failure.
+    /// Maximum CPU time that a plugin spends on one message. Exceeding it is a failure.
     pub call_ms: u64,
     /// Maximum CPU time to start and configure an instance. If `plugins.call_ms` is higher, that limit applies instead.
     /// If the limit is exceeded, a new plugin or subscription is refused. For an existing subscription, the plugin is
@@ -425,10 +425,10 @@ pub struct PluginsConfig {
     pub output_bytes: usize,
     /// Maximum total size of the results of one call. Exceeding it is a failure.
     pub copy_bytes: usize,
-    /// Maximum number of [stateful](plugins.md#state) instances, across all subscriptions and tenants. A subscription
-    /// that would exceed it is refused. The gateway also caches up to this many stateless instances. If more are
-    /// needed, some are recreated for each message, which costs CPU time. An instance uses about 0.1 MB, or 0.3 MB for
-    /// JavaScript.
+    /// Maximum number of stateful instances, which can [keep state in their memory](plugins.md#state-in-the-instance),
+    /// across all subscriptions and tenants. A subscription that would exceed it is refused. The gateway also caches up
+    /// to this many stateless instances. If more are needed, some are recreated for each message, which costs CPU time.
+    /// An instance uses about 0.1 MB, or 0.3 MB for JavaScript.
     pub instances: usize,
     /// An unused stateless instance is removed after this time. A stateful instance lives as long as its subscription.
     pub idle_seconds: u64,
@@ -441,7 +441,8 @@ pub struct PluginsConfig {
     pub max_instances: usize,
     /// Maximum CPU time to compile one component. A component that needs more is refused.
     pub compile_seconds: u64,
-    /// Maximum memory to compile one component. A component that needs more is refused.
+    /// Maximum memory to compile one component. A component that needs more is refused. You can
+    /// [compile it elsewhere](#compile-plugins-elsewhere).
     pub compile_bytes: u64,
     /// Minimum number of messages that a [canary](plugins.md#canaries) must process before the gateway can
     /// roll it back automatically.
@@ -466,13 +467,19 @@ pub struct PluginsConfig {
     /// Maximum objects or messages that a decoder or processor makes of one message. Exceeding it is a fault of the
     /// message.
     pub results_per_message: usize,
-    /// Maximum state of a decoder or processor for one source. Exceeding it is a fault of the message.
+    /// Maximum state of a plugin for one source, or value of one key. Exceeding it is a fault of the message, except
+    /// that the `state` of a JavaScript filter or transform then
+    /// [stays in its instance](plugins.md#state-in-the-instance).
     pub state_bytes: usize,
-    /// Maximum sources with state or a timer, per input or subscription. Exceeding it is a fault of the message.
+    /// Maximum sources for which decoders or processors have state or a timer, per input or subscription.
+    /// Exceeding it is a fault of the message.
     pub state_sources: usize,
-    /// Maximum state of all sources together, per input or subscription. It is kept in memory. Exceeding it is a fault
-    /// of the message.
+    /// Maximum state of all sources and keys together, per input or subscription. It is kept in memory. Exceeding it
+    /// is a fault of the message.
     pub state_total_bytes: usize,
+    /// Maximum [state](plugins.md#state) of the plugins of all subscriptions together. Exceeding it is a fault of the
+    /// message.
+    pub state_memory_bytes: usize,
     /// Maximum timers that run per second and subscription. Further timers run late.
     pub wakeups_per_second: u32,
 }

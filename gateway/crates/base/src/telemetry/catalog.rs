@@ -736,9 +736,10 @@ const PLUGINS: &[Metric] = &[
         alert: "Above 0.",
     },
     metric! {
-        Counter "tidegate_plugin_state_lost_total", labels: [reason], unit: "instances",
+        Counter "tidegate_plugin_state_lost_total", labels: [reason], unit: "instances or sources",
         help: "Plugin instances that lost their state, because a call failed (`trap`) or because existing \
-            subscriptions need more stateful instances than `plugins.instances` allows (`eviction`).",
+            subscriptions need more stateful instances than `plugins.instances` allows (`eviction`). `sources` counts \
+            the sources whose state a filter or transform has discarded, because it has more than 10,000.",
         alert: "A steady rate.",
     },
     metric! {

@@ -37,11 +37,17 @@ pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
 
 /// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
 pub fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
-    let text = decode(read_file(path, max_bytes)?).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()));
+    let text = decode_spreadsheet(read_file(path, max_bytes)?);
     if text.contains('\0') {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));
     }
     Ok(text.replace("\r\n", "\n"))
+}
+
+/// Like [`decode`], but reads other bytes as Windows-1252.
+#[must_use]
+pub fn decode_spreadsheet(bytes: Vec<u8>) -> String {
+    decode(bytes).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()))
 }
 
 fn decode_windows_1252(bytes: &[u8]) -> String {

@@ -38,6 +38,8 @@ struct IndexEntry {
     name: Option<Arc<str>>,
     /// Whether the object has a group type.
     is_group: bool,
+    /// Counts the updates since the object was added to the index.
+    version: u32,
     /// Boxed because most objects have no links.
     links: Option<Box<ObjectLinks>>,
 }
@@ -116,14 +118,21 @@ impl InventoryIndex {
         self.read().revision
     }
 
-    /// Adds an object, or updates its name.
+    /// A number that changes whenever the object is updated. `None` if the tenant has no such object.
+    pub(crate) fn version(&self, tenant: &Tenant, id: u64) -> Option<u32> {
+        self.read().by_id.get(&id).filter(|object| object.tenant == *tenant).map(|object| object.version)
+    }
+
+    /// Adds an object, or updates its name and its version. Call it after each commit of a client's fields.
     pub fn insert(&self, tenant: &Tenant, id: u64, name: Option<&str>) {
         let name = name.map(Arc::from);
         let state = &mut *self.write();
         if let Some(object) = state.by_id.get_mut(&id) {
             object.name = name;
+            object.version = object.version.wrapping_add(1);
         } else {
-            state.by_id.insert(id, IndexEntry { tenant: tenant.clone(), name, is_group: false, links: None });
+            let entry = IndexEntry { tenant: tenant.clone(), name, is_group: false, version: 0, links: None };
+            state.by_id.insert(id, entry);
             state.counts.entry(tenant.clone()).or_default().objects += 1;
         }
     }

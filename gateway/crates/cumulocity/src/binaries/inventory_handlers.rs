@@ -126,9 +126,10 @@ pub(crate) async fn replace(
     let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
     let mut statements = vec![update_statement(&after)];
     statements.extend(upload.content.attach_to(id));
-    submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::writing_rows(statements))
-        .await?
-        .published?;
+    let outcome =
+        submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::writing_rows(statements)).await?;
+    app.inventory.insert(tenant, id, after.name().as_deref());
+    outcome.published?;
     Ok(upload_response(&caller, &after, &headers))
 }
 

@@ -34,6 +34,21 @@ pub struct HeldMetadata {
     pub(crate) kind: Option<Box<str>>,
     /// The time of the original message.
     pub(crate) time: Box<str>,
+    /// The results of transforms that must not be called for the message again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) results: Vec<HeldResult>,
+}
+
+/// What a transform has returned for a message that was then held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HeldResult {
+    /// See [`tidegate_plugin::PluginInstance::fingerprint`].
+    pub(crate) plugin: u32,
+    /// The digest of the body that it was called for.
+    pub(crate) input: String,
+    /// The new body in Base64, or `None` if it is unchanged.
+    pub(crate) body: Option<String>,
+    pub(crate) content_type: Option<String>,
 }
 
 /// The in-memory record of a held message.

@@ -13,7 +13,7 @@ use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
-use super::topic_settings::TopicPolicy;
+use super::topic_settings::{OnFull, TopicPolicy};
 use crate::backlog::rate_meter::RateMeter;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::Slot;
@@ -134,6 +134,13 @@ impl Topic {
         let log = self.log();
         queues.retain(|slot, _| log.held.has_queue(*slot));
         log.held.oldest_in_queues(queues.keys().copied(), max_messages, max_bytes)
+    }
+
+    /// Whether the topic would now fail a request that adds this many bytes.
+    pub(crate) fn would_reject(&self, bytes: u64) -> bool {
+        let log = self.log();
+        let can_reject = !self.key().non_persistent && !self.key().is_subscription_owned();
+        can_reject && log.policy.on_full == OnFull::Reject && log.bytes + bytes > log.quota_bytes()
     }
 
     /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.

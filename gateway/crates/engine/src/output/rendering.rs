@@ -82,7 +82,7 @@ impl MessageRenderer<'_> {
     }
 
     fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {
-        let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
+        let ParsedNotification { description, action, body, media_type, .. } = ParsedNotification::parse(stored);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let headers = vec![
             (MESSAGE_ID_HEADER.into(), message_id.to_string()),
@@ -91,7 +91,7 @@ impl MessageRenderer<'_> {
             ("Tidegate-Subscription".into(), self.topic.name.to_string()),
             ("Tidegate-Subscriber".into(), self.consumer.to_owned()),
         ];
-        OutgoingMessage { headers, media_type: media_type.into(), body, ..OutgoingMessage::default() }
+        OutgoingMessage { headers, media_type, body, ..OutgoingMessage::default() }
     }
 
     fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, ClientFailure> {

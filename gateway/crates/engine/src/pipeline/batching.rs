@@ -12,10 +12,10 @@ use tidegate_store::WriteEffect;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::evaluation::{Evaluation, NewlyHeld, Transactions};
 use super::release_held::{PendingReleases, ReleaseRequest};
-use super::route_change::QueuedRouteChange;
-use super::topic_messages::NewlyHeld;
-use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
+use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest, SubscriptionChange};
+use crate::subscription_state::TransactionKind;
 use crate::writer::{Change, CommitReply, WriteError};
 
 /// With this many requests queued, a batch starts without waiting for the previous commit.
@@ -34,7 +34,7 @@ pub(super) async fn run_tenant_queue(
     tenant: Tenant,
     mut requests: mpsc::Receiver<QueuedRequest>,
     mut release_requests: mpsc::Receiver<ReleaseRequest>,
-    mut route_changes: mpsc::Receiver<QueuedRouteChange>,
+    mut changes: mpsc::Receiver<SubscriptionChange>,
 ) {
     let permits = Arc::new(Semaphore::new(1));
     let mut releases = PendingReleases::default();
@@ -47,9 +47,8 @@ pub(super) async fn run_tenant_queue(
                 releases.add(release_request);
                 continue;
             }
-            Some((change, reply)) = route_changes.recv() => {
-                // The caller may have stopped waiting.
-                let _ = reply.send(state.apply_route_change(change).await);
+            Some(change) = changes.recv() => {
+                state.apply_change(change).await;
                 continue;
             }
             next = requests.recv() => Some(next),
@@ -96,24 +95,35 @@ async fn collect_and_process_batch(
 }
 
 impl PipelineState {
+    async fn apply_change(&self, change: SubscriptionChange) {
+        // The caller may have stopped waiting.
+        match change {
+            SubscriptionChange::Route((change, reply)) => drop(reply.send(self.apply_route_change(change).await)),
+            SubscriptionChange::ResetState((reset, reply)) => drop(reply.send(self.apply_reset(reset).await)),
+        }
+    }
+
     async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
         let mut remaining = batch.into_iter();
         while remaining.len() > 0 {
             let (part, mut routed) = self.route(&mut remaining);
-            self.run_filters(&mut routed).await;
-            let for_processors = self.hold_for_processors(&mut routed);
-            self.run_transforms(&mut routed).await;
+            let mut to_release = self.hold_if_refusal_is_likely(&part, &mut routed);
+            let transactions = Transactions::per_request(part.iter().map(QueuedRequest::transaction_kind));
+            let mut evaluation = Evaluation::new(routed, transactions);
+            self.run_filters(&mut evaluation).await;
+            self.hold_for_processors(&mut evaluation, &mut to_release);
+            self.run_transforms(&mut evaluation).await;
             fault_points::point("judged");
             let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();
-            let changes = self.build_changes(part, routed, &mut newly_held);
+            let changes = self.build_changes(part, evaluation, &mut newly_held);
             let changes = add_late_rows(changes).await;
             self.writer.submit(changes, permit).await;
             if !newly_held.0.is_empty() {
                 // Wait for the commit, so that later messages of these sources see the held ones.
                 self.writer.wait_until_written().await;
             }
-            self.release_now(for_processors).await;
+            self.release_now(to_release).await;
         }
     }
 }
@@ -147,6 +157,15 @@ async fn add_late_rows(changes: Vec<(Change, CommitReply)>) -> Vec<(Change, Comm
 }
 
 impl QueuedRequest {
+    /// Whether a full topic fails this request.
+    pub(super) fn may_be_rejected(&self) -> bool {
+        self.request.missed.is_none() && !self.request.change.skip_full
+    }
+
+    fn transaction_kind(&self) -> TransactionKind {
+        TransactionKind::Request { may_be_rejected: self.may_be_rejected() }
+    }
+
     fn is_deferred_bookkeeping(&self) -> bool {
         let change = &self.request.change;
         change.defer_until.is_some() && change.effect == WriteEffect::Bookkeeping

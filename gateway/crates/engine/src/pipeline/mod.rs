@@ -9,15 +9,21 @@
 //! its messages of a batch together. A message on which a plugin fails is held, and released later by batches that
 //! alternate with those of new requests. A message for a processor is always held first, and released right after its
 //! commit.
+//!
+//! A message gets the result that it would get alone, whatever else is in its batch; `evaluation.rs` says how.
 
 mod batching;
+mod evaluation;
 mod filter_and_transform;
 mod plugin_calls;
 mod processors;
+mod release_batch;
 mod release_held;
+mod remembered_results;
 mod route_change;
 mod routing;
 mod state_joining;
+mod state_reset;
 mod timers;
 mod topic_messages;
 
@@ -25,13 +31,16 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use batching::run_tenant_queue;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use release_held::ReleaseRequest;
 pub use release_held::{DISCARDED_REASON, ReleaseSummary};
 use route_change::QueuedRouteChange;
 pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
+use state_reset::QueuedReset;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{Message, Tenant};
+use tidegate_base::notification_frame::encode_typed_message;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::requests_refused;
 use tidegate_plugin::{PluginFault, Plugins};
@@ -45,7 +54,7 @@ use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
 use crate::plugin_state::StateLimits;
 
-/// A batch stops collecting at this many messages. Also the limit for one plugin call.
+/// A batch stops collecting at this many messages.
 const MAX_BATCH_MESSAGES: usize = 256;
 /// A batch stops collecting once its bodies reach this size.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -63,7 +72,7 @@ pub struct PipelineLimits {
     pub fan_out_bytes: usize,
     /// Limit on the messages that processors make of one message.
     pub results_per_message: usize,
-    /// Limits on the state of one subscription's processors.
+    /// Limits on the state of the subscriptions' plugins.
     pub state: StateLimits,
     /// Limit on the timers that run for one subscription.
     pub wakeups_per_second: u32,
@@ -129,11 +138,17 @@ async fn await_reply(outcome: oneshot::Receiver<Result<(), WriteError>>) -> Resu
     outcome.inspect_err(|error| requests_refused(error.reason()).increment(1))
 }
 
-/// A tenant's queued requests, releases and route changes.
+/// A tenant's queued requests, releases and changes to subscriptions.
 struct TenantQueue {
     requests: mpsc::Sender<QueuedRequest>,
     release_requests: mpsc::Sender<ReleaseRequest>,
-    route_changes: mpsc::Sender<QueuedRouteChange>,
+    changes: mpsc::Sender<SubscriptionChange>,
+}
+
+/// A change that must happen between two batches.
+enum SubscriptionChange {
+    Route(QueuedRouteChange),
+    ResetState(QueuedReset),
 }
 
 impl TenantQueue {
@@ -154,9 +169,13 @@ struct QueuedRequest {
 struct RoutedMessage {
     /// Index of the request in its batch.
     request_index: usize,
+    /// The number of this pair in its [`evaluation::Evaluation`]. The results of a processor share that of their cause.
+    number: usize,
     original: Arc<Message>,
     /// The message after the transforms that have run so far.
     message: Arc<Message>,
+    /// The media type that the last transform has declared for the body.
+    content_type: Option<Arc<str>>,
     route: Arc<SubscriptionRoute>,
     /// The type in the frame's description line.
     kind: Cow<'static, str>,
@@ -169,6 +188,10 @@ struct RoutedMessage {
     is_notification: bool,
     /// Whether the topic has only watchers. Such a message is never held, and never fails its request.
     is_only_watched: bool,
+    /// Whether a user has asked to delete this held message if a plugin fails on it again.
+    is_discarded_on_fault: bool,
+    /// Set if the message is held only because it may have read keys that a held message has written.
+    has_read_undone_keys: bool,
     /// Set if this stands for the timer of the processor at that step, and not for a message.
     wake_step: Option<usize>,
 }
@@ -177,8 +200,10 @@ struct RoutedMessage {
 enum RouteOutcome {
     /// The message is forwarded.
     Passed,
-    /// The message is discarded.
+    /// The message is filtered out, consumed by a processor, or dropped because of `onFault`.
     Dropped,
+    /// The message is dropped because of [`RoutedMessage::is_discarded_on_fault`].
+    Discarded,
     /// A plugin failed on the message, or on an earlier one of its source.
     Held,
 }
@@ -299,8 +324,8 @@ impl Pipeline {
         }
         let (requests, request_receiver) = mpsc::channel(self.0.limits.queue_capacity);
         let (release_requests, release_receiver) = mpsc::channel(self.0.limits.queue_capacity);
-        let (route_changes, change_receiver) = mpsc::channel(1);
-        let queue = Arc::new(TenantQueue { requests, release_requests, route_changes });
+        let (changes, change_receiver) = mpsc::channel(1);
+        let queue = Arc::new(TenantQueue { requests, release_requests, changes });
         if !self.0.tasks.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
             self.0.tasks.spawn(supervised(
@@ -321,6 +346,10 @@ impl RoutedMessage {
     ) -> Self {
         Self {
             request_index,
+            number: 0,
+            content_type: None,
+            is_discarded_on_fault: false,
+            has_read_undone_keys: false,
             original: message.clone(),
             message,
             route,
@@ -339,18 +368,25 @@ impl RoutedMessage {
         self.wake_step.is_none_or(|wake_step| wake_step == step)
     }
 
+    fn has_passed_filters(&self) -> bool {
+        self.step >= self.route.filters.len()
+    }
+
+    /// The stored form of the message after its transforms.
+    fn encode(&self) -> Bytes {
+        encode_typed_message(&self.message, &self.kind, &self.message.body, self.content_type.as_deref())
+    }
+
     /// A message that a processor has made of this one.
     fn replaced_by(&self, message: &Arc<Message>) -> Self {
         let kind =
             if message.api == self.message.api { self.kind.clone() } else { message.api.as_str().to_owned().into() };
         Self {
             message: message.clone(),
+            number: self.number,
+            step: self.step,
+            is_discarded_on_fault: self.is_discarded_on_fault,
             ..Self::new(self.request_index, self.original.clone(), self.route.clone(), kind)
         }
     }
-}
-
-/// The number of transforms of the longest route.
-fn max_transforms(routed: &[RoutedMessage]) -> usize {
-    routed.iter().map(|routed| routed.route.transforms.len()).max().unwrap_or_default()
 }

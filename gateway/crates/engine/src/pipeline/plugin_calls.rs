@@ -6,8 +6,10 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Message;
 use tidegate_plugin::{BatchResults, PluginFault, PluginInstance, Verdict, World};
 
-use super::{MAX_BATCH_MESSAGES, RouteOutcome, RoutedMessage};
+use super::evaluation::{StatefulStep, Transactions};
+use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::canary::TimedResult;
+use crate::subscription_state::StateScope;
 
 /// The plugin calls for one step of a batch, grouped by instance.
 pub(super) struct PluginCalls<'a> {
@@ -34,49 +36,86 @@ struct CallTarget<'a> {
     result_index: usize,
 }
 
-impl<'a> PluginCalls<'a> {
-    /// Creates the calls for the plugin at each message's current step, and for any canary at that step.
-    pub(super) fn new(
+/// The messages that have the same key are one call.
+#[derive(PartialEq, Eq, Hash)]
+struct CallKey<'a> {
+    instance: &'a PluginInstance,
+    to_canary: bool,
+    /// The subscription and the scope, if the plugin has state there.
+    state: Option<(u64, StateScope)>,
+    stops_failed_sources: bool,
+}
+
+impl<'a> CallKey<'a> {
+    /// The calls of the current version and of a canary for a message.
+    fn for_message(routed: &'a RoutedMessage, world: World, step: usize) -> impl Iterator<Item = Self> {
+        let route = &*routed.route;
+        let canary = route.canary_for(world, step, &routed.message.source);
+        let current = route.instances(world).get(step).map(|instance| Self {
+            instance,
+            to_canary: false,
+            state: instance.uses_store().then(|| (route.id, StateScope::of_step(route, world, step))),
+            stops_failed_sources: route.holds_failed_messages()
+                && canary.is_none()
+                && !routed.is_only_watched
+                && !routed.is_discarded_on_fault,
+        });
+        let canary = canary.map(|canary| Self {
+            instance: &canary.instance,
+            to_canary: true,
+            state: StateScope::of_canary(route).filter(|_| canary.instance.uses_store()).map(|scope| (route.id, scope)),
+            stops_failed_sources: false,
+        });
+        current.into_iter().chain(canary)
+    }
+}
+
+impl PipelineState {
+    /// Creates the calls of the plugins at `step`, and of any canary there, for the messages that `is_due` accepts.
+    pub(super) fn plugin_calls<'a>(
+        &self,
         routed: &'a [RoutedMessage],
         world: World,
-        step: impl Fn(&RoutedMessage) -> Option<usize>,
-    ) -> Self {
-        let mut plugin_calls = Self { calls: Vec::new(), call_map: CallMap(Vec::new()) };
-        plugin_calls.add(routed, false, |routed| routed.route.instances(world).get(step(routed)?));
-        plugin_calls.add(routed, true, |routed| {
-            routed.route.canary_for(world, step(routed)?, &routed.message.source).map(|canary| &canary.instance)
-        });
-        plugin_calls
-    }
-
-    fn add(
-        &mut self,
-        routed: &'a [RoutedMessage],
-        to_canary: bool,
-        instance: impl Fn(&'a RoutedMessage) -> Option<&'a PluginInstance>,
-    ) {
-        let mut open_calls: FastHashMap<&PluginInstance, usize> = FastHashMap::default();
-        let Self { calls, call_map: CallMap(mappings) } = self;
-        for (index, routed) in routed.iter().enumerate() {
-            let (RouteOutcome::Passed, Some(instance)) = (routed.outcome, instance(routed)) else { continue };
-            // An instance gets each message once, however many subscriptions or types match it.
-            let is_last =
-                |messages: &[Arc<Message>]| messages.last().is_some_and(|last| Arc::ptr_eq(last, &routed.message));
-            let call = match open_calls.get(instance) {
-                Some(&call) if calls[call].1.len() < MAX_BATCH_MESSAGES || is_last(&calls[call].1) => call,
-                _ => {
-                    calls.push((instance.clone(), Vec::new()));
-                    mappings.push(CallMapping { targets: Vec::new(), to_canary });
-                    open_calls.insert(instance, calls.len() - 1);
+        step: usize,
+        is_due: impl Fn(&RoutedMessage) -> bool,
+        transactions: &mut Transactions,
+    ) -> PluginCalls<'a> {
+        let mut call_indexes: FastHashMap<CallKey<'_>, usize> = FastHashMap::default();
+        let mut calls: Vec<(PluginInstance, Vec<Arc<Message>>)> = Vec::new();
+        let mut mappings = Vec::new();
+        let due =
+            routed.iter().enumerate().filter(|(_, routed)| routed.outcome == RouteOutcome::Passed && is_due(routed));
+        for (routed_index, routed) in due {
+            for key in CallKey::for_message(routed, world, step) {
+                let instance = key.instance;
+                let call = *call_indexes.entry(key).or_insert_with_key(|key| {
+                    let handle = instance.clone();
+                    calls.push((
+                        if key.stops_failed_sources { handle.stopping_failed_sources() } else { handle },
+                        Vec::new(),
+                    ));
+                    mappings.push(CallMapping { targets: Vec::new(), to_canary: key.to_canary });
                     calls.len() - 1
+                });
+                // An instance gets each message once, however many subscriptions or types match it.
+                let messages = &mut calls[call].1;
+                if !messages.last().is_some_and(|last| Arc::ptr_eq(last, &routed.message)) {
+                    messages.push(routed.message.clone());
                 }
-            };
-            let messages = &mut calls[call].1;
-            if !is_last(messages) {
-                messages.push(routed.message.clone());
+                mappings[call].targets.push(CallTarget { routed_index, instance, result_index: messages.len() - 1 });
             }
-            mappings[call].targets.push(CallTarget { routed_index: index, instance, result_index: messages.len() - 1 });
         }
+        for (key, call) in call_indexes {
+            let Some((_, scope)) = key.state else { continue };
+            let targets = mappings[call].targets.chunk_by(|target, next| target.result_index == next.result_index);
+            let messages = targets.map(|targets| &routed[targets[0].routed_index]);
+            if let Some(store) =
+                self.call_store(key.instance, StatefulStep { world, step, scope }, messages, transactions)
+            {
+                calls[call].0 = calls[call].0.clone().with_store(Arc::new(store));
+            }
+        }
+        PluginCalls { calls, call_map: CallMap(mappings) }
     }
 }
 

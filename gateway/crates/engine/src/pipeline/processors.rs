@@ -1,192 +1,155 @@
-//! Runs processors, and keeps their state changes until it is known which of them will be committed.
+//! Runs processors.
 //!
-//! Processors run only on held messages and on timers. The requests of a batch succeed or fail separately, so a state
-//! that several of them have changed could not be committed with them. A release is one commit. The cost is a second
-//! commit per batch, and that non-persistent topics cannot have processors.
+//! Processors run only on held messages and on timers, because a result that they emit later cannot be refused together
+//! with its request. The cost is a second commit per batch, and that non-persistent topics cannot have processors.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tidegate_plugin::{PluginFault, StatefulEvent, StatefulInput, StatefulOutcome};
-use tidegate_store::Statement;
+use tidegate_base::message::SourceId;
+use tidegate_plugin::{
+    PluginFault, PluginInstance, StateStore as _, StatefulEvent, StatefulInput, StatefulOutcome, World,
+};
 
+use super::evaluation::{Evaluation, StatefulStep, Transactions};
 use super::{PipelineState, RouteOutcome, RoutedMessage};
-use crate::plugin_state::{PreparedStates, SourceState, StateChanges, StateKey, StateTable};
-use crate::routing_table::SubscriptionRoute;
+use crate::plugin_state::SourceState;
 use crate::stateful_calls::call_stateful;
-
-/// The state changes of one batch, by subscription.
-#[derive(Default)]
-pub(super) struct ProcessorUpdates(BTreeMap<u64, RouteUpdates>);
-
-struct RouteUpdates {
-    route: Arc<SubscriptionRoute>,
-    table: Arc<Mutex<StateTable>>,
-    /// All changes, for checking the limits.
-    admitted: StateChanges,
-    updates: Vec<StateUpdate>,
-}
-
-struct StateUpdate {
-    /// The message or timer that caused the update.
-    request_index: usize,
-    key: StateKey,
-    state: SourceState,
-    is_late: bool,
-}
-
-/// State changes whose statements are being committed.
-pub(super) struct PreparedUpdates(Vec<(RouteUpdates, PreparedStates)>);
-
-impl ProcessorUpdates {
-    /// Returns the statements for the updates whose request index `is_committed` accepts.
-    pub(super) fn prepare(self, is_committed: impl Fn(usize) -> bool) -> (Vec<Statement>, PreparedUpdates) {
-        let (mut statements, mut prepared) = (Vec::new(), Vec::new());
-        for mut route in self.0.into_values() {
-            route.updates.retain(|update| is_committed(update.request_index));
-            let (table, mut changes) = (route.table.lock(), StateChanges::default());
-            for StateUpdate { key, state, .. } in &route.updates {
-                table.stage(&mut changes, key.clone(), state.clone(), None).expect("invariant: no limits apply");
-            }
-            let states = table.prepare(changes, &mut statements);
-            drop(table);
-            prepared.push((route, states));
-        }
-        (statements, PreparedUpdates(prepared))
-    }
-}
-
-impl PreparedUpdates {
-    /// Call this after the commit.
-    pub(super) fn apply(self) {
-        for (RouteUpdates { route, table, updates, .. }, states) in self.0 {
-            table.lock().apply(states);
-            updates.iter().filter(|update| update.is_late).for_each(|late| route.transforms[late.key.0].record_late());
-        }
-    }
-}
+use crate::subscription_state::{CallStore, StateScope};
 
 type ProcessorResult = Result<Arc<StatefulOutcome>, PluginFault>;
 
-impl PipelineState {
-    /// Like [`PipelineState::run_transforms`], with processors. Each message is replaced with what it results in, or
-    /// stays as a dropped message if that is nothing.
-    pub(super) async fn run_transforms_and_processors(&self, routed: &mut Vec<RoutedMessage>) -> ProcessorUpdates {
-        let mut updates = ProcessorUpdates::default();
-        for step in 0..super::max_transforms(routed) {
-            self.run_transform_step(routed, step).await;
-            let results = self.call_processors(routed, step, &mut updates).await;
-            if !results.is_empty() {
-                *routed = self.apply_results(std::mem::take(routed), step, results, &mut updates);
-            }
-        }
-        updates
-    }
+/// The calls of one route's processor in one batch.
+struct ProcessorRun<'a> {
+    pipeline: &'a PipelineState,
+    step: usize,
+    /// How many messages this step has made of each original.
+    result_counts: HashMap<usize, usize>,
+    /// The results by index into the routed messages. A message has none if its subscription has been deleted.
+    results: &'a mut HashMap<usize, Option<ProcessorResult>>,
+}
 
-    /// Returns the results by index into `routed`.
-    async fn call_processors(
-        &self,
-        routed: &mut [RoutedMessage],
-        step: usize,
-        updates: &mut ProcessorUpdates,
-    ) -> BTreeMap<usize, ProcessorResult> {
+impl PipelineState {
+    /// Runs the processor at `step` of each route that has one there. Returns whether any has failed.
+    pub(super) async fn run_processor_step(&self, evaluation: &mut Evaluation, step: usize) -> bool {
+        let Evaluation { routed, transactions, .. } = evaluation;
         let mut by_route: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (index, routed) in routed.iter().enumerate() {
             if routed.outcome == RouteOutcome::Passed && routed.reaches(step) && routed.route.has_processor_at(step) {
                 by_route.entry(routed.route.id).or_default().push(index);
             }
         }
-        let (mut results, now_ms) = (BTreeMap::new(), self.topics.wall_ms());
-        for (id, indexes) in by_route {
-            let route = routed[indexes[0]].route.clone();
-            let Some(table) = self.routes.state_table(&route.topic.tenant, id) else {
-                indexes.iter().for_each(|index| routed[*index].outcome = RouteOutcome::Dropped);
-                continue;
-            };
-            let to_input = |index: &usize| {
-                let RoutedMessage { message, wake_step, .. } = &routed[*index];
-                let event = wake_step.map_or_else(|| StatefulEvent::Message(message.clone()), |_| StatefulEvent::Wake);
-                let state = table.lock().get(&(step, message.source.clone()));
-                StatefulInput { source: message.source.clone(), state, event, now_ms }
-            };
-            let inputs = indexes.iter().map(to_input).collect();
-            let outcomes =
-                call_stateful(&self.plugins, &route.transforms[step], route.transform_canary(step), inputs, |_| Ok(()));
-            results.extend(indexes.into_iter().zip(outcomes.await));
-            let (admitted, route_updates) = (StateChanges::default(), Vec::new());
-            updates.0.entry(id).or_insert(RouteUpdates { route, table, admitted, updates: route_updates });
+        if by_route.is_empty() {
+            return false;
         }
-        results
+        let mut results = HashMap::new();
+        for indexes in by_route.into_values() {
+            let route = &routed[indexes[0]].route;
+            let canary = route.transform_canary(step).map(|canary| &canary.instance);
+            // A call's changes to keys are only known with its result, and the next message must see them.
+            let uses_keys = route.transforms[step].uses_store() || canary.is_some_and(PluginInstance::uses_store);
+            let mut run = ProcessorRun { pipeline: self, step, result_counts: HashMap::new(), results: &mut results };
+            for indexes in indexes.chunks(if uses_keys { 1 } else { indexes.len() }) {
+                run.call(routed, indexes, transactions).await;
+            }
+        }
+        let has_faults = results.values().any(|result| matches!(result, Some(Err(_))));
+        *routed = self.apply_results(std::mem::take(routed), results);
+        has_faults
     }
 
     fn apply_results(
         &self,
         routed: Vec<RoutedMessage>,
-        step: usize,
-        mut results: BTreeMap<usize, ProcessorResult>,
-        updates: &mut ProcessorUpdates,
+        mut results: HashMap<usize, Option<ProcessorResult>>,
     ) -> Vec<RoutedMessage> {
-        let (mut expanded, mut result_counts) = (Vec::with_capacity(routed.len()), HashMap::new());
-        for (index, result) in &results {
-            let count = result.as_ref().map_or(0, |outcome| outcome.messages.len());
-            *result_counts.entry(routed[*index].request_index).or_default() += count;
-        }
-        let now_ms = self.topics.now_ms();
-        // Sources whose later results build on a state that was rejected. Their messages are evaluated again.
-        let mut outdated = HashSet::new();
-        for (index, routed) in routed.into_iter().enumerate() {
-            let (Some(result), Some(route)) = (results.remove(&index), updates.0.get_mut(&routed.route.id)) else {
-                expanded.push(routed);
-                continue;
-            };
-            let admitted = result.and_then(|outcome| {
-                let result_count = result_counts[&routed.request_index];
-                let source = (routed.route.id, routed.message.source.clone());
-                if let Err(fault) = self.admit(&routed, step, &outcome, result_count, now_ms, route) {
-                    routed.route.transforms[step].record_rejected_result(&fault);
-                    outdated.insert(source);
-                    return Err(fault);
+        let mut expanded = Vec::with_capacity(routed.len());
+        for (index, mut routed) in routed.into_iter().enumerate() {
+            match results.remove(&index) {
+                None => {}
+                Some(Some(Ok(outcome))) if !outcome.messages.is_empty() => {
+                    expanded.extend(outcome.messages.iter().map(|message| routed.replaced_by(message)));
+                    continue;
                 }
-                if outdated.contains(&source) { Err(PluginFault::Stopped) } else { Ok(outcome) }
-            });
-            match admitted {
-                Ok(outcome) if outcome.messages.is_empty() => {
-                    expanded.push(RoutedMessage { outcome: RouteOutcome::Dropped, ..routed });
+                Some(None | Some(Ok(_))) => routed.outcome = RouteOutcome::Dropped,
+                Some(Some(Err(fault))) if fault == PluginFault::Stopped || routed.wake_step.is_some() => {
+                    routed.outcome = RouteOutcome::Held;
+                    routed.fault = Some(Box::new(fault));
                 }
-                Ok(outcome) => expanded.extend(outcome.messages.iter().map(|message| routed.replaced_by(message))),
-                Err(fault) => {
-                    let must_retry = fault == PluginFault::Stopped || routed.wake_step.is_some();
-                    let outcome =
-                        if must_retry { RouteOutcome::Held } else { self.outcome_of_fault(&routed.route, &fault) };
-                    expanded.push(RoutedMessage { outcome, fault: Some(Box::new(fault)), ..routed });
-                }
+                Some(Some(Err(fault))) => self.apply_fault(&mut routed, fault),
             }
+            expanded.push(routed);
         }
         expanded
     }
+}
 
-    /// Checks the limits that span several calls, and records the new state. `result_count` is the number of messages
-    /// that this step has made of the same original in total.
+impl ProcessorRun<'_> {
+    async fn call(&mut self, routed: &[RoutedMessage], indexes: &[usize], transactions: &mut Transactions) {
+        let messages = || indexes.iter().map(|index| &routed[*index]);
+        let route = &routed[indexes[0]].route;
+        let processor = &route.transforms[self.step];
+        let step =
+            StatefulStep { world: World::Transform, step: self.step, scope: StateScope::of_processor(self.step) };
+        let Some(store) = self.pipeline.call_store(processor, step, messages(), transactions).map(Arc::new) else {
+            self.results.extend(indexes.iter().map(|index| (*index, None)));
+            return;
+        };
+        let now_ms = self.pipeline.topics.wall_ms();
+        let to_input = |(position, RoutedMessage { message, wake_step, .. }): (usize, &RoutedMessage)| {
+            let event = wake_step.map_or_else(|| StatefulEvent::Message(message.clone()), |_| StatefulEvent::Wake);
+            let state = store.source_state(position, &message.source);
+            StatefulInput { source: message.source.clone(), state, event, now_ms }
+        };
+        let inputs = messages().enumerate().map(to_input).collect();
+        let current = processor.clone().with_store(store.clone());
+        let canary = route.transform_canary(self.step);
+        let results = call_stateful(&self.pipeline.plugins, &current, canary, inputs, |_| Ok(())).await;
+        for (routed, result) in messages().zip(&results) {
+            *self.result_counts.entry(routed.number).or_default() +=
+                result.as_ref().map_or(0, |outcome| outcome.messages.len());
+        }
+        // Sources whose later results build on a state that was rejected, with the original that caused it.
+        let mut outdated: HashMap<SourceId, (usize, PluginFault)> = HashMap::new();
+        for (position, (index, result)) in indexes.iter().zip(results).enumerate() {
+            let routed = &routed[*index];
+            let result = result.and_then(|outcome| {
+                match outdated.get(&routed.message.source) {
+                    // A retry starts from the original, and would end here again.
+                    Some((number, fault)) if *number == routed.number => return Err(fault.clone()),
+                    Some(_) => return Err(PluginFault::Stopped),
+                    None => {}
+                }
+                if let Err(fault) = self.admit(&store, position, routed, &outcome) {
+                    processor.record_rejected_result(&fault);
+                    outdated.insert(routed.message.source.clone(), (routed.number, fault.clone()));
+                    return Err(fault);
+                }
+                Ok(outcome)
+            });
+            self.results.insert(*index, Some(result));
+        }
+    }
+
+    /// Checks the limits that span several calls, and records the new state.
     fn admit(
         &self,
+        store: &CallStore,
+        position: usize,
         routed: &RoutedMessage,
-        step: usize,
         outcome: &StatefulOutcome,
-        result_count: usize,
-        now_ms: i64,
-        route: &mut RouteUpdates,
     ) -> Result<(), PluginFault> {
-        let limit = self.limits.results_per_message;
-        if result_count > limit {
+        let limit = self.pipeline.limits.results_per_message;
+        if self.result_counts[&routed.number] > limit {
             let text = format!("more than {limit} results for one original message (plugins.results_per_message)");
             return Err(PluginFault::Output(text.into()));
         }
-        let key = (step, routed.message.source.clone());
-        let wake_ms = outcome.wake_after_ms.map(|delay| now_ms + i64::from(delay));
+        let wake_ms = outcome.wake_after_ms.map(|delay| store.now_ms + i64::from(delay));
         let state = SourceState { bytes: outcome.state.clone(), wake_ms };
-        route.table.lock().stage(&mut route.admitted, key.clone(), state.clone(), Some(self.limits.state))?;
-        route.updates.push(StateUpdate { request_index: routed.request_index, key, state, is_late: outcome.is_late });
+        store.apply(position, Some((&routed.message.source, state)), outcome.key_writes.clone())?;
+        if outcome.is_late {
+            store.instance.record_late();
+        }
         Ok(())
     }
 }

@@ -10,25 +10,19 @@
 //!
 //! A release may exceed the quota and use the reserve of a full store, because it deletes as much data as it adds.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
-use tidegate_base::notification_frame::encode_message;
-use tidegate_base::process::fault_points;
-use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
-use tidegate_plugin::PluginFault;
-use tidegate_store::StoreError;
 use tokio::sync::mpsc;
 
-use super::topic_messages::NewlyHeld;
-use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
-use crate::backlog::{HeldRelease, Topic, TopicKey};
+use super::evaluation::{Evaluation, NewlyHeld};
+use super::routing::MAX_HEADER_BYTES;
+use super::{Pipeline, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
+use crate::backlog::{Topic, TopicKey};
 use crate::consumer;
 use crate::consumer::Slot;
-use crate::delivery::decode_held;
 use crate::routing_table::SubscriptionRoute;
-use crate::writer::WriteError;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
 /// messages.
@@ -60,13 +54,20 @@ pub(super) struct ReleaseRequest {
 #[derive(Clone)]
 pub(super) struct ReleaseCaller {
     /// Dropping all senders signals that the release is finished.
-    progress: mpsc::UnboundedSender<ReleaseSummary>,
+    pub(super) progress: mpsc::UnboundedSender<ReleaseSummary>,
     /// The subscription whose messages are deleted if they fail again.
-    discards: Option<u64>,
+    pub(super) discards: Option<u64>,
 }
 
-/// The queues of a topic that are being released, each with the callers that wait for it.
-type ActiveQueues = HashMap<Slot, Vec<ReleaseCaller>>;
+/// The queues of a topic that are being released.
+pub(super) type ActiveQueues = HashMap<Slot, ActiveQueue>;
+
+#[derive(Default)]
+pub(super) struct ActiveQueue {
+    pub(super) callers: Vec<ReleaseCaller>,
+    /// Set until the message that has blocked the queue is gone. Until then, no plugin sees the later ones.
+    pub(super) is_blocked: bool,
+}
 
 /// A tenant's releases in progress.
 #[derive(Default)]
@@ -146,7 +147,8 @@ impl PendingReleases {
             for slot in subscriptions.iter().flat_map(|leader| topic.queues_led_by(*leader)) {
                 let (_, queues) =
                     self.topics.entry(topic.id).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
-                queues.entry(slot).or_default().push(caller.clone());
+                let queue = queues.entry(slot).or_insert(ActiveQueue { callers: Vec::new(), is_blocked: true });
+                queue.callers.push(caller.clone());
             }
         }
     }
@@ -160,32 +162,72 @@ impl PendingReleases {
 }
 
 /// Queues of held messages, by topic row id.
-type QueuesByTopic = BTreeMap<i64, (Arc<Topic>, ActiveQueues)>;
+pub(super) type QueuesByTopic = BTreeMap<i64, (Arc<Topic>, ActiveQueues)>;
 
 impl PipelineState {
-    /// Holds the messages that have passed the filters of a route with processors, and the messages behind them.
-    /// Returns the queues that they start.
-    pub(super) fn hold_for_processors(&self, routed: &mut [RoutedMessage]) -> QueuesByTopic {
-        let (mut queues, mut newly_held) = (QueuesByTopic::new(), NewlyHeld::default());
-        for routed in routed {
-            if routed.outcome == RouteOutcome::Passed && routed.route.has_processors() {
-                routed.outcome = RouteOutcome::Held;
-                if let Some(topic) = self.topics.get(&routed.route.topic) {
-                    let (_, slots) = queues.entry(topic.id).or_insert_with(|| (topic, ActiveQueues::default()));
-                    slots.entry(consumer::slot_of(&routed.message.source)).or_default();
-                }
-            }
-            // Transforms with state in memory must not see a message that they will get again at its release.
-            newly_held.track(routed);
+    /// Holds messages until their request is accepted, if another topic is about to refuse it and their plugins may
+    /// remember them. Returns the queues that they start.
+    pub(super) fn hold_if_refusal_is_likely(
+        &self,
+        requests: &[QueuedRequest],
+        routed: &mut [RoutedMessage],
+    ) -> QueuesByTopic {
+        let mut queues = QueuesByTopic::new();
+        let is_at_risk = |routed: &RoutedMessage| {
+            routed.outcome == RouteOutcome::Passed
+                && requests[routed.request_index].may_be_rejected()
+                && routed.route.may_remember_messages()
+                && !(routed.is_only_watched || routed.route.topic.non_persistent)
+        };
+        let has_several_topics = routed.windows(2).any(|pair| pair[0].route.topic != pair[1].route.topic);
+        if !has_several_topics || !routed.iter().any(is_at_risk) {
+            return queues;
         }
+        let mut bytes_by_topic: HashMap<Arc<TopicKey>, usize> = HashMap::new();
+        for routed in &*routed {
+            *bytes_by_topic.entry(routed.route.topic.clone()).or_default() +=
+                routed.message.body.len() + MAX_HEADER_BYTES;
+        }
+        bytes_by_topic.retain(|key, bytes| self.topics.get(key).is_some_and(|topic| topic.would_reject(*bytes as u64)));
+        let is_for_full_topic = |routed: &RoutedMessage| bytes_by_topic.contains_key(&routed.route.topic);
+        for request in routed.chunk_by_mut(|routed, next| routed.request_index == next.request_index) {
+            if request.iter().any(is_for_full_topic) {
+                // Whether a request fits into a plugin's own topic depends on the plugin's result.
+                let to_hold = request.iter_mut().filter(|routed| is_at_risk(routed) && !is_for_full_topic(routed));
+                to_hold.for_each(|routed| self.hold_until_committed(routed, &mut queues));
+            }
+        }
+        let mut newly_held = NewlyHeld::default();
+        routed.iter_mut().filter(|routed| !routed.is_only_watched).for_each(|routed| newly_held.track(routed));
         queues
+    }
+
+    /// Holds the messages that have passed the filters of a route with processors, and the messages behind them. Adds
+    /// the queues that they start.
+    pub(super) fn hold_for_processors(&self, evaluation: &mut Evaluation, queues: &mut QueuesByTopic) {
+        for routed in &mut evaluation.routed {
+            if routed.outcome == RouteOutcome::Passed && routed.route.has_processors() {
+                self.hold_until_committed(routed, queues);
+            }
+        }
+        if !queues.is_empty() {
+            evaluation.hold_followers();
+        }
+    }
+
+    fn hold_until_committed(&self, routed: &mut RoutedMessage, queues: &mut QueuesByTopic) {
+        routed.outcome = RouteOutcome::Held;
+        if let Some(topic) = self.topics.get(&routed.route.topic) {
+            let (_, slots) = queues.entry(topic.id).or_insert_with(|| (topic, ActiveQueues::default()));
+            slots.entry(consumer::slot_of(&routed.message.source)).or_default();
+        }
     }
 
     /// Releases these queues before the next batch, so that slow processors apply backpressure to producers.
     pub(super) async fn release_now(&self, queues: QueuesByTopic) {
         for (topic, mut queues) in queues.into_values() {
             while !queues.is_empty() && !self.stop_releases.is_cancelled() {
-                if let Err(error) = self.release_part(&topic, &mut queues).await {
+                if let Err(error) = self.release_batch(&topic, &mut queues).await {
                     tracing::warn!(%error, "cannot release held messages");
                     break;
                 }
@@ -202,126 +244,11 @@ impl PipelineState {
                 *releases = PendingReleases::default();
             }
             let Some((topic, mut queues)) = releases.next_topic() else { return };
-            match self.release_part(&topic, &mut queues).await {
+            match self.release_batch(&topic, &mut queues).await {
                 Ok(()) if queues.is_empty() => {}
                 Ok(()) => drop(releases.topics.insert(topic.id, (topic, queues))),
                 Err(error) => tracing::warn!(%error, "cannot release held messages"),
             }
         }
     }
-
-    /// Evaluates the oldest messages of the queues, and removes the queues that are empty or failed again.
-    async fn release_part(&self, topic: &Arc<Topic>, queues: &mut ActiveQueues) -> Result<(), WriteError> {
-        let oldest = topic.oldest_held_in_queues(queues, MAX_BATCH_MESSAGES, MAX_BATCH_BYTES);
-        if oldest.is_empty() {
-            return Ok(());
-        }
-        let ids: Vec<u64> = oldest.iter().map(|(id, _)| *id).collect();
-        let loaded = self.load_held(topic.key(), &ids).await;
-        let (mut releases, mut routed) = loaded.map_err(|error| {
-            tracing::warn!(%error, cause = ?error, "cannot read held messages");
-            WriteError::Failed
-        })?;
-        self.run_filters(&mut routed).await;
-        let updates = self.run_transforms_and_processors(&mut routed).await;
-        fault_points::point("release-judged");
-
-        let (mut failed_slots, mut is_released) = (HashSet::new(), vec![false; ids.len()]);
-        let mut discarded_ids = HashSet::new();
-        for results in routed.chunk_by(|result, next| result.request_index == next.request_index) {
-            let index = results[0].request_index;
-            let (id, slot) = oldest[index];
-            if failed_slots.contains(&slot) {
-                continue;
-            }
-            let mut failed = results.iter().filter(|result| result.outcome == RouteOutcome::Held).peekable();
-            if let Some(&first) = failed.peek() {
-                let may_discard = queues[&slot].iter().any(|caller| caller.discards == Some(first.route.id));
-                if may_discard && failed.all(has_caused_its_fault) {
-                    discarded_ids.insert(id);
-                } else {
-                    // Later messages in this queue stay held, and are evaluated again after this one.
-                    failed_slots.insert(slot);
-                    if let Some(fault) = first.fault.as_deref().filter(|fault| **fault != PluginFault::Stopped) {
-                        topic.set_held_error(id, &fault.to_string());
-                    }
-                    continue;
-                }
-            }
-            is_released[index] = true;
-            // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
-            releases.extend(results.iter().map(|RoutedMessage { message, kind, outcome, .. }| HeldRelease {
-                id,
-                body: (*outcome == RouteOutcome::Passed).then(|| encode_message(message, kind, &message.body)),
-            }));
-        }
-        let mut released: HashMap<Slot, ReleaseSummary> = HashMap::new();
-        for results in releases.chunk_by(|result, next| result.id == next.id) {
-            let Ok(index) = ids.binary_search(&results[0].id) else { continue };
-            let summary = released.entry(oldest[index].1).or_default();
-            if discarded_ids.contains(&results[0].id) {
-                summary.discarded += 1;
-            } else if results.iter().any(|result| result.body.is_some()) {
-                summary.passed += 1;
-            } else {
-                summary.dropped += 1;
-            }
-        }
-        if !releases.is_empty() {
-            let (statements, states) = updates.prepare(|index| is_released[index]);
-            self.writer.release_with(topic.clone(), releases, statements).await?;
-            states.apply();
-            if !discarded_ids.is_empty() {
-                messages_dropped(DISCARDED_REASON)
-                    .increment((discarded_ids.len() * topic.active_consumer_count()) as u64);
-            }
-            fault_points::point("release-committed");
-        }
-        for (slot, released) in released {
-            // The caller may have stopped waiting.
-            queues.get(&slot).into_iter().flatten().for_each(|caller| {
-                let _ = caller.progress.send(released);
-            });
-        }
-        queues.retain(|slot, _| !failed_slots.contains(slot));
-        Ok(())
-    }
-
-    /// Reads held messages, ready to resume at the filter that each had reached. Each message's `request_index` is its
-    /// index in `ids`. Also returns releases that drop the messages that are unreadable or whose subscription was
-    /// deleted.
-    async fn load_held(
-        &self,
-        topic: &TopicKey,
-        ids: &[u64],
-    ) -> Result<(Vec<HeldRelease>, Vec<RoutedMessage>), StoreError> {
-        let mut dropped_ids: HashSet<u64> = ids.iter().copied().collect();
-        let mut routed = Vec::with_capacity(ids.len());
-        let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumer_count()) as u64;
-        for (id, stored, held) in self.bodies.read_held(ids).await? {
-            let decoded = held.as_ref().and_then(|held| decode_held(&topic.tenant, &stored, held));
-            let Some((held, (message, kind))) = held.zip(decoded) else {
-                let (tenant, topic) = (&topic.tenant, &topic.name);
-                tracing::error!(%tenant, %topic, id, "dropping a corrupt held message; check the disk");
-                messages_dropped(CORRUPT_REASON).increment(consumers);
-                continue;
-            };
-            let Some(route) = self.routes.get(&topic.tenant, held.subscription) else {
-                messages_dropped("subscription_deleted").increment(consumers);
-                continue;
-            };
-            if let Ok(index) = ids.binary_search(&id) {
-                dropped_ids.remove(&id);
-                let step = usize::from(held.step);
-                routed.push(RoutedMessage { step, ..RoutedMessage::new(index, Arc::new(message), route, kind.into()) });
-            }
-        }
-        Ok((dropped_ids.into_iter().map(|id| HeldRelease { id, body: None }).collect(), routed))
-    }
-}
-
-/// Whether a plugin was called with the message, and failed.
-fn has_caused_its_fault(routed: &RoutedMessage) -> bool {
-    use PluginFault::{Loading, Quarantined, Stopped, Unavailable};
-    !matches!(routed.fault.as_deref(), None | Some(Stopped | Loading | Quarantined(_) | Unavailable(_)))
 }

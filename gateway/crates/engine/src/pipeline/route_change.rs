@@ -7,15 +7,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidegate_plugin::PluginInstance;
 use tidegate_store::{Statement, Value, WriteEffect};
 use tokio::sync::oneshot;
 
-use super::{Pipeline, PipelineState};
+use super::{Pipeline, PipelineState, SubscriptionChange};
 use crate::audit;
-use crate::plugin_state::StateChanges;
 use crate::routing_table::SubscriptionRoute;
 use crate::subscription_extension::PluginRef;
-use crate::writer::WriteError;
+use crate::subscription_state::{StateTransaction, TransactionKind};
+use crate::writer::{Change, WriteError};
 
 /// What to do if a change removes a processor that has state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,9 +69,9 @@ impl Pipeline {
     pub async fn change_route(&self, mut change: RouteChange) -> Result<(), RouteChangeError> {
         audit::attach(&mut change.statements, WriteEffect::Grows);
         let (reply, result) = oneshot::channel();
-        let changes = self.queue(&change.route.topic.tenant).route_changes.clone();
+        let changes = self.queue(&change.route.topic.tenant).changes.clone();
         // If the queue is closed, dropping the request also drops its reply channel.
-        drop(changes.send((change, reply)).await);
+        drop(changes.send(SubscriptionChange::Route((change, reply))).await);
         result.await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
@@ -98,18 +99,11 @@ impl PipelineState {
         if self.topics.held_statistics(&route.topic, route.id).messages > 0 {
             statements.extend(renumber_held_messages(&old, &route));
         }
-        let moved_states = self.routes.existing_state_table(tenant, route.id).map(|table| {
-            let prepared = {
-                let (table, mut changes) = (table.lock(), StateChanges::default());
-                table.stage_moves(&mut changes, |step| positions.get(step).copied().flatten());
-                table.prepare(changes, &mut statements)
-            };
-            (table, prepared)
-        });
-        self.writer.commit_rows(statements).await?;
-        if let Some((table, prepared)) = moved_states {
-            table.lock().apply(prepared);
+        let moves = StateTransaction::new(TransactionKind::Internal);
+        if let Some(state) = self.routes.existing_state(tenant, route.id) {
+            state.move_processors(&moves, |step| positions.get(step).copied().flatten());
         }
+        self.writer.commit(Change { states: Some(moves), ..Change::writing_rows(statements) }).await?;
         update_selector();
         if self.routes.replace(route) { Ok(()) } else { Err(RouteChangeError::Deleted) }
     }
@@ -119,11 +113,11 @@ impl PipelineState {
         old: &SubscriptionRoute,
         positions: &[Option<usize>],
     ) -> Result<(), RouteChangeError> {
-        let Some(table) = self.routes.existing_state_table(&old.topic.tenant, old.id) else { return Ok(()) };
+        let Some(state) = self.routes.existing_state(&old.topic.tenant, old.id) else { return Ok(()) };
         for (step, removed) in
             old.extension.transforms.iter().enumerate().filter(|(step, _)| positions[*step].is_none())
         {
-            let sources = table.lock().source_count_at(step);
+            let sources = state.processor_source_count(step);
             if sources > 0 {
                 return Err(RouteChangeError::OrphanedState { plugin: removed.plugin.clone(), sources });
             }
@@ -162,11 +156,23 @@ fn resume_step(step: usize, (old_implicit, old): FilterChain<'_>, (new_implicit,
     new_implicit + old.iter().zip(new).take(passed).take_while(is_unchanged).count()
 }
 
+/// The step after the last filter with state that a message has passed and that is still there. Such a filter would take
+/// the message for a repeat, so the message skips it, and with it any changed filter before it.
+fn step_after_stateful(passed: &[PluginInstance], new: &[PluginInstance]) -> usize {
+    let stateful = passed.iter().filter(|filter| filter.uses_store() || filter.has_instance_state());
+    let positions = stateful.filter_map(|filter| new.iter().position(|other| other == filter));
+    positions.max().map_or(0, |position| position + 1)
+}
+
 /// Returns the statement that updates the steps of the subscription's held messages, unless they all stay the same.
 fn renumber_held_messages(old: &SubscriptionRoute, new: &SubscriptionRoute) -> Option<Statement> {
     let old_chain = (old.implicit_filters, &old.extension.filters[..]);
     let new_chain = (new.implicit_filters, &new.extension.filters[..]);
-    let steps: Vec<usize> = (0..=old.filters.len()).map(|step| resume_step(step, old_chain, new_chain)).collect();
+    let steps: Vec<usize> = (0..=old.filters.len())
+        .map(|step| {
+            resume_step(step, old_chain, new_chain).max(step_after_stateful(&old.filters[..step], &new.filters))
+        })
+        .collect();
     steps.iter().enumerate().any(|(before, after)| before != *after).then(|| Statement {
         sql: "UPDATE msg INDEXED BY msg_held SET held = json_set(held, '$.step', ?2 ->> (held ->> 'step'))
               WHERE held IS NOT NULL AND held ->> 'subscription' = ?1 AND ?2 ->> (held ->> 'step') <> held ->> 'step'",

@@ -18,6 +18,8 @@ use crate::writer::WriteError;
 /// A batch whose routed messages exceed this number or size goes to the writer in parts.
 const MAX_PART_MESSAGES: usize = 1 << 14;
 const MAX_PART_BYTES: usize = 8 << 20;
+/// More than the header lines of a frame usually take.
+pub(super) const MAX_HEADER_BYTES: usize = 512;
 
 impl PipelineState {
     /// Routes requests until a part is full. Topics with neither consumers nor watchers are skipped.
@@ -36,7 +38,14 @@ impl PipelineState {
             match self.route_request(part.len(), &queued.request, &mut routed) {
                 Ok(request_bytes) => {
                     bytes += request_bytes;
+                    // If its frame turns out too large, later requests must not have built on its state.
+                    let may_be_too_large = routed[routed_before..]
+                        .iter()
+                        .any(|routed| routed.message.body.len() + MAX_HEADER_BYTES > self.limits.frame_bytes);
                     part.push(queued);
+                    if may_be_too_large {
+                        break;
+                    }
                 }
                 Err(error) => {
                     routed.truncate(routed_before);

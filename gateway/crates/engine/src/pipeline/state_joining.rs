@@ -37,7 +37,7 @@ impl StateJoiner {
         let previous = self.0.remove(&routed.route.id);
         let RoutedMessage { request_index, message, .. } = routed;
         match message.api.as_str() {
-            _ if new.held.is_some() => {}
+            _ if new.held.is_some() || routed.content_type.is_some() => {}
             "measurements" => {
                 let position = messages.len();
                 let queued = QueuedMeasurement { request_index: *request_index, position, message: message.clone() };

@@ -2,7 +2,6 @@
 //! holds the messages behind a held one.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,11 +9,12 @@ use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use tidegate_base::telemetry::messages_dropped;
 
+use super::evaluation::{Evaluation, NewlyHeld};
+use super::remembered_results::RememberedResults;
 use super::state_joining::StateJoiner;
 use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::backlog::{HeldMetadata, TopicKey, TopicMessage};
+use crate::backlog::{TopicKey, TopicMessage};
 use crate::consumer;
-use crate::consumer::Slot;
 use crate::writer::{Change, CommitReply, WriteError};
 
 impl PipelineState {
@@ -23,9 +23,10 @@ impl PipelineState {
     pub(super) fn build_changes(
         &self,
         batch: Vec<QueuedRequest>,
-        routed: Vec<RoutedMessage>,
+        evaluation: Evaluation,
         newly_held: &mut NewlyHeld,
     ) -> Vec<(Change, CommitReply)> {
+        let Evaluation { routed, mut transactions, remembered } = evaluation;
         let mut topic_messages: Vec<Result<Vec<TopicMessage>, WriteError>> =
             batch.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
         let (mut last, mut last_notification) = (None, None);
@@ -34,12 +35,13 @@ impl PipelineState {
             if let Ok(request_messages) = &mut topic_messages[routed.request_index] {
                 if routed.is_only_watched {
                     if routed.outcome == RouteOutcome::Passed {
-                        request_messages.extend(self.build_topic_message(&routed, &mut last).ok().flatten());
+                        request_messages
+                            .extend(self.build_topic_message(&routed, &remembered, &mut last).ok().flatten());
                     }
                     continue;
                 }
                 newly_held.track(&mut routed);
-                match self.build_topic_message(&routed, &mut last) {
+                match self.build_topic_message(&routed, &remembered, &mut last) {
                     Ok(Some(topic_message)) if routed.is_notification => {
                         self.add_notification(&routed, topic_message, &mut last_notification, request_messages);
                     }
@@ -58,13 +60,14 @@ impl PipelineState {
             }
         }
         let mut changes = Vec::with_capacity(batch.len());
-        for (queued, topic_messages) in batch.into_iter().zip(topic_messages) {
+        for (index, (queued, topic_messages)) in batch.into_iter().zip(topic_messages).enumerate() {
+            let states = transactions.take(index);
             match topic_messages {
                 Ok(mut topic_messages) => {
                     for topic_message in &mut topic_messages {
                         topic_message.missed.clone_from(&queued.request.missed);
                     }
-                    changes.push((Change { messages: topic_messages, ..queued.request.change }, queued.reply));
+                    changes.push((Change { messages: topic_messages, states, ..queued.request.change }, queued.reply));
                 }
                 Err(error) => {
                     // The producer may have disconnected.
@@ -101,15 +104,17 @@ impl PipelineState {
     pub(super) fn build_topic_message(
         &self,
         routed: &RoutedMessage,
+        remembered: &RememberedResults,
         last: &mut Option<CachedStoredForm>,
     ) -> Result<Option<TopicMessage>, WriteError> {
         let kind = &routed.kind;
         let (message, held) = match routed.outcome {
             RouteOutcome::Passed => (&routed.message, None),
-            RouteOutcome::Held => (&routed.original, Some(routed.held_metadata())),
-            RouteOutcome::Dropped => return Ok(None),
+            RouteOutcome::Held => (&routed.original, Some(routed.held_metadata(remembered))),
+            RouteOutcome::Dropped | RouteOutcome::Discarded => return Ok(None),
         };
         let body = match last {
+            _ if held.is_none() && routed.content_type.is_some() => routed.encode(),
             Some((cached_message, last_kind, stored_form))
                 if Arc::ptr_eq(cached_message, message) && last_kind == kind =>
             {
@@ -129,34 +134,6 @@ impl PipelineState {
             return Err(WriteError::FrameTooLarge { topic: topic.name.to_string(), bytes, limit });
         }
         Ok(())
-    }
-}
-
-impl RoutedMessage {
-    fn held_metadata(&self) -> HeldMetadata {
-        let Message { api, kind, time, .. } = &*self.original;
-        let step = u8::try_from(self.step).expect("invariant: a subscription has few filters");
-        let subscription = self.route.id;
-        HeldMetadata { subscription, step, api: api.clone(), kind: kind.clone(), time: time.clone() }
-    }
-}
-
-/// The topics and slots in which this batch holds messages. Later messages of these slots must be held too.
-#[derive(Default)]
-pub(super) struct NewlyHeld(pub(super) HashSet<(Arc<TopicKey>, Slot)>);
-
-impl NewlyHeld {
-    /// Records the slot of a held message, and holds a passed message if its slot is already recorded.
-    pub(super) fn track(&mut self, routed: &mut RoutedMessage) {
-        if routed.outcome == RouteOutcome::Dropped || self.0.is_empty() && routed.outcome == RouteOutcome::Passed {
-            return;
-        }
-        let queue = (routed.route.topic.clone(), consumer::slot_of(&routed.original.source));
-        if routed.outcome == RouteOutcome::Held {
-            self.0.insert(queue);
-        } else if self.0.contains(&queue) {
-            routed.outcome = RouteOutcome::Held;
-        }
     }
 }
 

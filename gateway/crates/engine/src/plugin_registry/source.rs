@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
-use tidegate_plugin::{PluginSource, World};
+use tidegate_plugin::{PluginSource, ScriptModule, World};
 
 /// The format of an uploaded plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -65,11 +65,6 @@ pub fn plugin_source(
 /// Returns the requested world of a script, or else the one that its text implies.
 pub fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, InvalidInput> {
     match requested.or_else(|| infer_world(script)) {
-        Some(World::Metadata) => Err(InvalidInput::new(
-            "world",
-            "must be 'filter', 'transform', 'decoder', 'driver', 'processor' or 'rule': scripts cannot be metadata \
-             plugins",
-        )),
         Some(world) => Ok(world),
         None => {
             let text = "must say whether the script is a 'filter', a 'transform', a 'decoder', a 'driver', a \
@@ -83,9 +78,11 @@ pub fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, In
 /// Infers a script's world from the names that it uses.
 fn infer_world(script: &[u8]) -> Option<World> {
     let text = std::str::from_utf8(script).ok()?;
-    if let Some((_, exported)) = text.split_once("export default") {
-        let (name, _) = exported.trim_start().strip_prefix("function")?.split_once('(')?;
-        return World::from_name(name.trim()).filter(|world| matches!(world, World::Filter | World::Transform));
+    let module = ScriptModule::parse(text);
+    if let Some(name) = module.exported_variable("default") {
+        // A bundler appends a number to a name that a library also uses.
+        let world = World::from_name(name.trim_end_matches(|char: char| char.is_ascii_digit()));
+        return world.filter(|world| matches!(world, World::Filter | World::Transform | World::Metadata));
     }
     let words: HashSet<&str> = text.split(|char: char| !char.is_alphanumeric() && char != '_').collect();
     match words.contains("onMessage") {
@@ -108,6 +105,8 @@ mod tests {
         for (text, world) in [
             ("// Hot.\nexport default function filter(message) {}", Some(World::Filter)),
             ("export default  function  transform (message) {}", Some(World::Transform)),
+            ("var filter2 = () => true;\nexport {\n  filter2 as default\n};", Some(World::Filter)),
+            ("export default function metadata(notification) {}", Some(World::Metadata)),
             ("export default function (message) {}", None),
             ("export default (message) => filter(message)", None),
             ("function filter(message) {}", None),

@@ -8,6 +8,7 @@ use super::chain::ChainLink;
 use crate::audit;
 use crate::backlog::{QuotaExceeded, TopicMessage};
 use crate::consumer::JoinError;
+use crate::subscription_state::StateTransaction;
 
 /// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
 /// while the rows are stored.
@@ -44,6 +45,8 @@ pub struct Change {
     pub late_rows: Option<oneshot::Sender<oneshot::Sender<Result<LateRows, WriteError>>>>,
     /// Set if the change builds on earlier ones that may still fail.
     pub link: Option<ChainLink>,
+    /// What plugins have stored for the messages. It is committed only if they are.
+    pub states: Option<StateTransaction>,
 }
 
 /// See [`Change::late_rows`].
@@ -198,6 +201,14 @@ impl Change {
     /// Whether this updates an object, so that the object's next update waits for this commit.
     pub(crate) fn updates_in_place(&self) -> bool {
         !self.statements.is_empty() && !self.only_appends
+    }
+
+    /// The error for a change that builds on one that has failed. After a rejection, the rows can still be stored.
+    pub(super) fn inherited_error(&self) -> Option<WriteError> {
+        if self.link.as_ref().is_some_and(ChainLink::follows_failure) {
+            return Some(WriteError::Failed);
+        }
+        self.states.as_ref()?.failure()
     }
 
     /// Whether this writes anything besides messages.

@@ -18,6 +18,8 @@
 //! - If a batch fails, its commands are retried one at a time, so that only the faulty one gets the error. An error
 //!   that concerns all of them, such as an unwritable disk, fails the whole batch.
 //! - A change in a [`CommitChain`] fails if an earlier one of that chain has failed.
+//! - The state of a subscription's plugins is committed with its change, and only if no message of that is rejected. A
+//!   change whose plugins have read such state shares its fate (see [`crate::subscription_state`]).
 //! - Attaching, unsubscribing, changing settings and releasing held messages run alone, between two batches and after
 //!   all earlier acknowledgements. So each batch sees one set of consumers and one policy per topic.
 //! - A failed flush stops the writer, because the state of the disk is then unknown.
@@ -77,6 +79,7 @@ use super::backlog::{
 };
 use super::consumer::GroupLimits;
 use crate::audit;
+use crate::subscription_state::{StatePool, StateTransaction};
 
 /// When the queue is full, senders wait.
 const QUEUE_CAPACITY: usize = 1024;
@@ -93,6 +96,7 @@ pub struct Writer {
     pub(crate) audit_entries: Arc<Notify>,
     schedule: DeferredSchedule,
     gathering: Gathering,
+    state_pool: Arc<StatePool>,
 }
 
 /// Receives the outcome of a change after its commit.
@@ -124,6 +128,7 @@ enum WriterCommand {
         topic: Arc<Topic>,
         releases: Vec<HeldRelease>,
         statements: Vec<Statement>,
+        states: Option<StateTransaction>,
         reply: CommitReply,
     },
     ManageSpace {
@@ -169,7 +174,9 @@ impl Writer {
         let growth = Arc::new(Notify::new());
         let schedule = DeferredSchedule::new(Instant::now(), write_connection.max_commit_delay());
         let gathering = Gathering::default();
+        let state_pool = Arc::<StatePool>::default();
         let commit_loop = CommitLoop {
+            state_pool: state_pool.clone(),
             gathering: gathering.clone(),
             growth: growth.clone(),
             max_delay: write_connection.max_commit_delay(),
@@ -191,7 +198,19 @@ impl Writer {
         let runtime = Handle::current();
         let task =
             tokio::task::spawn_blocking(move || supervised_thread("writer", || runtime.block_on(commit_loop.run())));
-        (Self { commands, health, full_topics, growth, audit_entries: Arc::default(), schedule, gathering }, task)
+        (
+            Self {
+                commands,
+                health,
+                full_topics,
+                growth,
+                audit_entries: Arc::default(),
+                schedule,
+                gathering,
+                state_pool,
+            },
+            task,
+        )
     }
 
     /// Whether the writer can commit, based on its latest attempts.
@@ -231,6 +250,12 @@ impl Writer {
     #[must_use]
     pub fn gathering(&self) -> &Gathering {
         &self.gathering
+    }
+
+    /// The pool for [`crate::routing_table::RoutingTable::new`].
+    #[must_use]
+    pub fn state_pool(&self) -> Arc<StatePool> {
+        self.state_pool.clone()
     }
 
     /// Resolves once a commit has added data, or failed for lack of space, since the last call. Supports only one
@@ -341,18 +366,19 @@ impl Writer {
     /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
     /// regardless of the quota. Messages that were deleted in the meantime are skipped.
     pub(crate) async fn release(&self, topic: Arc<Topic>, releases: Vec<HeldRelease>) -> Result<(), WriteError> {
-        self.release_with(topic, releases, Vec::new()).await
+        self.release_with(topic, releases, Vec::new(), None).await
     }
 
-    /// Like [`Writer::release`], and also executes `statements` in the same commit.
+    /// Like [`Writer::release`], with `statements` and `states` in the same commit.
     pub(crate) async fn release_with(
         &self,
         topic: Arc<Topic>,
         releases: Vec<HeldRelease>,
         statements: Vec<Statement>,
+        states: Option<StateTransaction>,
     ) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, reply }).await;
+        let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, states, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 

@@ -22,6 +22,7 @@ impl Writer {
     pub fn offline(connection: &mut WriteConnection) -> (Self, impl Future<Output = ()>) {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
         let writer = Self {
+            state_pool: Arc::default(),
             gathering: Gathering::default(),
             commands,
             health: WriterHealth::default(),

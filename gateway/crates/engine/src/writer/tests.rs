@@ -77,7 +77,14 @@ pub(super) fn message(topic: &Arc<TopicKey>, len: usize) -> TopicMessage {
 }
 
 pub(super) fn held(subscription: u64) -> HeldMetadata {
-    HeldMetadata { subscription, step: 0, api: ApiName::new("measurements", 12), kind: None, time: "".into() }
+    HeldMetadata {
+        results: Vec::new(),
+        subscription,
+        step: 0,
+        api: ApiName::new("measurements", 12),
+        kind: None,
+        time: "".into(),
+    }
 }
 
 pub(super) fn change_with(messages: Vec<TopicMessage>) -> Change {

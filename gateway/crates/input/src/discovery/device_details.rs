@@ -55,6 +55,16 @@ impl Inputs {
         details
     }
 
+    /// The area of [`Inputs::announced_details`], without the cost of the rest.
+    pub(crate) fn announced_area(&self, tenant: &Tenant, device: u64) -> Option<String> {
+        self.find_in_discovering(tenant, |input| {
+            let discovery = input.queue.discovery.as_ref()?;
+            let identity = discovery.format.identity_of(&self.context.app, tenant, device)?;
+            let entries = discovery.catalog.read().of_device(EntryState::Active, &identity);
+            entries.iter().find_map(|entry| area_of(entry)).cloned()
+        })
+    }
+
     /// The area of each managed object that has announced one.
     pub fn announced_areas(&self, tenant: &Tenant) -> BTreeMap<u64, String> {
         let mut by_serial = BTreeMap::new();

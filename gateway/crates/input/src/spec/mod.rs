@@ -249,6 +249,14 @@ pub struct ActiveInput {
 }
 
 impl ActiveInput {
+    /// How many messages the decoder can be given at once. With keys, each message must see the changes of the previous
+    /// one, which are known only once its results are accepted.
+    pub(crate) fn messages_per_call(&self) -> usize {
+        let canary = self.canary.as_ref().map(|canary| &canary.instance);
+        let uses_keys = self.decoder.uses_store() || canary.is_some_and(PluginInstance::uses_store);
+        if uses_keys { 1 } else { usize::MAX }
+    }
+
     /// Loads the plugins, and fills in their versions.
     pub(super) async fn load(
         loader: SubscriptionPluginLoader<'_>,

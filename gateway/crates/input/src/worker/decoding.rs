@@ -14,9 +14,11 @@ use tidegate_core::App;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::reported::Arrival;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
+use tidegate_engine::decoder_keys::DecoderKeysGuard;
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable};
 use tidegate_engine::stateful_calls::call_and_parse;
-use tidegate_plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
+use tidegate_engine::subscription_state::{StateScope, key_entry};
+use tidegate_plugin::{KeyWrite, MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
 use tokio::time::Instant;
 
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
@@ -60,7 +62,7 @@ pub(crate) struct BatchDecoder<'a, 'b> {
     pub(crate) app: &'a App,
     pub(crate) queue: &'a InputQueue,
     pub(crate) active: &'a ActiveInput,
-    pub(crate) states: &'a StateTable,
+    pub(crate) states: &'a Arc<StateTable>,
     pub(crate) state_shares: &'a StateShares,
     pub(crate) batch: &'b Batch,
     /// If present, the messages fail for this reason instead of being stored.
@@ -86,7 +88,8 @@ impl<'a> BatchDecoder<'a, '_> {
             crash_time: Duration::ZERO,
             blocked: HashSet::new(),
         };
-        let mut round_size = size;
+        let max_round_size = self.active.messages_per_call().min(size);
+        let mut round_size = max_round_size;
         loop {
             let done = decoded.dispositions.len();
             let rest = &self.batch.messages[done..];
@@ -96,7 +99,7 @@ impl<'a> BatchDecoder<'a, '_> {
                 break;
             }
             // The next round may end as early, and then its further calls are wasted.
-            round_size = 2 * (decoded.dispositions.len() - done);
+            round_size = max_round_size.min(2 * (decoded.dispositions.len() - done));
         }
         decoded.crash_time = decoded.crash_time.min(started.elapsed());
         decoded
@@ -108,11 +111,12 @@ impl<'a> BatchDecoder<'a, '_> {
         let inputs: Vec<_> = messages.iter().map(|claimed| self.input_for(claimed, decoded)).collect();
         let is_called: Vec<_> = inputs.iter().map(Option::is_some).collect();
         let inputs = inputs.into_iter().flatten().collect();
-        let ActiveInput { decoder, canary, .. } = self.active;
+        let keys = DecoderKeysGuard::new(self.states, &mut decoded.states, self.app.topics.now_ms());
+        let (decoder, canary) = (keys.attach(&self.active.decoder), self.active.canary.as_deref());
         let limits = ObjectLimits::from(&self.app.config);
         let parse = move |outcome: &StatefulOutcome, time_ms| parse_objects(outcome, time_ms, limits);
-        let mut results =
-            call_and_parse(&self.app.plugins, decoder, canary.as_deref(), inputs, parse).await.into_iter();
+        let mut results = call_and_parse(&self.app.plugins, &decoder, canary, inputs, parse).await.into_iter();
+        drop(keys);
 
         let mut outdated = HashSet::new();
         for (claimed, is_called) in messages.iter().zip(is_called) {
@@ -235,10 +239,7 @@ impl DecodedBatch<'_> {
         let objects = objects.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
         let devices_before = self.devices.new_count();
         let objects = self.devices.add(objects, message)?;
-        // The state of an overtaken message is older than the source's.
-        if !claimed.is_overtaken()
-            && let Err(reason) = self.stage_state(decoder, claimed, message, &outcome.state)
-        {
+        if let Err(reason) = self.stage_state(decoder, claimed, message, outcome) {
             self.devices.truncate(devices_before);
             return Err(reason);
         }
@@ -266,40 +267,44 @@ impl DecodedBatch<'_> {
         Ok(())
     }
 
-    /// Stages the new state of a source, unless that exceeds a limit or the sender's share of it.
+    /// Stages the new state of a source and the changed keys, unless that exceeds a limit or the sender's share of it.
     fn stage_state(
         &mut self,
         decoder: &BatchDecoder<'_, '_>,
         claimed: &BatchMessage,
         message: &RawMessage,
-        state: &Bytes,
+        outcome: &StatefulOutcome,
     ) -> Result<(), String> {
         let config = &decoder.app.config;
+        // The state of an overtaken message is older than the source's.
+        let source = (!claimed.is_overtaken()).then(|| claimed.source.clone());
+        let entries = state_entries(decoder.app, source, outcome);
         let before = decoder.states.staged_usage(&self.states);
+        let growth = decoder.states.growth(&self.states, &entries);
         // Without users, all messages of an input have the same sender.
-        if let Some(user) = &message.user
-            && !state.is_empty()
-        {
-            let previous = decoder.state_of(claimed, self);
-            let growth = StateUsage {
-                sources: isize::from(previous.is_empty()),
-                bytes: state.len().cast_signed() - previous.len().cast_signed(),
-            };
+        if let Some(user) = &message.user {
             let exhausted =
                 decoder.state_shares.exhausted_setting(&self.state_shares, &claimed.origin, before, growth, config);
             if let Some(setting) = exhausted {
                 return Err(format!("the user '{user}' has used its share of the decoder's state ({setting})"));
             }
         }
-        let key = (0, claimed.source.clone());
-        let state = SourceState { bytes: state.clone(), wake_ms: None };
-        let staged = decoder.states.stage(&mut self.states, key, state, Some(StateLimits::from(config)));
+        let staged = decoder.states.stage_all(&mut self.states, entries, StateLimits::from(config));
         staged.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
-        let after = decoder.states.staged_usage(&self.states);
-        let growth = StateUsage { sources: after.sources - before.sources, bytes: after.bytes - before.bytes };
         self.state_shares.add(&claimed.origin, growth);
         Ok(())
     }
+}
+
+/// The entries that a decoder's call changes: the state of `source`, and keys.
+pub(crate) fn state_entries(
+    app: &App,
+    source: Option<SourceId>,
+    outcome: &StatefulOutcome,
+) -> Vec<(StateKey, SourceState)> {
+    let state = source.map(|source| ((0, source), SourceState { bytes: outcome.state.clone(), wake_ms: None }));
+    let to_entry = |write: &KeyWrite| key_entry(StateScope::DECODER, write.clone(), app.topics.now_ms());
+    state.into_iter().chain(outcome.key_writes.iter().map(to_entry)).collect()
 }
 
 pub(crate) fn arrival_of(message: &RawMessage, sequence: u64) -> Arrival {

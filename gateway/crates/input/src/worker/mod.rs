@@ -17,6 +17,7 @@ mod online_reports;
 mod polled_devices;
 pub(crate) mod results;
 pub(crate) mod scheduler;
+mod state_reset;
 pub(crate) mod state_shares;
 pub(crate) mod uncommitted;
 mod unstored;
@@ -29,7 +30,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tidegate_core::error::ApiError;
 use tidegate_core::value_preview::ValuePreview;
+use tidegate_engine::decoder_keys::drop_expired_keys;
 use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::subscription_state::{StateListing, StateScope, StateSelection};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::StoreError;
@@ -43,6 +46,8 @@ use self::devices::{CreatedDevices, PlannedDevice};
 use self::late_results::DeviceUpdateTimes;
 use self::results::DecodedResults;
 use self::scheduler::{Scheduler, Selection};
+use self::state_reset::delete_decoder_state;
+use self::state_shares::StateShares;
 use self::uncommitted::UncommittedBatches;
 use self::unstored::UnstoredDecoder;
 use super::command::declarations::DeclarationRecorder;
@@ -143,6 +148,24 @@ impl InputWorker {
         self.must_identify_senders = true;
     }
 
+    /// Deletes a part of the decoder's state, and returns its size. Call [`InputWorker::flush`] first.
+    pub(super) async fn reset_state(&mut self, selection: &StateSelection) -> Result<StateListing, WriteError> {
+        let app = &self.context.app;
+        let deleted =
+            StateListing::of(&self.uncommitted.states, StateScope::DECODER, selection, 0, app.topics.now_ms());
+        delete_decoder_state(&app.writer, self.uncommitted.states_mut(), selection).await?;
+        let source_count = self.uncommitted.states.source_count();
+        self.queue.update_statistics(|statistics| statistics.sources_with_state = source_count);
+        if *selection == StateSelection::All {
+            self.uncommitted.state_shares = StateShares::default();
+        }
+        self.unstored = UnstoredDecoder::default();
+        // The state may have been why messages are held.
+        self.retries.on_input_changed(Instant::now());
+        self.retry_pass = None;
+        Ok(deleted)
+    }
+
     /// Commits what has been decoded. If that fails, the messages are decoded again later.
     pub(super) async fn flush(&mut self) {
         self.has_failed |= self.uncommitted.flush().await.is_err();
@@ -199,7 +222,7 @@ impl InputWorker {
     async fn decode_next(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
         let next_batch_at = self.decode_waiting(active).await?;
         let Some(catalog) = self.catalog.as_mut().filter(|_| active.spec.enabled) else { return Ok(next_batch_at) };
-        let states = &mut self.uncommitted.states;
+        let states = self.uncommitted.states_mut();
         let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices, states)).await?;
         Ok(if has_read { Some(Instant::now()) } else { next_batch_at })
     }
@@ -207,7 +230,7 @@ impl InputWorker {
     /// See [`CatalogUpdater::approve`].
     pub(super) async fn approve_announcements(&mut self, active: &ActiveInput) -> Result<usize, ApiError> {
         let Some(catalog) = &mut self.catalog else { return Ok(0) };
-        catalog.approve(active, &mut self.created_devices, &mut self.uncommitted.states).await
+        catalog.approve(active, &mut self.created_devices, self.uncommitted.states_mut()).await
     }
 
     /// Decodes one batch of waiting messages. Returns the time at which to look for the next.
@@ -388,6 +411,7 @@ impl InputWorker {
     ) -> Result<u64, ApiError> {
         let (app, queue) = (&self.context.app, &self.queue);
         let inventory_revision = app.inventory.revision();
+        drop_expired_keys(self.uncommitted.states_mut(), app.topics.now_ms());
         let UncommittedBatches { states, state_shares, .. } = &self.uncommitted;
         if let Some(catalog) = &mut self.catalog {
             catalog.forget_deleted_devices().await?;

@@ -59,7 +59,8 @@ struct CommittingBatch {
 pub(crate) struct UncommittedBatches {
     committer: Arc<BatchCommitter>,
     /// Both include the changes of the two batches.
-    pub(crate) states: StateTable,
+    /// Shared only during a call of a decoder that has keys.
+    pub(crate) states: Arc<StateTable>,
     pub(crate) state_shares: StateShares,
     open: Option<OpenBatch>,
     committing: Option<CommittingBatch>,
@@ -72,7 +73,7 @@ impl UncommittedBatches {
         committer.queue.update_statistics(|statistics| statistics.sources_with_state = states.source_count());
         Self {
             committer,
-            states,
+            states: Arc::new(states),
             state_shares: StateShares::default(),
             open: None,
             committing: None,
@@ -144,7 +145,7 @@ impl UncommittedBatches {
         open.effects.blocked_sources.extend(blocked_sources);
         open.effects.state_shares.merge(state_shares);
         self.state_shares.merge(state_shares);
-        self.states.add_uncommitted(states);
+        self.states_mut().add_uncommitted(states);
     }
 
     /// Shows a deferred open batch to the rules, and starts its commit if they have something to store. That requires
@@ -245,6 +246,10 @@ impl UncommittedBatches {
         self.wait_for_commit().await
     }
 
+    pub(crate) fn states_mut(&mut self) -> &mut StateTable {
+        Arc::get_mut(&mut self.states).expect("invariant: the keys are lent only during a call")
+    }
+
     fn start_commit(&mut self, urgency: Urgency) {
         let Some(OpenBatch { results, effects, deferred_until, .. }) = self.open.take() else { return };
         let mut change = Change {
@@ -254,7 +259,7 @@ impl UncommittedBatches {
             ..Change::default()
         };
         let sources_with_state = self.states.staged_usage(&StateChanges::default()).sources.cast_unsigned();
-        let states = self.states.prepare_uncommitted(&mut change.statements);
+        let states = self.states_mut().prepare_uncommitted(&mut change.statements);
         let (reply, result) = oneshot::channel();
         let first_seq = results.batch.messages[0].seq;
         let delay = self.committer.context.stopping.child_token();
@@ -275,7 +280,7 @@ impl UncommittedBatches {
 
     fn end_commit(&mut self, result: CommitResult) -> CommitResult {
         match self.committing.take_if(|_| result.is_ok()) {
-            Some(committed) => self.states.apply(committed.states),
+            Some(committed) => self.states_mut().apply(committed.states),
             None => self.discard(),
         }
         result
@@ -288,7 +293,7 @@ impl UncommittedBatches {
         for effects in committing.iter().chain(&open) {
             self.state_shares.subtract(&effects.state_shares);
         }
-        self.states.discard_uncommitted();
+        self.states_mut().discard_uncommitted();
         self.committer.queue.update(|state| state.decoded_to = 0);
         self.committer.queue.wakeup.notify_one();
     }

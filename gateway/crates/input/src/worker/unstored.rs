@@ -11,12 +11,13 @@ use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, show_unstored};
 use tidegate_core::reported::Arrival;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
+use tidegate_engine::decoder_keys::DecoderKeysGuard;
+use tidegate_engine::plugin_state::{StateChanges, StateLimits, StateTable};
 use tidegate_engine::stateful_calls::call_and_parse;
 use tidegate_plugin::{PluginFault, StatefulInput, StatefulOutcome};
 
 use super::commit::BatchCommitter;
-use super::decoding::arrival_of;
+use super::decoding::{arrival_of, state_entries};
 use super::devices::parse_objects;
 use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
@@ -37,7 +38,12 @@ pub(crate) struct UnstoredDecoder {
 
 impl UnstoredDecoder {
     /// Shows the next batch to the observer. Returns whether more messages wait.
-    pub(crate) async fn step(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &StateTable) -> bool {
+    pub(crate) async fn step(
+        &mut self,
+        input: &BatchCommitter,
+        active: &ActiveInput,
+        states: &Arc<StateTable>,
+    ) -> bool {
         let queue = &input.queue;
         if self.pending.is_empty() {
             self.pending = queue.take_unstored(MAX_BATCH_MESSAGES);
@@ -52,7 +58,7 @@ impl UnstoredDecoder {
         !self.pending.is_empty() || queue.inspect(|state| !state.unstored.is_empty())
     }
 
-    async fn show_pending(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &StateTable) {
+    async fn show_pending(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &Arc<StateTable>) {
         let BatchCommitter { context, queue, served, origins, .. } = input;
         let app = &context.app;
         self.pending.retain(|message| !queue.is_blocked(&queue.source_of(message)));
@@ -61,10 +67,12 @@ impl UnstoredDecoder {
             let state = states.get_staged(&self.scratch_states, &(0, source.clone()));
             StatefulInput { source, state, now_ms: message.time_ms, event: queue.event_for(message.clone(), active) }
         };
-        let inputs = self.pending.iter().map(to_input).collect();
+        let inputs = self.pending.iter().take(active.messages_per_call()).map(to_input).collect();
         let limits = ObjectLimits::from(&app.config);
         let parse = move |outcome: &StatefulOutcome, time_ms| parse_objects(outcome, time_ms, limits);
-        let results = call_and_parse(&app.plugins, &active.decoder, None, inputs, parse).await;
+        let keys = DecoderKeysGuard::new(states, &mut self.scratch_states, app.topics.now_ms());
+        let results = call_and_parse(&app.plugins, &keys.attach(&active.decoder), None, inputs, parse).await;
+        drop(keys);
         let evaluated = results.iter().take_while(|result| !matches!(result, Err(PluginFault::Stopped))).count();
         // A decoder that evaluates nothing is stopping.
         let done = if evaluated == 0 { self.pending.len() } else { evaluated };
@@ -78,9 +86,8 @@ impl UnstoredDecoder {
         for (sequence, (message, result)) in (0..).zip(messages.into_iter().zip(results)) {
             // A fault is reported if the message is ever stored.
             let Ok((outcome, Ok(parsed))) = result else { continue };
-            let key = (0, queue.source_of(&message));
-            let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
-            if states.stage(&mut self.scratch_states, key, state, Some(StateLimits::from(&app.config))).is_err() {
+            let entries = state_entries(app, Some(queue.source_of(&message)), &outcome);
+            if states.stage_all(&mut self.scratch_states, entries, StateLimits::from(&app.config)).is_err() {
                 continue;
             }
             // The rules would take a message of the same millisecond as the previous batch for a repetition.

@@ -1,18 +1,28 @@
-//! Creates live instances and calls them. A failed call is repeated message by message.
+//! Creates live instances and calls them.
+//!
+//! A message must get the result that it would get alone. A guest with state therefore gets one message per call, and
+//! is never called again for a message on which it has succeeded. A stateless component gets batches, sized by the cost
+//! of its last call, and a failed batch is repeated message by message.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
+use tidegate_base::message::SourceId;
+
 use crate::faults::admission::{Admission, admit, record_failed_call, record_sources};
 use crate::faults::quarantine::Quarantine;
-use crate::host::functions::{CallBatch, CallInput, LogLine, SharedDirectory};
+use crate::host::functions::{CallBatch, CallInput, SharedServices};
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{StatefulLimit, state_lost_counter};
 use crate::sandbox::wasm_engine::EpochTicker;
-use crate::{PluginFault, PluginInstance, PluginLimits, Verdict};
+use crate::{LogLine, PluginFault, PluginInstance, PluginLimits, Verdict};
+
+/// A batch is sized to take this fraction of the time limit, because messages differ in cost.
+const BATCH_TIME_DIVISOR: u32 = 4;
 
 /// Limits the messages and body bytes of one call, so that it fits in the guest's memory and time limits. A single
 /// message may exceed `bytes`.
@@ -23,7 +33,7 @@ pub(crate) struct CallLimits {
 
 impl CallLimits {
     pub(crate) fn for_instance(instance: &PluginInstance) -> Self {
-        match &instance.plugin().0 {
+        let limits = match &instance.plugin().0 {
             // One message at a time, so that other instances do not have to wait for a whole batch.
             _ if instance.has_exceeded_limits() => Self { messages: 1, bytes: 0 },
             // The interpreter is about twenty times slower.
@@ -31,15 +41,20 @@ impl CallLimits {
             // A script may parse each body, at about 30 MB/s.
             plugin if plugin.is_script() => Self { messages: 64, bytes: 256 << 10 },
             _ => Self { messages: 256, bytes: 1 << 20 },
-        }
+        };
+        Self { messages: limits.messages.min(instance.0.batch_size.load(Relaxed)), ..limits }
     }
 
-    /// The first messages of `batch` that fit in one call.
-    pub(crate) fn take_for_one_call<M: CallInput>(&self, batch: &CallBatch<M>) -> CallBatch<M> {
+    /// The first messages of `batch` that fit in one call, up to one whose source is in `excluded`.
+    pub(crate) fn take_for_one_call<M: CallInput>(
+        &self,
+        batch: &CallBatch<M>,
+        excluded: &HashSet<SourceId>,
+    ) -> CallBatch<M> {
         let mut bytes = 0;
         let fits = |message: &&Arc<M>| {
             bytes += message.bytes();
-            bytes <= self.bytes
+            bytes <= self.bytes && !excluded.contains(message.source())
         };
         let messages = batch.messages().iter().take(self.messages);
         batch.take(messages.take_while(fits).count().max(1))
@@ -67,7 +82,7 @@ pub(crate) struct PluginCaller {
     pub(crate) stopped: AtomicBool,
     pub(crate) quarantine: Quarantine,
     pub(crate) stateful_limit: Arc<StatefulLimit>,
-    pub(crate) directory: SharedDirectory,
+    pub(crate) services: SharedServices,
 }
 
 impl PluginCaller {
@@ -76,7 +91,7 @@ impl PluginCaller {
         instance: &PluginInstance,
         timeout: Duration,
     ) -> Result<LiveInstance, PluginFault> {
-        LiveInstance::new(instance, &self.limits, &self.live_count, &self.directory, timeout)
+        LiveInstance::new(instance, &self.limits, &self.live_count, &self.services, timeout)
     }
 
     /// Creates and configures a new instance.
@@ -107,7 +122,9 @@ impl PluginCaller {
             log = live.take_log();
             let batch = 0..messages.len();
             let batch = CallBatch::new(&Arc::new(messages), batch);
+            live.store.data_mut().state.store.clone_from(&instance.2.store);
             let results = live.call::<C>(&batch, CpuStopwatch::start(), self.limits.call_timeout());
+            let results = live.crash.take().map_or(results, Err);
             log.append(&mut live.take_log());
             let results = results?.into_iter().map(|result| result.map(Into::into)).collect();
             memory_bytes = live.memory_bytes();
@@ -121,7 +138,7 @@ impl PluginCaller {
     }
 
     /// Makes one call. If it fails, retries each message on a fresh instance, so that only the messages that cause the
-    /// failure get a fault. A stateful instance is instead kept between the retries, which run in order.
+    /// failure get a fault.
     ///
     /// May return results for only the first messages: retries stop at `deadline`, since other work is waiting for the
     /// thread, and when the instance has to move to the isolation worker.
@@ -159,9 +176,7 @@ impl PluginCaller {
         live: &mut Option<LiveInstance>,
         single: &CallBatch<C::Input>,
     ) -> Result<C::Output, PluginFault> {
-        if !instance.keeps_state() {
-            *live = None;
-        }
+        *live = None;
         let results = self.call_once::<C>(instance, live, single, CpuStopwatch::start())?;
         results.into_iter().next().expect("invariant: one result for each message")
     }
@@ -183,38 +198,98 @@ impl PluginCaller {
         };
         let started = stopwatch.started;
         instance.0.usage.record_call();
-        let live_instance = match live.take() {
-            Some(live) => Ok(live),
+        let is_fresh = live.is_none();
+        let record_failure = |messages: &[Arc<C::Input>], fault: &PluginFault| {
+            record_failed_call(&self.quarantine, &self.limits, instance, messages, fault, started);
+        };
+        let mut current = match live.take() {
+            Some(live) => live,
             None => {
                 instance.0.usage.record_instantiation();
-                self.instantiate(instance, self.instantiate_timeout(instance))
-                    .inspect(|_| stopwatch = CpuStopwatch::start())
+                let created = self.instantiate(instance, self.instantiate_timeout(instance));
+                let created = created.inspect_err(|fault| record_failure(batch.messages(), fault))?;
+                stopwatch = CpuStopwatch::start();
+                created
             }
         };
-        let call_result = live_instance.and_then(|mut current| {
-            let results = current.call::<C>(batch, stopwatch, self.limits.call_timeout());
-            instance.0.usage.record_memory(current.memory_bytes());
-            let results = results.inspect_err(|_| {
-                if instance.keeps_state() {
-                    state_lost_counter("trap").increment(1);
-                }
-            })?;
-            *live = Some(current);
-            Ok(results)
-        });
-        match &call_result {
-            Ok(results) => record_sources::<C>(&self.quarantine, &self.limits, instance, batch.messages(), results),
+        let results = self.call_live::<C>(instance, &mut current, batch, stopwatch);
+        let mut results = match results {
+            // The time limit is for one message, so a batch that exceeds it is no fault.
+            Err(PluginFault::Deadline) if instance.0.takes_batches && batch.messages().len() > 1 => {
+                instance.0.batch_size.store(1, Relaxed);
+                return Ok(Vec::new());
+            }
             Err(fault) => {
-                record_failed_call(&self.quarantine, &self.limits, instance, batch.messages(), fault, started);
+                let host = current.store.data_mut();
+                let only_source = (batch.messages().len() == 1).then(|| batch.messages()[0].source().clone());
+                // The messages of a larger batch are retried, and logged then.
+                if only_source.is_some() {
+                    host.log_fault(&fault, only_source);
+                }
+                record_failure(batch.messages(), &fault);
+                return Err(fault);
+            }
+            Ok(results) => results,
+        };
+        record_sources::<C>(&self.quarantine, &self.limits, instance, batch.messages(), &results);
+        let Some(fault) = current.crash.take() else {
+            *live = Some(current);
+            return Ok(results);
+        };
+        if current.has_instance_state() {
+            state_lost_counter("trap").increment(1);
+        }
+        let message = &batch.messages()[results.len()];
+        record_failure(std::slice::from_ref(message), &fault);
+        current.store.data_mut().log_fault(&fault, Some(message.source().clone()));
+        if is_fresh && results.is_empty() {
+            results.push(Err(fault));
+        } else {
+            // Earlier messages may have damaged the instance, so this one gets another call on a fresh one.
+            self.report_fault(instance, &fault);
+        }
+        Ok(results)
+    }
+
+    /// Calls a live instance through this handle, and records what that shows about the plugin.
+    fn call_live<C: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: &mut LiveInstance,
+        batch: &CallBatch<C::Input>,
+        stopwatch: CpuStopwatch,
+    ) -> Result<CallResults<C>, PluginFault> {
+        let host = live.store.data_mut();
+        host.state.store.clone_from(&instance.2.store);
+        host.log.user = instance.0.configured_for;
+        if instance.0.takes_batches {
+            let first = batch.messages()[0].source();
+            host.source = batch.messages().iter().all(|message| message.source() == first).then(|| first.clone());
+        }
+        let results = live.call::<C>(batch, stopwatch, self.limits.call_timeout());
+        instance.0.usage.record_memory(live.memory_bytes());
+        if live.has_instance_state() {
+            instance.record_instance_state();
+        }
+        let results = results?;
+        for (message, result) in batch.messages().iter().zip(&results) {
+            if let Err(fault) = result {
+                live.store.data_mut().log_fault(fault, Some(message.source().clone()));
             }
         }
-        call_result
+        if instance.0.takes_batches {
+            let budget = (self.limits.call_timeout() / BATCH_TIME_DIVISOR).as_nanos();
+            let size = budget * results.len() as u128 / stopwatch.elapsed().as_nanos().max(1);
+            instance.0.batch_size.store(usize::try_from(size).unwrap_or(usize::MAX).max(1), Relaxed);
+        }
+        Ok(results)
     }
 
     pub(crate) fn record_results<C: PluginCall>(&self, instance: &PluginInstance, results: &CallResults<C>) {
+        let evaluated = || results.iter().filter(|result| !matches!(result, Err(PluginFault::Stopped)));
         let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(C::is_drop)).count();
-        instance.0.usage.record_messages(results.len(), dropped);
-        for fault in results.iter().filter_map(|result| result.as_ref().err()) {
+        instance.0.usage.record_messages(evaluated().count(), dropped);
+        for fault in evaluated().filter_map(|result| result.as_ref().err()) {
             self.report_fault(instance, fault);
         }
     }

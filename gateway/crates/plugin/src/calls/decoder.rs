@@ -90,6 +90,7 @@ impl DecoderExports {
             descriptions: discovery.descriptions,
             messages: Vec::new(),
             state,
+            key_writes: Vec::new(),
             wake_after_ms: None,
             is_late: false,
             notices,

@@ -99,11 +99,13 @@ impl PluginCall for EncoderCall {
         live: &mut LiveInstance,
         batch: &CallBatch<Self::Input>,
     ) -> Result<Vec<Result<EncodedCommand, PluginFault>>, PluginFault> {
-        call_each(batch, |request| encode(live, &request.input))
+        call_each(live, batch, |live, request| encode(live, &request.input))
     }
 }
 
 fn encode(live: &mut LiveInstance, request: &EncodeRequest) -> CallResult<EncodedCommand> {
+    // Nothing would store the keys that an encoder changes.
+    live.store.data_mut().source = None;
     let encoder = if let Guest::Decoder(decoder, _) = &live.guest { decoder.encoder() } else { None };
     let Some(encoder) = encoder else {
         return Ok(Err(refusal_fault("it cannot encode commands; build it for the world 'codec'")));
@@ -118,6 +120,7 @@ fn encode(live: &mut LiveInstance, request: &EncodeRequest) -> CallResult<Encode
         deadline: request.deadline_ms,
         context: request.context.as_deref(),
     };
+    live.store.data_mut().set_clock(|| command.now);
     live.store.data_mut().control = ControlCall { timer: request.timer, ..ControlCall::default() };
     let encoded = encoder.call_encode(&mut live.store, command);
     let encoded = encoded.map_err(|error| fault_from_error(&live.store, &error))?;

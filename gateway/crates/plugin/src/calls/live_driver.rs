@@ -10,6 +10,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidegate_base::clock::Clock;
+
 use super::caller::PluginCaller;
 use super::driver;
 use super::driver::{DriverEvent, DriverStep, WaitingCommand};
@@ -90,7 +92,13 @@ impl LiveDriver {
         let call = move |Worker { caller, .. }: &mut Worker, instance: &PluginInstance| {
             let stopwatch = CpuStopwatch::start_cached();
             live.begin_call(stopwatch, caller.limits.call_timeout());
+            live.store.data_mut().set_clock(|| Clock::system().now_ms());
             let step = driver::handle(&mut live, &event, elapsed_ms, &commands);
+            let host = live.store.data_mut();
+            host.flush_wasi_output(step.is_err());
+            if let Err(fault) = &step {
+                host.log_fault(fault, None);
+            }
             let cpu_time = stopwatch.stop(Instant::now());
             (live, step.inspect_err(|fault| report_fault(caller, instance, fault)), cpu_time)
         };

@@ -7,6 +7,7 @@ pub(crate) mod encoder;
 pub(crate) mod filter_transform;
 pub(crate) mod live_driver;
 pub(crate) mod metadata;
+mod new_body;
 pub(crate) mod outcome;
 pub(crate) mod rule;
 pub(crate) mod stateful;

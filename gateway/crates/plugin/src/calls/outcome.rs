@@ -10,7 +10,7 @@ use tidegate_base::reading::NamedDiscreteValues;
 
 use crate::model::announcement::{AnnouncedValue, Announcement, Binding};
 use crate::model::decoded_object::DecodedObject;
-use crate::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
+use crate::{CommandAcknowledgement, DecoderNotices, KeyWrite, PluginId, SettableDeclaration};
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
 /// and contain no file paths.
@@ -39,8 +39,8 @@ pub enum PluginFault {
     /// The guest returned an error for this message or for its settings.
     #[error("the plugin refused: {0}")]
     Refused(Box<str>),
-    /// The message was not evaluated: the gateway is stopping, or a decoder or processor has already returned too much
-    /// data for the batch.
+    /// The message was not evaluated: the gateway is stopping, it waits behind a failed message of its source, or a
+    /// decoder or processor has already returned too much data for the batch.
     #[error("the gateway is stopping")]
     Stopped,
     /// The plugin failed too often and was not called.
@@ -105,9 +105,18 @@ pub enum Verdict {
     /// The filter drops the message.
     Drop,
     /// The transform's new body.
-    Body(Bytes),
+    Body(NewBody),
     /// The results of a decoder or processor.
     Results(Arc<StatefulOutcome>),
+}
+
+/// What a transform returns for one message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewBody {
+    /// The body.
+    pub bytes: Bytes,
+    /// Its media type, if the transform has declared one.
+    pub content_type: Option<Arc<str>>,
 }
 
 /// What a decoder or processor returns for one message or timer.
@@ -133,6 +142,8 @@ pub struct StatefulOutcome {
     pub messages: Vec<Arc<Message>>,
     /// The new state of the source.
     pub state: Bytes,
+    /// The keys that a processor has changed.
+    pub key_writes: Vec<KeyWrite>,
     /// The source's new timer.
     pub wake_after_ms: Option<u32>,
     /// Whether the processor counts the message as late.
@@ -197,9 +208,15 @@ impl From<bool> for Verdict {
     }
 }
 
-impl From<Bytes> for Verdict {
-    fn from(body: Bytes) -> Self {
+impl From<NewBody> for Verdict {
+    fn from(body: NewBody) -> Self {
         Self::Body(body)
+    }
+}
+
+impl From<Bytes> for Verdict {
+    fn from(bytes: Bytes) -> Self {
+        Self::Body(NewBody { bytes, content_type: None })
     }
 }
 

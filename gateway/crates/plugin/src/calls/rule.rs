@@ -109,6 +109,7 @@ fn run_trial(
     batch: &CallBatch<SourcedInput<RuleSituation>>,
 ) -> Result<Decisions, PluginFault> {
     let mut live = worker.take_or_instantiate(instance)?;
+    live.store.data_mut().log.user = None;
     let decisions = live.call::<RuleCall>(batch, CpuStopwatch::start_cached(), worker.caller.limits.call_timeout())?;
     worker.cache.put(instance, live);
     Ok(decisions)
@@ -121,11 +122,12 @@ impl PluginCall for RuleCall {
     type Output = RuleDecision;
 
     fn call(live: &mut LiveInstance, batch: &CallBatch<Self::Input>) -> Result<Decisions, PluginFault> {
-        call_each(batch, |situation| decide(live, &situation.input))
+        call_each(live, batch, |live, situation| decide(live, &situation.input))
     }
 }
 
 fn decide(live: &mut LiveInstance, situation: &RuleSituation) -> CallResult<RuleDecision> {
+    live.store.data_mut().set_clock(|| situation.now_ms);
     let Guest::Rule(rule) = &live.guest else { return Ok(Err(refusal_fault("it is not a rule plugin"))) };
     let aliases: Vec<&str>;
     let trigger = match &situation.trigger {

@@ -17,6 +17,7 @@ use wasmtime::Store;
 
 use super::decoder::DecoderExports;
 use super::filter_transform;
+use super::new_body::{ReturnedBody, check_output};
 use super::outcome::check_amounts;
 use crate::host::functions::{CallBatch, CallInput, HostState};
 use crate::model::announcement::{Announcement, Binding};
@@ -58,6 +59,16 @@ pub struct StatefulInput {
     pub event: StatefulEvent,
     /// The gateway's clock.
     pub now_ms: i64,
+}
+
+impl StatefulInput {
+    /// The time that the plugin's clock shows.
+    fn clock_ms(&self) -> i64 {
+        match &self.event {
+            StatefulEvent::Raw(message, _) | StatefulEvent::Bound(message, _) => message.time_ms,
+            StatefulEvent::Message(_) | StatefulEvent::Wake => self.now_ms,
+        }
+    }
 }
 
 /// An input with the current state, which all inputs of its source in the batch share.
@@ -115,7 +126,8 @@ impl PluginCall for StatefulCall {
     ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault> {
         live.store.data_mut().budget.extend(extra_time(batch.messages()));
         let mut replaced = Vec::new();
-        call_each(batch, |ChainedInput { input, state }| {
+        call_each(live, batch, |live, ChainedInput { input, state }| {
+            live.store.data_mut().set_clock(|| input.clock_ms());
             let before = state.lock().clone();
             let result = call_guest(live, input, &before).inspect_err(|_| {
                 // The messages of a failed call are retried, from the states that they started with.
@@ -153,10 +165,12 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> 
         }
         (Guest::Processor { processor, is_script }, StatefulEvent::Message(_) | StatefulEvent::Wake) => {
             Ok(process(processor, store, input, state)?.and_then(|processed| {
+                let key_writes = store.data_mut().state.take_writes()?.keys;
                 let to_message = |emitted| to_message(emitted, input, store.data(), *is_script, *output_limits);
                 Ok(StatefulOutcome {
                     messages: processed.messages.into_iter().map(to_message).collect::<Result<_, _>>()?,
                     state: processed.state.into(),
+                    key_writes,
                     wake_after_ms: processed.wake_after,
                     is_late: processed.late,
                     ..StatefulOutcome::default()
@@ -177,7 +191,11 @@ fn decode(
     store.data_mut().measurements.clear();
     let decoded = decoder.decode(store, message, filter, state);
     Ok(match decoded.map_err(|error| fault_from_error(store, &error))? {
-        Ok(mut outcome) => store.data_mut().measurements.move_into(&mut outcome.objects).map(|()| outcome),
+        Ok(mut outcome) => {
+            let host = store.data_mut();
+            let writes = host.measurements.move_into(&mut outcome.objects).and_then(|()| host.state.take_writes());
+            writes.map(|writes| StatefulOutcome { key_writes: writes.keys, ..outcome })
+        }
         Err(text) => Err(refusal_fault(&text)),
     })
 }
@@ -243,7 +261,7 @@ fn to_message(
         time: time.unwrap_or_default().into(),
         body: Bytes::new(),
     };
-    message.body = filter_transform::check_output(body.into_bytes(), &message, limits)?;
+    message.body = check_output(ReturnedBody::Text(body), None, &message, limits)?.bytes;
     Ok(Arc::new(message))
 }
 

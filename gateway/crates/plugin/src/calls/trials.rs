@@ -22,7 +22,11 @@ use crate::host::functions::truncate;
 use crate::model::settable::{CommandSupport, Settable};
 use crate::model::source_key::SourceKey;
 use crate::sandbox::guest::{InstanceProperties, LiveInstance};
-use crate::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
+use crate::state_store::MemoryStore;
+use crate::{
+    Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, StateStore, StateWrites, Verdict, World,
+    configure_error,
+};
 
 /// The result of one sample message.
 #[derive(Clone, Debug)]
@@ -48,10 +52,12 @@ pub struct TrialRunner {
     commands: CommandSupport,
     /// For a decoder or processor, each source's state and the time of its timer.
     states: BTreeMap<SourceId, (Bytes, Option<i64>)>,
+    /// The state of a filter or transform, and the keys.
+    store: Arc<MemoryStore>,
 }
 
-/// Repeats the samples in batches as large as the gateway's, since a plugin's results must not depend on the batch
-/// size.
+/// Repeats the samples in batches as large as the gateway's, for a plugin that takes batches, since its results
+/// must not depend on their size.
 #[derive(Default)]
 struct BatchCheck {
     live: Option<LiveInstance>,
@@ -67,13 +73,15 @@ struct BatchCheck {
 impl TrialRunner {
     pub(crate) fn new(plugins: Plugins, instance: PluginInstance, live: LiveInstance) -> Self {
         let interest = live.interest();
-        let InstanceProperties { source_key, commands, .. } = live.properties();
+        let InstanceProperties { source_key, commands, takes_batches, .. } = live.properties();
+        let store = Arc::new(MemoryStore::default());
         Self {
             plugins,
-            instance,
+            instance: instance.with_store(store.clone()),
+            store,
             live: Some(live),
             interest,
-            batch_check: BatchCheck::default(),
+            batch_check: BatchCheck { is_finished: !takes_batches, ..BatchCheck::default() },
             source_key: source_key.unwrap_or_default(),
             commands,
             states: BTreeMap::new(),
@@ -101,6 +109,12 @@ impl TrialRunner {
     /// Sets the state with which a source starts, unless an earlier call has left one.
     pub fn seed_state(&mut self, source: SourceId, state: Bytes) {
         self.states.entry(source).or_insert((state, None));
+    }
+
+    /// Starts with the keys of `base`, and with its states for a filter or transform. It is never changed.
+    pub fn start_from(&mut self, base: Arc<dyn StateStore>) {
+        self.store = Arc::new(MemoryStore::starting_from(base));
+        self.instance = self.instance.clone().with_store(self.store.clone());
     }
 
     /// How the decoder tells sources apart.
@@ -133,10 +147,13 @@ impl TrialRunner {
     ) -> Result<TrialResult, PluginError> {
         let state = self.states.get(&source).map(|(state, _)| state.clone()).unwrap_or_default();
         let inputs = ChainedInput::chain(vec![StatefulInput { source: source.clone(), state, event, now_ms }]);
+        self.store.set_clock(now_ms);
         let called = self.plugins.0.pool.run_trial::<StatefulCall>(&self.instance, self.live.take(), inputs).await;
         let result = self.finish_call(called.map_err(|fault| self.to_error(fault))?);
         if let Ok(Verdict::Results(outcome)) = &result.outcome {
             let due_ms = outcome.wake_after_ms.map(|delay| now_ms + i64::from(delay));
+            let writes = StateWrites { source_state: None, keys: outcome.key_writes.clone() };
+            self.store.write(0, &source, writes).map_err(|fault| self.to_error(fault))?;
             self.states.insert(source, (outcome.state.clone(), due_ms));
         }
         Ok(result)
@@ -160,17 +177,17 @@ impl TrialRunner {
         &self.interest
     }
 
-    /// Runs one message. After a fault the instance is recreated and loses its state. For a processor, the clock shows
-    /// the message's time.
+    /// Runs one message. After a crash the instance is recreated. The clock of a processor, and the one by which keys
+    /// expire, show the message's time.
     ///
     /// # Errors
     /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn run(&mut self, message: Arc<Message>) -> Result<TrialResult, PluginError> {
+        let now_ms = timestamps::parse(&message.time).unwrap_or_else(|_| Clock::system().now_ms());
         if self.instance.plugin().world().has_stored_state() {
-            // These plugins get one message per call, so there are no batches to compare.
-            let now_ms = timestamps::parse(&message.time).unwrap_or_else(|_| Clock::system().now_ms());
             return self.run_stateful(message.source.clone(), StatefulEvent::Message(message), now_ms).await;
         }
+        self.store.set_clock(now_ms);
         let live = self.live.take();
         let called = self.call(live, vec![message.clone()]).await?;
         let result = self.finish_call(called);
@@ -191,7 +208,7 @@ impl TrialRunner {
     }
 
     async fn call(
-        &self,
+        &mut self,
         live: Option<LiveInstance>,
         messages: Vec<Arc<Message>>,
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginError> {
@@ -266,7 +283,7 @@ fn describe_outcome(outcome: &Result<Verdict, PluginFault>) -> String {
     match outcome {
         Ok(Verdict::Pass) => "pass".to_owned(),
         Ok(Verdict::Drop) => "drop".to_owned(),
-        Ok(Verdict::Body(body)) => format!("`{}`", truncate(&String::from_utf8_lossy(body))),
+        Ok(Verdict::Body(body)) => format!("`{}`", truncate(&String::from_utf8_lossy(&body.bytes))),
         Ok(Verdict::Results(_)) => "results".to_owned(),
         Err(fault) => format!("a fault ({fault})"),
     }

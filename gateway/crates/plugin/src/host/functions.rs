@@ -1,48 +1,49 @@
-//! The host side of a guest: the log, time zones, and access to devices and to the bodies of the current batch.
+//! The host side of a guest: the data of its store, time zones, and access to the bodies of the current batch.
 
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jiff::Timestamp;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tidegate_base::message::{Message, SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
-use tidegate_base::telemetry::LogThrottle;
 use wasmtime::Result;
 
 use super::control_call::ControlCall;
 use super::driver::state::DriverState;
+use super::guest_log::GuestLog;
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
 use super::measurements::AddedMeasurements;
+use super::state_access::StateAccess;
+use super::wasi::WasiState;
 use crate::model::announcement::DiscoveryCall;
 use crate::model::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
+use crate::recent_logs::RecentLogs;
 use crate::sandbox::bindings::decoder::tidegate::plugin::time_zones;
-use crate::sandbox::bindings::filter::tidegate::plugin::{body_access, log, source_access, types};
+use crate::sandbox::bindings::filter::tidegate::plugin::{body_access, types};
 use crate::sandbox::bindings::script::tidegate::plugin::device_types;
+use crate::sandbox::bindings::transform::tidegate::plugin::content_type;
 use crate::sandbox::cpu_time::{CpuBudget, CpuStopwatch};
 use crate::sandbox::memory_limiter::MemoryLimiter;
-use crate::{DecoderNotices, PluginId, PluginInstance, PluginLimits, ReportedValues, World};
+use crate::{
+    DecoderNotices, DeviceDirectory, PluginFault, PluginId, PluginInstance, PluginLimits, ReportedValues, ScriptModule,
+    SourceDirectory, TableDirectory, World,
+};
 
 /// The limit on guest text that is shown to a user or logged.
 const MAX_TEXT_BYTES: usize = 512;
-/// The limit on log lines that are collected per call, for trials.
-const MAX_LOG_LINES: usize = 20;
 
-/// Looks up the devices that messages come from.
-pub trait SourceDirectory: Send + Sync {
-    /// The device's main external id.
-    fn external_id(&self, tenant: &Tenant, source: &str) -> Option<String>;
-
-    /// The device's name.
-    fn name(&self, tenant: &Tenant, source: &str) -> Option<String>;
+/// What all guests share. The directories are set after the workers have started, if at all.
+#[derive(Default)]
+pub(crate) struct HostServices {
+    pub(crate) sources: OnceLock<Arc<dyn SourceDirectory>>,
+    pub(crate) devices: OnceLock<Arc<dyn DeviceDirectory>>,
+    pub(crate) tables: OnceLock<Arc<dyn TableDirectory>>,
+    pub(crate) logs: RecentLogs,
 }
 
-/// The directory is set after the workers have started, and never in commands that run without a gateway.
-pub(crate) type SharedDirectory = Arc<OnceLock<Arc<dyn SourceDirectory>>>;
+pub(crate) type SharedServices = Arc<HostServices>;
 
 /// A message that a plugin is called for.
 pub(crate) trait CallInput: Send + Sync + 'static {
@@ -106,6 +107,11 @@ impl<M> CallBatch<M> {
         &self.messages[self.range.clone()]
     }
 
+    /// The position of the first message in the whole batch.
+    pub(crate) fn start(&self) -> usize {
+        self.range.start
+    }
+
     /// The messages after the first `count`, or `None` if there are none.
     pub(crate) fn skip(&self, count: usize) -> Option<Self> {
         let rest = self.range.start + count..self.range.end;
@@ -123,24 +129,13 @@ impl<M> CallBatch<M> {
     }
 }
 
-/// A line that a guest logged.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct LogLine {
-    /// The severity.
-    #[schemars(extend("enum" = ["debug", "info", "warn", "error"]))]
-    pub level: Cow<'static, str>,
-    /// The text, truncated.
-    pub text: Box<str>,
-}
-
 /// The data of a wasmtime store.
 pub(crate) struct HostState {
     pub(crate) is_driver: bool,
     pub(crate) limiter: MemoryLimiter,
     /// The CPU time that the current call may still use.
     pub(crate) budget: CpuBudget,
-    /// Set during a call of a filter.
+    /// Set during a call of a filter or transform.
     pub(crate) batch: Option<CallBatch>,
     /// Set during a call of a decoder.
     pub(crate) raw_message: Option<Arc<RawMessage>>,
@@ -158,25 +153,32 @@ pub(crate) struct HostState {
     pub(crate) discovery: DiscoveryCall,
     pub(crate) control: ControlCall,
     pub(crate) driver: DriverState,
-    /// The lines logged since the last call began, or during configuration.
-    pub(crate) log_lines: Vec<LogLine>,
-    log_throttle: Arc<LogThrottle>,
+    /// The media types that a transform has declared in its current call, by message.
+    pub(crate) content_types: Vec<Option<Arc<str>>>,
+    pub(crate) state: StateAccess,
+    /// Whether a script has left a source's state in its instance.
+    pub(crate) has_instance_state: bool,
+    /// Set if a filter or transform script has failed on the current message.
+    pub(crate) script_fault: Option<PluginFault>,
+    pub(crate) script: Option<Arc<ScriptModule>>,
+    /// Set if the guest imports WASI.
+    pub(crate) wasi: Option<Box<WasiState>>,
+    /// The source of the current or last message, for a guest that gets one message at a time.
+    pub(crate) source: Option<SourceId>,
+    pub(crate) log: GuestLog,
     // The plugin id and tenant are copied: holding the `PluginInstance` would keep it from ever looking unused.
-    plugin: PluginId,
+    pub(crate) plugin: PluginId,
+    pub(crate) world: World,
     pub(crate) tenant: Tenant,
-    directory: SharedDirectory,
+    pub(crate) services: SharedServices,
 }
 
 impl HostState {
-    pub(crate) fn new(
-        log_throttle: &Arc<LogThrottle>,
-        instance: &PluginInstance,
-        limits: &PluginLimits,
-        directory: &SharedDirectory,
-    ) -> Self {
+    pub(crate) fn new(instance: &PluginInstance, limits: &PluginLimits, services: &SharedServices) -> Self {
+        let plugin = instance.plugin();
         Self {
-            is_driver: instance.plugin().world() == World::Driver,
-            limiter: MemoryLimiter::new(limits, instance.plugin().0.is_script()),
+            is_driver: plugin.world() == World::Driver,
+            limiter: MemoryLimiter::new(limits, plugin.0.is_script()),
             budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
             batch: None,
             raw_message: None,
@@ -190,11 +192,37 @@ impl HostState {
             discovery: DiscoveryCall::default(),
             control: ControlCall::default(),
             driver: DriverState::default(),
-            log_lines: Vec::new(),
-            log_throttle: Arc::clone(log_throttle),
-            plugin: instance.plugin().id().clone(),
+            content_types: Vec::new(),
+            state: StateAccess::new(limits),
+            has_instance_state: false,
+            script_fault: None,
+            script: plugin.0.script_module().cloned(),
+            wasi: plugin.0.imports_wasi.then(|| Box::new(WasiState::new())),
+            source: None,
+            log: GuestLog::new(instance),
+            plugin: plugin.id().clone(),
+            world: plugin.world(),
             tenant: instance.tenant().clone(),
-            directory: directory.clone(),
+            services: Arc::clone(services),
+        }
+    }
+
+    pub(crate) fn is_configuring(&self) -> bool {
+        self.command_support.is_some()
+    }
+
+    /// Starts the call for the message at `index` of its batch.
+    pub(crate) fn begin_message(&mut self, index: usize, source: &SourceId) {
+        self.flush_wasi_output(false);
+        self.source = Some(source.clone());
+        self.log.stack = None;
+        self.state.begin_message(index);
+    }
+
+    /// Sets the guest's wall clock, if it has one.
+    pub(crate) fn set_clock(&mut self, time_ms: impl FnOnce() -> i64) {
+        if let Some(wasi) = &mut self.wasi {
+            wasi.wall_clock_ms = time_ms();
         }
     }
 }
@@ -228,40 +256,14 @@ impl body_access::Host for HostState {
     }
 }
 
-impl source_access::Host for HostState {
-    fn external_id(&mut self, source: String) -> Result<Option<String>> {
-        Ok(self.directory.get().and_then(|directory| directory.external_id(&self.tenant, &source)))
-    }
-
-    fn name(&mut self, source: String) -> Result<Option<String>> {
-        Ok(self.directory.get().and_then(|directory| directory.name(&self.tenant, &source)))
-    }
-}
-
-impl log::Host for HostState {
-    fn write(&mut self, level: log::Level, text: String) -> Result<()> {
-        let text = self.driver.redact(text);
-        let text = truncate(&text);
-        if self.log_lines.len() < MAX_LOG_LINES {
-            let level = match level {
-                log::Level::Debug => "debug",
-                log::Level::Info => "info",
-                log::Level::Warn => "warn",
-                log::Level::Error => "error",
-            };
-            self.log_lines.push(LogLine { level: level.into(), text: text.into() });
-        }
-        let Some(suppressed) = self.log_throttle.try_pass(Instant::now()) else {
-            return Ok(());
-        };
-        let (plugin, tenant) = (&self.plugin, &self.tenant);
-        // Log with `Debug` formatting, so that a guest cannot forge log lines.
-        match level {
-            log::Level::Debug => tracing::debug!(%plugin, %tenant, ?text, suppressed, "plugin"),
-            log::Level::Info => tracing::info!(%plugin, %tenant, ?text, suppressed, "plugin"),
-            log::Level::Warn => tracing::warn!(%plugin, %tenant, ?text, suppressed, "plugin"),
-            log::Level::Error => tracing::error!(%plugin, %tenant, ?text, suppressed, "plugin"),
-        }
+impl content_type::Host for HostState {
+    fn declare(&mut self, index: u32, media_type: String) -> Result<()> {
+        let count = self.batch.as_ref().map_or(0, |batch| batch.messages().len());
+        let index = usize::try_from(index).ok().filter(|index| *index < count);
+        let index =
+            index.ok_or_else(|| wasmtime::format_err!("a content type for a message that is not in the batch"))?;
+        self.content_types.resize(count, None);
+        self.content_types[index] = Some(truncate(&media_type).into());
         Ok(())
     }
 }

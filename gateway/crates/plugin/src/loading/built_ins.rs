@@ -47,7 +47,7 @@ macro_rules! component {
 
 /// The names, worlds and compressed bytes of the embedded components: first those of [`BuiltInPlugin`] in the same
 /// order, then those that are loaded on first use.
-pub(crate) static COMPONENTS: [(&str, World, &[u8]); 18] = [
+pub(crate) static COMPONENTS: [(&str, World, &[u8]); 20] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
     component!("threshold", Filter),
@@ -56,6 +56,8 @@ pub(crate) static COMPONENTS: [(&str, World, &[u8]); 18] = [
     component!("sampling", Filter),
     component!("geofence", Filter),
     component!("unit-conversion", Transform),
+    component!("dedup", Filter),
+    component!("lookup", Transform),
     component!("ngsi-metadata", Metadata),
     component!("json", Decoder),
     component!("senml", Decoder),
@@ -69,13 +71,15 @@ pub(crate) static COMPONENTS: [(&str, World, &[u8]); 18] = [
 ];
 
 /// Many sites never use these components, so they are not compiled ahead of their first use.
-pub(crate) const COMPILED_ON_DEMAND: [&str; 6] = ["discovery", "sparkplug", "modbus", "sunspec", "p1", "opcua"];
+pub(crate) const COMPILED_ON_DEMAND: [&str; 8] =
+    ["dedup", "lookup", "discovery", "sparkplug", "modbus", "sunspec", "p1", "opcua"];
 
 /// Whether an upload must not have this name. Later built-in plugins reserve no names, because users may have chosen
 /// them first. An uploaded plugin then hides the built-in one.
 #[must_use]
 pub fn is_reserved_name(name: &str) -> bool {
-    built_ins().any(|(built_in, world)| built_in == name && !world.has_stored_state())
+    let is_first_generation = |world: World| !world.has_stored_state() && !matches!(name, "dedup" | "lookup");
+    built_ins().any(|(built_in, world)| built_in == name && is_first_generation(world))
 }
 
 /// Names and worlds of the built-in plugins.

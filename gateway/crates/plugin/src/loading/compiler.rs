@@ -12,8 +12,10 @@ use std::time::Instant;
 use metrics::Counter;
 use nix::sys::resource::{Resource, setrlimit};
 use tidegate_base::config::PluginEngine;
+use tidegate_base::process::machine::memory_limit;
 use wasmtime::Engine;
 
+use super::compile_memory::check_compile_memory;
 use super::compile_target::CompileTarget;
 use crate::sandbox::wasm_engine::create_engine;
 use crate::{PluginError, PluginId, PluginLimits};
@@ -81,7 +83,14 @@ impl Compiler {
         let started = Instant::now();
         let code = match self {
             Self::InProcess => precompile(engine, wasm),
-            Self::Child(executable) => compile_in_child(executable, limits, wasm, priority),
+            Self::Child(executable) => {
+                // A stored plugin that is in use always gets its attempt, because it has compiled before.
+                if priority == CompilePriority::Low {
+                    check_compile_memory(wasm, limits.compile_bytes, memory_limit())
+                        .map_err(|problem| format!("{problem}. {}", precompile_advice(engine, "FILE")))?;
+                }
+                compile_in_child(executable, limits, wasm, priority)
+            }
         }?;
         compilation_counter(plugin.metric_label()).increment(1);
         tracing::info!(%plugin, milliseconds = started.elapsed().as_millis(), "plugin compiled");
@@ -105,9 +114,13 @@ pub(crate) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
 
 /// Explains how to get compiled code for a build that has no compiler.
 fn no_compiler_message(engine: &Engine) -> String {
+    let advice = precompile_advice(engine, "--built-in [FILE...]");
+    format!("this build of tidegate has no compiler, and this plugin is not precompiled. {advice}")
+}
+
+fn precompile_advice(engine: &Engine, inputs: &str) -> String {
     format!(
-        "this build of tidegate has no compiler, and this plugin is not precompiled. With a build that has a compiler, \
-         run 'tidegate plugin compile --built-in --for {} --output DIR', adding the files of your own plugins. \
+        "On a machine that can compile it, run 'tidegate plugin compile {inputs} --for {} --output DIR'. \
          Copy DIR to this machine, set plugins.compiled_dir to it, and restart",
         CompileTarget::from_engine(engine).name()
     )

@@ -15,22 +15,23 @@ use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
 use wasmtime::{Engine, Store};
 
 use super::compiler::compilation_counter;
-use crate::PluginFault;
 use crate::calls::decoder::DecoderExports;
 use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
 use crate::host::functions::HostState;
 use crate::host::measurements::AddedMeasurements;
+use crate::host::wasi;
 use crate::sandbox::bindings::decoder::tidegate::plugin::measurements;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
 use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
 use crate::sandbox::bindings::driver::tidegate::plugin::{connection, cryptography, secrets};
 use crate::sandbox::bindings::filter::{Filter, FilterPre};
-use crate::sandbox::bindings::metadata::{Metadata, MetadataPre};
+use crate::sandbox::bindings::metadata::MetadataPre;
 use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
 use crate::sandbox::bindings::script::exports::tidegate::plugin::{deciding, driving, encoding};
 use crate::sandbox::bindings::script::{ScriptRunner, ScriptRunnerPre};
-use crate::sandbox::bindings::transform::{Transform, TransformPre};
-use crate::sandbox::guest::Guest;
+use crate::sandbox::bindings::transform::TransformPre;
+use crate::sandbox::guest::{Guest, load_script};
+use crate::{PluginFault, ScriptModule};
 
 /// The kind of a plugin, which is its world in `wit/plugin.wit`.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
@@ -87,6 +88,7 @@ pub(crate) struct LoadedPlugin {
     code: PluginCode,
     /// Whether the plugin imports functions, so that its results may depend on more than its arguments.
     pub(crate) has_imports: bool,
+    pub(crate) imports_wasi: bool,
     /// Usage by tenant. An uploaded plugin has only one entry.
     usages: Mutex<HashMap<Tenant, Arc<TenantUsage>>>,
     /// The duration of a batch, including retries.
@@ -108,8 +110,8 @@ enum PluginCode {
     Rule(InstancePre<HostState>, deciding::GuestIndices),
     /// The script runner, for the expressions of rules.
     Expressions(ScriptRunnerPre<HostState>),
-    /// The script runner, with the script's world and text.
-    Script(ScriptRunnerPre<HostState>, World, Box<str>),
+    /// The script runner, with the script's world, its text, and that text as the runner takes it.
+    Script(ScriptRunnerPre<HostState>, World, Box<str>, Arc<ScriptModule>),
     /// A plugin without code. Every call fails with this fault.
     Placeholder(World, PluginFault),
 }
@@ -168,8 +170,12 @@ impl World {
 
     pub(crate) fn allowed_imports(self) -> Vec<&'static str> {
         let imports: &[&str] = match self {
-            Self::Filter => &["types", "body-access", "source-access", "log"],
-            Self::Transform => &["types", "source-access", "log"],
+            Self::Filter => {
+                &["types", "body-access", "source-access", "source-details", "source-state", "keys", "tables", "log"]
+            }
+            Self::Transform => {
+                &["types", "source-access", "source-details", "source-state", "keys", "tables", "content-type", "log"]
+            }
             Self::Metadata => &["types", "log"],
             Self::Decoder | Self::Driver => &[
                 "types",
@@ -185,11 +191,15 @@ impl World {
                 "discovery",
                 "control",
             ],
-            Self::Processor => &["types", "source-access", "log", "time-zones"],
+            Self::Processor => &["types", "source-access", "source-details", "keys", "tables", "log", "time-zones"],
             Self::Rule => &["device-types", "log", "time-zones"],
         };
-        let of_drivers: &[&str] = if self == Self::Driver { &["connection", "secrets", "cryptography"] } else { &[] };
-        [imports, of_drivers].concat()
+        let further: &[&str] = match self {
+            Self::Decoder => &["keys"],
+            Self::Driver => &["connection", "secrets", "cryptography"],
+            _ => &[],
+        };
+        [imports, further].concat()
     }
 }
 
@@ -234,7 +244,7 @@ impl Plugin {
 
     /// Links the script runner for evaluating expressions.
     pub(crate) fn for_expressions(engine: &Engine, id: PluginId, runner: &Component) -> Result<Self, String> {
-        let pre = link_like_script(engine, runner).and_then(ScriptRunnerPre::new);
+        let pre = link(engine, runner).and_then(ScriptRunnerPre::new);
         let code = PluginCode::Expressions(pre.map_err(|error| format!("{error:#}"))?);
         Ok(Self::from_code(id, code, true, 0))
     }
@@ -256,6 +266,7 @@ impl Plugin {
         Self(Arc::new(LoadedPlugin {
             usages: Mutex::default(),
             call_seconds: metrics::histogram!("tidegate_plugin_call_seconds", "plugin" => id.metric_label().to_owned()),
+            imports_wasi: code.instance_pre().is_ok_and(|pre| imports_wasi(pre.engine(), pre.component())),
             id,
             code,
             has_imports,
@@ -287,7 +298,7 @@ impl Plugin {
             PluginCode::Driver(..) => World::Driver,
             PluginCode::Processor(_) => World::Processor,
             PluginCode::Rule(..) | PluginCode::Expressions(_) => World::Rule,
-            PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
+            PluginCode::Script(_, world, ..) | PluginCode::Placeholder(world, _) => world,
         }
     }
 
@@ -349,7 +360,11 @@ impl LoadedPlugin {
 
     /// The text of the script.
     pub(crate) fn script(&self) -> Option<&str> {
-        if let PluginCode::Script(.., text) = &self.code { Some(text) } else { None }
+        if let PluginCode::Script(_, _, text, _) = &self.code { Some(text) } else { None }
+    }
+
+    pub(crate) fn script_module(&self) -> Option<&Arc<ScriptModule>> {
+        if let PluginCode::Script(.., module) = &self.code { Some(module) } else { None }
     }
 
     /// Whether the code runs in the interpreter.
@@ -404,7 +419,7 @@ impl LoadedPlugin {
                 runner.call_evaluate(store, &[], (&[], &[], &[]))?;
                 Ok(Guest::Expressions(runner))
             }
-            PluginCode::Script(pre, world, text) => configure_script(pre, *world, text, store, settings)?,
+            PluginCode::Script(pre, world, _, module) => configure_script(pre, *world, module, store, settings)?,
             PluginCode::Placeholder(_, fault) => wasmtime::bail!("{fault}"),
         })
     }
@@ -428,32 +443,26 @@ impl LoadedPlugin {
 fn configure_script(
     pre: &ScriptRunnerPre<HostState>,
     world: World,
-    text: &str,
+    module: &ScriptModule,
     store: &mut Store<HostState>,
     settings: &str,
 ) -> wasmtime::Result<Result<Guest, String>> {
     let settings = Some(settings).filter(|settings| !settings.is_empty());
     let instance = pre.instance_pre().instantiate(&mut *store)?;
     let runner = ScriptRunner::new(&mut *store, &instance)?;
-    let loading = runner.tidegate_script_runner_script_loading();
-    let loaded = match world {
-        World::Decoder => loading.call_load_decoder(&mut *store, text)?,
-        World::Driver => loading.call_load_driver(&mut *store, text)?,
-        World::Processor => loading.call_load_processor(&mut *store, text)?,
-        World::Rule => loading.call_load_rule(&mut *store, text)?,
+    if let Err(error) = load_script(&runner, store, world, module)? {
+        return Ok(Err(error));
+    }
+    match world {
         World::Filter | World::Transform | World::Metadata => {
-            let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
-            return Ok(stateful.map(|stateful| Guest::script(runner, world, stateful)));
+            let scripting = runner.tidegate_script_runner_scripting();
+            let takes_state = settings.map(|settings| scripting.call_configure(store, settings)).transpose()?;
+            Ok(takes_state.unwrap_or(Ok(false)).map(|takes_state| Guest::Script(Box::new(runner), world, takes_state)))
         }
-    };
-    match (loaded, world) {
-        (Err(error), _) => Ok(Err(error)),
-        (Ok(()), World::Decoder | World::Driver) => {
-            configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings)
-        }
+        World::Decoder | World::Driver => configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings),
         // The runner exports the same interfaces as components of these worlds.
-        (Ok(()), World::Rule) => configure_rule(runner.tidegate_plugin_deciding().clone(), store, settings),
-        (Ok(()), _) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true),
+        World::Rule => configure_rule(runner.tidegate_plugin_deciding().clone(), store, settings),
+        World::Processor => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true),
     }
 }
 
@@ -489,10 +498,18 @@ fn configure_rule(
     Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
 }
 
-/// Offers all imports of the script runner, of codecs and of drivers. The loader has refused a component that imports
-/// more than its world allows.
-fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
+fn imports_wasi(engine: &Engine, component: &Component) -> bool {
+    component.component_type().imports(engine).any(|(name, _)| wasi::is_supported(name))
+}
+
+/// Offers the imports of all worlds. The loader has refused a component that imports more than its world allows.
+fn link(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
     let mut linker = Linker::new(engine);
+    linker.allow_shadowing(true);
+    if imports_wasi(engine, component) {
+        wasi::add_to_linker(&mut linker, engine, component)?;
+    }
+    Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     measurements::add_to_linker::<_, HasSelf<AddedMeasurements>>(&mut linker, |host| &mut host.measurements)?;
     discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
@@ -519,42 +536,27 @@ impl PluginCode {
     }
 
     fn new(engine: &Engine, world: World, component: &Component, script: Option<&str>) -> wasmtime::Result<Self> {
+        let pre = link(engine, component)?;
         if let Some(text) = script {
-            let pre = ScriptRunnerPre::new(link_like_script(engine, component)?)?;
-            return Ok(Self::Script(pre, world, text.into()));
+            let module = Arc::new(ScriptModule::parse(text));
+            return Ok(Self::Script(ScriptRunnerPre::new(pre)?, world, text.into(), module));
         }
-        let mut linker = Linker::new(engine);
         match world {
-            World::Filter => {
-                Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-                FilterPre::new(linker.instantiate_pre(component)?).map(Self::Filter)
-            }
-            World::Transform => {
-                Transform::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-                TransformPre::new(linker.instantiate_pre(component)?).map(Self::Transform)
-            }
-            World::Metadata => {
-                Metadata::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-                MetadataPre::new(linker.instantiate_pre(component)?).map(Self::Metadata)
-            }
+            World::Filter => FilterPre::new(pre).map(Self::Filter),
+            World::Transform => TransformPre::new(pre).map(Self::Transform),
+            World::Metadata => MetadataPre::new(pre).map(Self::Metadata),
+            World::Processor => ProcessorPre::new(pre).map(Self::Processor),
             World::Decoder => {
-                let pre = link_like_script(engine, component)?;
                 let encoder = encoding::GuestIndices::new(&pre).ok();
                 Ok(Self::Decoder(DecoderPre::new(pre)?, encoder))
             }
             World::Driver => {
-                let pre = link_like_script(engine, component)?;
                 let driver = driving::GuestIndices::new(&pre)?;
                 Ok(Self::Driver(DecoderPre::new(pre)?, driver))
             }
             World::Rule => {
-                let pre = link_like_script(engine, component)?;
                 let rule = deciding::GuestIndices::new(&pre)?;
                 Ok(Self::Rule(pre, rule))
-            }
-            World::Processor => {
-                Processor::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-                ProcessorPre::new(linker.instantiate_pre(component)?).map(Self::Processor)
             }
         }
     }

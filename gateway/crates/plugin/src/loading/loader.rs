@@ -16,6 +16,7 @@ use super::code_cache::CodeCache;
 use super::compiler::{CompilePriority, Compiler};
 use super::linked_plugin::{LoadedPlugin, Plugin, PluginId, World};
 use super::wasm_source::WasmSource;
+use crate::host::wasi;
 use crate::workers::fair_lock::TenantFairLock;
 use crate::{PluginError, PluginFault, PluginLimits};
 
@@ -29,7 +30,7 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
-const VERSION: &str = "1.4.0";
+const VERSION: &str = "1.5.0";
 
 /// How often a precompilation checks whether the compiler is free.
 const PRECOMPILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -280,10 +281,11 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
             Some((interface, version)) if world.allowed_imports().contains(&interface) => {
                 check_version(interface, version, "imports")?;
             }
+            _ if wasi::is_supported(name) => {}
             _ if name.starts_with("wasi:") => {
                 return Err(format!(
-                    "it imports {name}, but plugins have no access to the system: build it for wasm32-unknown-unknown, \
-                     or with --stub-wasi"
+                    "it imports {name}, but plugins get only the core interfaces of WASI 0.2: build it for that version, \
+                     without this import"
                 ));
             }
             _ => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod built_ins;
 pub(crate) mod code_cache;
+mod compile_memory;
 pub mod compile_target;
 pub mod compiler;
 pub(crate) mod linked_plugin;

@@ -30,6 +30,10 @@ pub(crate) mod transform {
         with: {
             "tidegate:plugin/types": super::filter::tidegate::plugin::types,
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
+            "tidegate:plugin/source-details": super::filter::tidegate::plugin::source_details,
+            "tidegate:plugin/keys": super::filter::tidegate::plugin::keys,
+            "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
+            "tidegate:plugin/source-state": super::filter::tidegate::plugin::source_state,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
         },
     });
@@ -42,6 +46,7 @@ pub(crate) mod decoder {
         ownership: Borrowing { duplicate_if_necessary: true },
         imports: { default: trappable },
         with: {
+            "tidegate:plugin/keys": super::filter::tidegate::plugin::keys,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
         },
     });
@@ -55,6 +60,9 @@ pub(crate) mod processor {
         imports: { default: trappable },
         with: {
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
+            "tidegate:plugin/source-details": super::filter::tidegate::plugin::source_details,
+            "tidegate:plugin/keys": super::filter::tidegate::plugin::keys,
+            "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
             "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
         },
@@ -82,6 +90,10 @@ pub(crate) mod script {
         imports: { default: trappable },
         with: {
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
+            "tidegate:plugin/source-details": super::filter::tidegate::plugin::source_details,
+            "tidegate:plugin/keys": super::filter::tidegate::plugin::keys,
+            "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
+            "tidegate:plugin/content-type": super::transform::tidegate::plugin::content_type,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
             "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
             "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
@@ -95,7 +107,7 @@ pub(crate) mod script {
 pub(crate) mod discovery {
     wasmtime::component::bindgen!({
         path: "wit",
-        interfaces: "import tidegate:plugin/discovery@1.4.0; import tidegate:plugin/control@1.4.0;",
+        interfaces: "import tidegate:plugin/discovery@1.5.0; import tidegate:plugin/control@1.5.0;",
         imports: { default: trappable },
         with: {
             "tidegate:plugin/commands": super::script::tidegate::plugin::commands,
@@ -107,9 +119,9 @@ pub(crate) mod driver {
     wasmtime::component::bindgen!({
         path: "wit",
         interfaces: "
-            import tidegate:plugin/connection@1.4.0;
-            import tidegate:plugin/secrets@1.4.0;
-            import tidegate:plugin/cryptography@1.4.0;
+            import tidegate:plugin/connection@1.5.0;
+            import tidegate:plugin/secrets@1.5.0;
+            import tidegate:plugin/cryptography@1.5.0;
         ",
         imports: { default: trappable },
     });

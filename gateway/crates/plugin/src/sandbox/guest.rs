@@ -17,21 +17,22 @@ use super::bindings::processor::Processor;
 use super::bindings::script::ScriptRunner;
 use super::bindings::script::exports::tidegate::plugin::deciding;
 use super::bindings::script::exports::tidegate::script_runner::expressions;
+use super::bindings::script::exports::tidegate::script_runner::script_loading::Script;
 use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::wasm_engine::EpochTicker;
 use crate::calls::decoder::DecoderExports;
 use crate::host::driver::state::DriverCall;
-use crate::host::functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
+use crate::host::functions::{CallBatch, CallInput, HostState, SharedServices, truncate};
 use crate::host::json_pointer as pointer;
 use crate::host::json_pointer::PointerSet;
 use crate::model::settable::CommandSupport;
 use crate::model::source_key::SourceKey;
-use crate::{Interest, PluginFault, PluginInstance, PluginLimits, World};
+use crate::{Interest, LogLine, PluginFault, PluginInstance, PluginLimits, ScriptModule, World};
 
 /// A call starts no further message after this time, so each message has nearly the whole time limit to itself.
-const MAX_START_DELAY: Duration = Duration::from_millis(2);
+pub(crate) const MAX_START_DELAY: Duration = Duration::from_millis(2);
 const MAX_COMPONENT_HANDLES: usize = 1000;
 /// The limit on JSON pointers that a filter may have extracted from each message.
 const MAX_POINTERS: usize = 32;
@@ -49,6 +50,8 @@ const META_FIELDS: [(MetaFields, &str); 6] = [
 pub(crate) struct LiveInstance {
     pub(crate) store: Store<HostState>,
     pub(crate) guest: Guest,
+    /// Why the guest has crashed on the message after those for which its last call returned results.
+    pub(crate) crash: Option<PluginFault>,
     has_imports: bool,
     pub(crate) output_limits: OutputLimits,
     is_slow_to_configure: bool,
@@ -68,8 +71,8 @@ pub(crate) enum Guest {
         processor: Processor,
         is_script: bool,
     },
-    /// The script runner, as a filter or transform.
-    Script(Box<ScriptRunner>, World, State),
+    /// The script runner, as a filter, transform or metadata plugin, and whether the script takes a state.
+    Script(Box<ScriptRunner>, World, bool),
     /// A component or a script.
     Rule(deciding::Guest),
     /// The script runner, for the expressions of rules.
@@ -108,11 +111,11 @@ impl LiveInstance {
         instance: &PluginInstance,
         limits: &PluginLimits,
         count: &Arc<AtomicUsize>,
-        directory: &SharedDirectory,
+        services: &SharedServices,
         timeout: Duration,
     ) -> Result<Self, PluginFault> {
         let loaded = &instance.plugin().0;
-        let host = HostState::new(&loaded.guest_log_throttle, instance, limits, directory);
+        let host = HostState::new(instance, limits, services);
         let mut store = loaded.new_store(host)?;
         store.limiter(|host| &mut host.limiter);
         store.set_hostcall_fuel(limits.copy_bytes);
@@ -130,6 +133,7 @@ impl LiveInstance {
             Err(error) => return Err(fault_from_error(&store, &error)),
         };
         guest.check()?;
+        store.data_mut().flush_wasi_output(false);
         let commands = store.data_mut().command_support.take().expect("invariant: it is set until here");
         let commands = commands.map_err(|text| refusal_fault(&text))?;
         // Allow for configuration taking twice as long next time.
@@ -144,6 +148,7 @@ impl LiveInstance {
         Ok(Self {
             store,
             guest,
+            crash: None,
             has_imports: loaded.has_imports,
             output_limits,
             is_slow_to_configure,
@@ -156,10 +161,18 @@ impl LiveInstance {
     /// Reuses a stateless script instance for the settings of another instance. Returns false if the script rejects
     /// them.
     pub(crate) fn reconfigure(&mut self, instance: &PluginInstance, timeout: Duration) -> bool {
-        let (Guest::Script(runner, ..), Some(text)) = (&self.guest, instance.plugin().0.script()) else { return false };
+        let (Guest::Script(runner, world, _), Some(script)) = (&self.guest, instance.plugin().0.script_module()) else {
+            return false;
+        };
+        // Only a new instance can enable keys.
+        if self.store.data().state.is_enabled {
+            return false;
+        }
         set_deadline(&mut self.store, CpuStopwatch::start(), timeout);
+        self.store.data_mut().log.user = instance.0.configured_for;
         let scripting = runner.tidegate_script_runner_scripting();
-        matches!(scripting.call_configure(&mut self.store, text, Some(instance.settings())), Ok(Ok(false)))
+        matches!(load_script(runner, &mut self.store, *world, script), Ok(Ok(())))
+            && matches!(scripting.call_configure(&mut self.store, instance.settings()), Ok(Ok(false)))
     }
 
     pub(crate) fn properties(&self) -> InstanceProperties {
@@ -169,9 +182,29 @@ impl LiveInstance {
                 Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)
             ),
             keeps_state: self.guest.state() == State::PerSource,
+            uses_store: self.store.data().state.is_enabled || matches!(self.guest, Guest::Script(.., true)),
+            takes_batches: self.takes_batches(),
             is_slow_to_configure: self.is_slow_to_configure,
             source_key: if let Guest::Decoder(_, key) = &self.guest { Some(key.clone()) } else { None },
             commands: self.commands.clone(),
+        }
+    }
+
+    /// Whether the guest gets several messages per call. It must be stateless, so that a failed call can be repeated
+    /// message by message. With WASI, each message has its own time and output.
+    pub(crate) fn takes_batches(&self) -> bool {
+        let host = self.store.data();
+        matches!(self.guest, Guest::Filter(..) | Guest::Transform(..) | Guest::Metadata(..))
+            && self.guest.state() == State::None
+            && !host.state.is_enabled
+            && host.wasi.is_none()
+    }
+
+    /// Whether state would be lost with this instance, as far as the gateway can tell.
+    pub(crate) fn has_instance_state(&self) -> bool {
+        match self.guest {
+            Guest::Script(..) => self.store.data().has_instance_state,
+            _ => self.guest.state() == State::PerSource,
         }
     }
 
@@ -183,7 +216,7 @@ impl LiveInstance {
             Guest::Metadata(_, interest) => (MetaFields::empty(), interest.body, Vec::new()),
             Guest::Decoder(..) => (MetaFields::empty(), BodyForm::Bytes, Vec::new()),
             Guest::Rule(_) | Guest::Expressions(_) => (MetaFields::empty(), BodyForm::None, Vec::new()),
-            // These are the fields of `ScriptBatch`.
+            // These are the fields of `ScriptArguments`.
             Guest::Script(..) | Guest::Processor { .. } => {
                 (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new())
             }
@@ -194,7 +227,8 @@ impl LiveInstance {
             BodyForm::Bytes => "bytes",
             BodyForm::Text => "text",
         };
-        Interest { meta, body, pointers, keeps_state: self.properties().keeps_state }
+        let InstanceProperties { keeps_state, uses_store, .. } = self.properties();
+        Interest { meta, body, pointers, keeps_state: keeps_state || uses_store }
     }
 
     /// The size of the instance's linear memory, which never shrinks.
@@ -204,13 +238,13 @@ impl LiveInstance {
 
     /// Takes the lines that the guest has logged since it was created, or since the last call began.
     pub(crate) fn take_log(&mut self) -> Vec<LogLine> {
-        std::mem::take(&mut self.store.data_mut().log_lines)
+        std::mem::take(&mut self.store.data_mut().log.lines)
     }
 
     /// Prepares for a call, which is interrupted when `stopwatch` reaches `timeout`.
     pub(crate) fn begin_call(&mut self, stopwatch: CpuStopwatch, timeout: Duration) {
         set_deadline(&mut self.store, stopwatch, timeout);
-        self.store.data_mut().log_lines.clear();
+        self.store.data_mut().log.lines.clear();
         self.store.data_mut().driver.call = DriverCall::default();
     }
 
@@ -222,10 +256,13 @@ impl LiveInstance {
         timeout: Duration,
     ) -> Result<Vec<Result<C::Output, PluginFault>>, PluginFault> {
         self.begin_call(stopwatch, timeout);
-        let results = C::call(self, batch)?;
-        self.store.data_mut().batch = None;
+        let results = C::call(self, batch);
+        let host = self.store.data_mut();
+        host.flush_wasi_output(results.is_err() || self.crash.is_some());
+        host.batch = None;
+        host.state.store = None;
         self.last_used = stopwatch.started;
-        Ok(results)
+        results
     }
 
     /// Makes a call into the instance for expressions, which is interrupted after `timeout`.
@@ -247,8 +284,12 @@ pub(crate) struct InstanceProperties {
     /// Whether this is a filter that sees only the API, action and type of a message, so that its verdicts can be
     /// cached.
     pub(crate) is_cacheable: bool,
-    /// Whether the plugin keeps state for each source.
+    /// Whether the live instance may keep state, and so belongs to one subscription.
     pub(crate) keeps_state: bool,
+    /// Whether the gateway keeps state or keys for the plugin.
+    pub(crate) uses_store: bool,
+    /// See [`LiveInstance::takes_batches`].
+    pub(crate) takes_batches: bool,
     /// Whether configuration may take longer than the time limit of a call.
     pub(crate) is_slow_to_configure: bool,
     /// How a decoder tells sources apart.
@@ -276,10 +317,6 @@ impl Guest {
         Ok(Self::Decoder(decoder, Arc::new(key.unwrap_or_default())))
     }
 
-    pub(crate) fn script(runner: ScriptRunner, world: World, stateful: bool) -> Self {
-        Self::Script(Box::new(runner), world, if stateful { State::PerSource } else { State::None })
-    }
-
     fn state(&self) -> State {
         match self {
             Self::Filter(_, interest, _) => interest.state,
@@ -287,7 +324,8 @@ impl Guest {
             Self::Metadata(..) | Self::Decoder(..) | Self::Processor { .. } | Self::Rule(_) | Self::Expressions(_) => {
                 State::None
             }
-            Self::Script(_, _, state) => *state,
+            Self::Script(.., true) => State::PerSource,
+            Self::Script(.., false) => State::None,
         }
     }
 
@@ -333,20 +371,40 @@ pub(crate) trait PluginCall: 'static {
 /// The result for one message. The outer error means that the instance is unusable.
 pub(crate) type CallResult<T> = Result<Result<T, PluginFault>, PluginFault>;
 
-/// Implements [`PluginCall::call`] for a guest that takes one message at a time.
-pub(crate) fn call_each<'a, M, T>(
+/// Implements [`PluginCall::call`] for a guest that takes one message at a time. It stops after a fault, so that
+/// the guest's stack belongs to the last result.
+pub(crate) fn call_each<'a, M: CallInput, T>(
+    live: &mut LiveInstance,
     batch: &'a CallBatch<M>,
-    mut call: impl FnMut(&'a M) -> CallResult<T>,
+    mut call: impl FnMut(&mut LiveInstance, &'a M) -> CallResult<T>,
 ) -> Result<Vec<Result<T, PluginFault>>, PluginFault> {
     let started = Instant::now();
     let mut results = Vec::with_capacity(batch.messages().len());
-    for message in batch.messages() {
-        results.push(call(message)?);
-        if started.elapsed() > MAX_START_DELAY {
+    for (index, message) in (batch.start()..).zip(batch.messages()) {
+        live.store.data_mut().begin_message(index, message.source());
+        let result = call(live, message)?;
+        let has_failed = result.is_err();
+        results.push(result);
+        if has_failed || started.elapsed() > MAX_START_DELAY {
             break;
         }
     }
     Ok(results)
+}
+
+/// Compiles a script, and runs its top level. The inner error is for its author.
+pub(crate) fn load_script(
+    runner: &ScriptRunner,
+    store: &mut Store<HostState>,
+    world: World,
+    module: &ScriptModule,
+) -> wasmtime::Result<Result<(), String>> {
+    fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
+        pairs.iter().map(|(name, variable)| (name.as_str(), variable.as_str())).collect()
+    }
+    let script =
+        Script { body: &module.body, exports: &borrowed(&module.exports), imports: &borrowed(&module.imports) };
+    runner.tidegate_script_runner_script_loading().call_load(store, world.name(), script)
 }
 
 /// Rejects results unless there is exactly one for each message.
@@ -388,8 +446,11 @@ pub(crate) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error
             if text.contains("instance count too high") {
                 return PluginFault::Trap("too many core instances (plugins.max_instances)".into());
             }
+            if let Some(reason) = store.data().wasi.as_ref().and_then(|wasi| wasi.crash_reason()) {
+                return PluginFault::Trap(truncate(&reason).into());
+            }
             // A panic hook logs the message, which the trap itself does not carry.
-            let last_error = store.data().log_lines.last().filter(|line| line.level == "error");
+            let last_error = store.data().log.lines.last().filter(|line| line.level == "error");
             let text =
                 last_error.map_or(text.clone(), |last_error| format!("{text}; last logged error: {}", last_error.text));
             PluginFault::Trap(truncate(&text).into())

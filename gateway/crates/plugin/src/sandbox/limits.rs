@@ -19,8 +19,7 @@ pub struct PluginLimits {
     pub script_memory_bytes: usize,
     /// The stack size of a call. Exceeding it is `PluginFault::Trap`.
     pub stack_bytes: usize,
-    /// The CPU time of a call, enforced to within about 10 ms. Exceeding it is `PluginFault::Deadline`. A failed
-    /// batch is retried message by message, each with the full limit.
+    /// The CPU time for one message, enforced to within about 10 ms. Exceeding it is `PluginFault::Deadline`.
     pub call_ms: u64,
     /// The CPU time for instantiation and configuration. `call_ms` applies if it is larger.
     pub configure_ms: u64,
@@ -28,7 +27,7 @@ pub struct PluginLimits {
     pub output_bytes: usize,
     /// The objects or messages that a decoder or processor returns for one message.
     pub results_per_message: usize,
-    /// The state that a decoder or processor returns for one source.
+    /// The state of one source, or the value of one key.
     pub state_bytes: usize,
     /// Maximum size of a transformed notification, including its headers. Exceeding it is `PluginFault::Output`.
     pub frame_bytes: usize,

@@ -4,7 +4,7 @@ use wasmtime::{ResourceLimiter, Result};
 
 use crate::PluginLimits;
 
-const MAX_TABLE_ELEMENTS: usize = 20_000;
+const MAX_TABLE_ELEMENTS: usize = 100_000;
 
 /// Limits the memories and tables of one instance.
 pub(crate) struct MemoryLimiter {

@@ -2,7 +2,6 @@
 
 use aws_lc_rs::rsa::OAEP_SHA1_MGF1SHA1;
 use aws_lc_rs::signature::RSA_PSS_SHA256;
-use tidegate_base::telemetry::LogThrottle;
 
 use super::*;
 use crate::host::functions::HostState;
@@ -15,7 +14,7 @@ async fn host() -> HostState {
     let limits = quick_limits();
     let plugin = Plugin::loading(PluginId::built_in("driver"), World::Driver);
     let instance = configure(&start(&limits), &plugin, "{}").await;
-    HostState::new(&Arc::new(LogThrottle::new(0)), &instance, &limits, &Arc::default())
+    HostState::new(&instance, &limits, &Arc::default())
 }
 
 #[tokio::test]

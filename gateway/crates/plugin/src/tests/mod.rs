@@ -13,7 +13,9 @@ mod rules;
 mod script_language;
 mod scripts;
 mod state;
+mod stored_state;
 mod uploads;
+mod wasi;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,6 +32,7 @@ use tidegate_base::message::{Action, ApiName, Message, Tenant};
 
 use super::loading::compiler::Compiler;
 use super::manager::MAX_SCRIPT_BYTES;
+use super::state_store::MemoryStore;
 use super::*;
 
 const FILTER: BuiltInPlugin = BuiltInPlugin::TypeFilter;
@@ -59,7 +62,8 @@ fn replacement_dir(plugin: BuiltInPlugin, faulty: &str) -> TempDir {
 }
 
 fn quick_limits() -> PluginLimits {
-    PluginLimits { call_ms: 50, quarantine_faults: u32::MAX, ..PluginLimits::default() }
+    // Filling the default amount of memory can take longer than the time limit.
+    PluginLimits { call_ms: 50, memory_bytes: 16 << 20, quarantine_faults: u32::MAX, ..PluginLimits::default() }
 }
 
 fn start(limits: &PluginLimits) -> Plugins {
@@ -99,7 +103,8 @@ async fn run_transform(
     instance: &PluginInstance,
     messages: Vec<Arc<Message>>,
 ) -> Vec<Result<Bytes, PluginFault>> {
-    plugins.transform(vec![(instance.clone(), messages)]).await.remove(0).per_message
+    let results = plugins.transform(vec![(instance.clone(), messages)]).await.remove(0).per_message;
+    results.into_iter().map(|result| result.map(|body| body.bytes)).collect()
 }
 
 fn messages(count: usize) -> Vec<Arc<Message>> {
@@ -164,5 +169,10 @@ async fn script(plugins: &Plugins, world: World, text: &str) -> Result<Plugin, S
 }
 
 async fn configure(plugins: &Plugins, plugin: &Plugin, settings: &str) -> PluginInstance {
-    plugins.configure(&"t1".into(), plugin, settings, 1).await.unwrap()
+    with_memory(plugins.configure(&"t1".into(), plugin, settings, 1).await.unwrap())
+}
+
+/// Gives an instance a state of its own, as a subscription does.
+fn with_memory(instance: PluginInstance) -> PluginInstance {
+    instance.with_store(Arc::new(MemoryStore::default()))
 }

@@ -41,7 +41,7 @@ async fn configure_cases<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> 
     let mut accepted = Vec::new();
     for (subscription, case) in (1..).zip(cases) {
         match (plugins.configure(&"t1".into(), &plugin, case.settings.get(), subscription).await, &case.error) {
-            (Ok(instance), None) => accepted.push((instance, case)),
+            (Ok(instance), None) => accepted.push((with_memory(instance), case)),
             // The gateway prefixes the name of the field.
             (Err(PluginError::Settings(text)), Some(expected)) => {
                 assert!(text.ends_with(&**expected), "{}: {text}", case.name);

@@ -20,6 +20,10 @@ async fn accepts_common_function_forms() {
         "function (message, settings) {\n  return message.body.n > settings.limit;\n}",
         "// too warm?\nfunction tooWarm({ body }, { limit }) { return body.n > limit } // done",
         "export default (message, settings) => message.body.n > settings.limit;",
+        "var f=(m,s)=>m.body.n>s.limit;export{f as default};",
+        "export const limit = 4;\nexport default function(m){return m.body.n>limit}const after = 1",
+        "import * as gateway from 'tidegate'\nexport default (m, s) => gateway && m.body.n > s.limit",
+        "export default function () { return (m, s) => m.body.n > s.limit }()",
         "const over = (n, limit) => n > limit;\nexport default function (m, s) { return over(m.body.n, s.limit) }\n",
     ] {
         for (n, passes) in [(5, true), (3, false)] {
@@ -66,7 +70,7 @@ async fn script_errors_report_their_position() {
         ),
         ("module.exports = (m) => true", "write `export default` in place of `module.exports =`"),
         ("exports.main = (m) => true", "write `export default`"),
-        ("export default () => true\nexport async function configure() {}", "`configure` must be an ordinary function"),
+        ("export default () => true\nexport function* configure() {}", "`configure` must be an ordinary function"),
         (
             "const limit = 3;\n(m) => m.body.n > limit",
             "SyntaxError: unexpected token in expression: 'const' (line 1, column 1); write",
@@ -74,9 +78,12 @@ async fn script_errors_report_their_position() {
         ("", "the script is empty"),
         ("3", "the script is no function"),
         ("async (m) => true", "the function must be an ordinary one"),
-        ("export const a = 1", "SyntaxError"),
-        ("const b = null.c;\nexport default () => b", "TypeError: cannot read property 'c' of null (line 1, column 1)"),
-        (&format!("() => '{}'", "x".repeat(MAX_SCRIPT_BYTES)), "the script is longer than 262144 bytes"),
+        ("export const a = 1", "the script has no default export"),
+        (
+            "const a = null;\nconst b = a.c;\nexport default () => b",
+            "TypeError: cannot read property 'c' of null (line 2, column 11)",
+        ),
+        (&format!("() => '{}'", "x".repeat(MAX_SCRIPT_BYTES)), "the script is longer than 1048576 bytes"),
     ] {
         let reason = script(&plugins, World::Filter, text).await.unwrap_err();
         assert!(reason.starts_with(expected_error), "{text:.60}: {reason}");
@@ -84,7 +91,7 @@ async fn script_errors_report_their_position() {
 }
 
 #[tokio::test]
-async fn nothing_can_be_imported() {
+async fn only_the_gateways_module_can_be_imported() {
     let plugins = start(&PluginLimits::default());
     for text in [
         "import x from 'y';\nexport default () => x",
@@ -93,7 +100,7 @@ async fn nothing_can_be_imported() {
     ] {
         let reason = script(&plugins, World::Filter, text).await.unwrap_err();
         assert!(
-            reason.ends_with("; nothing can be imported") && reason.contains("(line 1, column "),
+            reason.contains("; only \"tidegate\" can be imported") && reason.contains("(line 1, column "),
             "{text}: {reason}"
         );
     }
@@ -208,6 +215,9 @@ async fn sandbox_provides_common_globals_and_enforces_limits() {
         "() => Date.now() === Date.parse('2026-11-30T00:00:00Z') && new Date().getFullYear() === 2026",
         "() => new Date(0).getTime() === 0 && new Date() instanceof Date && typeof Date() === 'string'",
         "() => Math.random() < 1",
+        "() => crypto.randomUUID() !== crypto.randomUUID() && /^[\\da-f-]{14}4[\\da-f-]{21}$/.test(crypto.randomUUID())",
+        "() => new TextDecoder().decode(Buffer.from('ä')) === 'ä' && Buffer.allocUnsafe(3).write('aää') === 3",
+        "() => JSON.stringify(new TextEncoder().encodeInto('aä€', new Uint8Array(5))) === '{\"read\":2,\"written\":3}'",
         "() => console.log('\\ud800') === undefined",
     ] {
         assert_eq!(filter_once(&plugins, text, "null", "{}").await, Ok(true), "{text}");
@@ -264,9 +274,9 @@ async fn third_parameter_keeps_state_per_source() {
         Arc::new(Message { tenant, api, action, kind, time, body, source: source.into() })
     };
     let batch = || ["1", "2", "1", "1", "2"].map(from).to_vec();
-    let first = plugins.configure(&"t1".into(), &script, r#"{"every":2}"#, 1).await.unwrap();
+    let first = configure(&plugins, &script, r#"{"every":2}"#).await;
     assert_eq!(run_filter(&plugins, &first, batch()).await, [true, true, false, true, false].map(Ok));
-    let second = plugins.configure(&"t1".into(), &script, r#"{"every":2}"#, 2).await.unwrap();
+    let second = with_memory(plugins.configure(&"t1".into(), &script, r#"{"every":2}"#, 2).await.unwrap());
     assert_eq!(
         run_filter(&plugins, &second, batch()).await,
         [true, true, false, true, false].map(Ok),
@@ -277,10 +287,6 @@ async fn third_parameter_keeps_state_per_source() {
         [false, true].map(Ok),
         "the state is kept"
     );
-    // Above 10,000 sources, the least recently seen one is evicted.
-    let many_sources = (0..10_000).map(|n| from(&format!("crowd {n}"))).collect();
-    run_filter(&plugins, &first, many_sources).await;
-    assert_eq!(run_filter(&plugins, &first, vec![from("1")]).await, [Ok(true)], "the state was reset");
 }
 
 // The cache holds only one of the hundred instances.
@@ -316,6 +322,12 @@ async fn script_transforms_bodies() {
         ("() => new Uint8Array([65, 66])", Ok("AB")),
         ("() => '\\ud800'", Ok("\u{fffd}")),
         ("(m) => [m.body.f]", Ok("[100]")),
+        ("(m) => { m.body = { g: m.body.f }; return m }", Ok(r#"{"g":100}"#)),
+        ("() => new Uint8Array([10, 9, 49]).buffer", Ok("\n\t1")),
+        (
+            "(m) => ({ ...m, time: 1 })",
+            Ok(r#"{"api":"measurements","source":"17","type":"t","action":"CREATE","time":1,"body":{"f":100}}"#),
+        ),
     ] {
         let script = script(&plugins, World::Transform, text).await.unwrap();
         let transform = configure(&plugins, &script, "null").await;

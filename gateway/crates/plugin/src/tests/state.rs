@@ -39,8 +39,8 @@ async fn trap_resets_state_and_keeps_order() {
     let passes: Vec<_> = results.iter().map(|result| result.as_ref().ok().copied()).collect();
     assert_eq!(
         passes,
-        [Some(true), Some(false), None, Some(true), Some(false)],
-        "the state is reset before the retries and after the trap"
+        [Some(false), Some(false), None, Some(true), Some(false)],
+        "the state is only reset by the trap"
     );
     assert_eq!(run_filter(&plugins, &filter, vec![from_source("x", "")]).await, [Ok(false)]);
 }
@@ -80,8 +80,7 @@ fn guest_sees_only_the_current_batch() {
 
     let plugin = start(&quick_limits()).built_in(FILTER).clone();
     let key = InstanceKey::new(&RandomState::new(), &"t1".into(), &plugin, "", None);
-    let mut host =
-        HostState::new(&plugin.0.guest_log_throttle, &PluginInstance::new(key, None), &quick_limits(), &Arc::default());
+    let mut host = HostState::new(&PluginInstance::new(key, None), &quick_limits(), &Arc::default());
     assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));
     host.batch = Some(CallBatch::new(&Arc::new(bodies.collect()), 1..3));

@@ -7,6 +7,7 @@
 //! Instances are assigned to one thread fewer than there are cores. A decoder's large batch is split between its own
 //! thread and the idle ones, which include an extra thread for the last core. So it never waits for a second queue.
 
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,7 +27,7 @@ use super::thread::{JobKind, MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCom
 use crate::calls::caller::{Messages, PluginCaller, TrialCall};
 use crate::faults::admission::{Admission, admit};
 use crate::faults::quarantine::Quarantine;
-use crate::host::functions::{CallBatch, SharedDirectory};
+use crate::host::functions::{CallBatch, SharedServices};
 use crate::sandbox::guest::{InstanceProperties, LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use crate::sandbox::wasm_engine::EpochTicker;
@@ -74,9 +75,9 @@ impl WorkerPool {
             stopped: AtomicBool::new(false),
             quarantine: Quarantine::new(),
             stateful_limit: StatefulLimit::new(limits.instances),
-            directory: SharedDirectory::default(),
+            services: SharedServices::default(),
         });
-        register_at_zero(state_lost_counter, &["trap", "eviction"]);
+        register_at_zero(state_lost_counter, &["trap", "eviction", "sources"]);
         let mut threads = Vec::new();
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let assignable_workers = (cores - 1).max(1);
@@ -247,7 +248,8 @@ impl WorkerPool {
         for (index, (instance, messages)) in batches.into_iter().enumerate() {
             if let Some(batch) = CallBatch::from_messages(messages) {
                 let worker = workers.get(index).copied();
-                pending.push(PendingBatch { index, instance, batch, worker, remaining_bytes });
+                let failed_sources = HashSet::new();
+                pending.push(PendingBatch { index, instance, batch, worker, remaining_bytes, failed_sources });
             }
         }
         while !pending.is_empty() {
@@ -331,8 +333,8 @@ impl WorkerPool {
         &self.caller.stateful_limit
     }
 
-    pub(crate) fn directory(&self) -> &SharedDirectory {
-        &self.caller.directory
+    pub(crate) fn services(&self) -> &SharedServices {
+        &self.caller.services
     }
 
     pub(crate) fn live_instances(&self) -> usize {

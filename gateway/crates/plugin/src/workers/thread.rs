@@ -1,16 +1,19 @@
 //! One thread of the worker pool: its queue of jobs, and how long it stays with one batch.
 
+use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
+use tidegate_base::message::SourceId;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::poll_batch::PollBatch;
 use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
-use crate::host::functions::CallBatch;
+use crate::host::functions::{CallBatch, CallInput as _};
+use crate::host::wasi;
 use crate::loading::compiler::lower_priority;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
@@ -29,6 +32,8 @@ pub(crate) struct PendingBatch<C: PluginCall> {
     pub(crate) worker: Option<usize>,
     /// What is left of its share of [`MAX_BUFFERED_BYTES`].
     pub(crate) remaining_bytes: usize,
+    /// See [`PluginInstance::stopping_failed_sources`].
+    pub(crate) failed_sources: HashSet<SourceId>,
 }
 
 fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
@@ -131,6 +136,7 @@ impl Worker {
     }
 
     pub(crate) fn run(mut self, queue: &WorkerQueue, inbox: Receiver<WorkerCommand>) {
+        let _runtime = wasi::enter_runtime();
         loop {
             let command = match self.cache.time_until_expiry() {
                 None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -193,38 +199,43 @@ impl Worker {
         batch_results
     }
 
-    /// Processes messages until `deadline`, but at least one. Stops early if the instance has to move to the isolation
+    /// Makes calls until `deadline`, but at least one. Stops early if the instance has to move to the isolation
     /// worker.
     fn run_batch<C: PluginCall>(
         &mut self,
         pending: &mut PendingBatch<C>,
         deadline: Instant,
     ) -> BatchResults<C::Output> {
-        let PendingBatch { instance, batch, remaining_bytes, .. } = pending;
+        let PendingBatch { instance, batch, remaining_bytes, failed_sources, .. } = pending;
         let stopwatch = CpuStopwatch::start_cached();
         let mut call_stopwatch = stopwatch;
         let was_isolated = instance.has_exceeded_limits();
-        let call_limits = CallLimits::for_instance(instance);
+        let stops_failed_sources = instance.2.stops_failed_sources && !instance.0.takes_batches;
         let mut live = self.cache.take(instance).or_else(|| {
             let mut spare = self.cache.take_spare(instance)?;
             spare.reconfigure(instance, self.caller.instantiate_timeout(instance)).then_some(spare)
         });
         let mut per_message = Vec::new();
+        let mut has_called = false;
         while let Some(rest) = batch.skip(per_message.len()) {
-            if !per_message.is_empty() {
+            if failed_sources.contains(rest.messages()[0].source()) {
+                per_message.push(Err(PluginFault::Stopped));
+                continue;
+            }
+            if has_called {
                 let is_full = *remaining_bytes == 0;
                 if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
                     break;
                 }
                 call_stopwatch = CpuStopwatch::start_cached();
             }
-            let mut results = self.caller.call_with_retry::<C>(
-                instance,
-                &mut live,
-                &call_limits.take_for_one_call(&rest),
-                call_stopwatch,
-                deadline,
-            );
+            has_called = true;
+            let next = CallLimits::for_instance(instance).take_for_one_call(&rest, failed_sources);
+            let mut results = self.caller.call_with_retry::<C>(instance, &mut live, &next, call_stopwatch, deadline);
+            if stops_failed_sources {
+                let failed = next.messages().iter().zip(&results).filter(|(_, result)| result.is_err());
+                failed_sources.extend(failed.map(|(message, _)| message.source().clone()));
+            }
             *remaining_bytes = remaining_bytes.saturating_sub(buffered_bytes::<C>(&results));
             per_message.append(&mut results);
         }

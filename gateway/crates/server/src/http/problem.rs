@@ -9,6 +9,7 @@ use tidegate_engine::consumer::JoinError;
 use tidegate_engine::output::CreateOutputError;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::tables::TableError;
 use tidegate_engine::writer::{AttachError, BackgroundJobError, WriteError};
 use tidegate_plugin::{PluginError, PluginFault};
 use tidegate_store::{BackupError, StoreError};
@@ -294,6 +295,16 @@ impl From<RegistryError> for Problem {
             RegistryError::Busy => Self::unavailable(error.to_string()),
             RegistryError::Store(error) => error.into(),
             RegistryError::Refused(error) => error.into(),
+        }
+    }
+}
+
+impl From<TableError> for Problem {
+    fn from(error: TableError) -> Self {
+        match error {
+            TableError::Invalid(invalid) => invalid.into(),
+            TableError::Store(error) => error.into(),
+            TableError::Refused(error) => error.into(),
         }
     }
 }

@@ -314,7 +314,8 @@ const REPAIRS: &[Repair] = &[
         RULE_MIGRATION,
         "",
         "DELETE FROM plugin_state WHERE owner NOT IN (
-           SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site)",
+           SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site
+           UNION ALL SELECT id FROM ngsi_subscription)",
     ),
     repair(
         SETTABLE_VALUE_MIGRATION,

@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 78] = [
+pub(super) const TABLES: [TableSpec; 79] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -153,6 +153,11 @@ pub(super) const TABLES: [TableSpec; 78] = [
     // Indistinguishable from several indexes. A repair rebuilds it from the existing plugin versions.
     TableSpec { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
     table("plugin_quarantine", "plugin quarantines", ANY),
+    TableSpec {
+        is_binary: true,
+        advice: "Upload lost lookup tables again with `tidegate table upload`.",
+        ..table("lookup_table", "lookup tables", "length(digest) = 64")
+    },
     // `managed_object_shape`, `command` and `rule_site` have JSON in place of the name.
     TableSpec {
         recognizes: |values| !starts_with(&values[2], "[") && !starts_with(&values[2], "{"),

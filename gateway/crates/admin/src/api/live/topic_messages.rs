@@ -127,11 +127,11 @@ impl RenderedMessage {
 
     pub(super) fn new(id: Option<u64>, stored: &Bytes) -> Self {
         let body_start = find_blank_line(stored).end;
-        let ParsedNotification { description, action, media_type, .. } =
+        let ParsedNotification { description, action, is_base64, .. } =
             ParsedNotification::parse(&stored.slice(..body_start));
         let body_end = stored.len().min(body_start + MAX_BODY_BYTES);
         let (text, truncated) = (String::from_utf8_lossy(&stored[body_start..body_end]), body_end < stored.len());
-        let may_be_json = !truncated && media_type != "application/octet-stream";
+        let may_be_json = !truncated && !is_base64;
         // In valid JSON, a line break can only be white space.
         let json = serde_json::from_str::<&RawValue>(&text).ok().filter(|_| may_be_json);
         let body = match json {

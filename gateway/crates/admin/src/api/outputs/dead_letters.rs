@@ -48,13 +48,13 @@ pub struct StoredMessage {
 
 impl StoredMessage {
     pub(crate) fn new(id: u64, stored: &Bytes) -> Self {
-        let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
+        let ParsedNotification { description, action, body, media_type, .. } = ParsedNotification::parse(stored);
         let text = str::from_utf8(&body).ok();
         Self {
             message_id: id.to_string(),
             notification: String::from_utf8_lossy(&description).into_owned(),
             action: String::from_utf8_lossy(&action).into_owned(),
-            content_type: media_type.to_owned(),
+            content_type: media_type.into_owned(),
             body: text.map(str::to_owned),
             body_base64: text.is_none().then(|| STANDARD.encode(&body)),
         }

@@ -18,16 +18,16 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Message;
-use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
+use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_typed_message};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::subscription_index::source_ancestors;
 use tidegate_engine::consumer::slot_of;
-use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::OnFault;
-use tidegate_plugin::{PluginFault, Verdict, World};
+use tidegate_engine::subscription_state::{StateScope, SubscriptionState};
+use tidegate_plugin::{NewBody, PluginFault, Verdict, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -37,7 +37,7 @@ use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::explain_formats::{FormatLoss, format_losses};
-use super::fresh_instance::{ExplainedStep, FreshInstance, initial_states, with_state};
+use super::fresh_instance::{ExplainedStep, FreshInstance, starts_with_state, with_state};
 use super::sample_validation::{self, ValidationFailure};
 use super::samples::{MessageSample, SampleMeta};
 use super::trial::{acquire_permit, reached_limit};
@@ -184,8 +184,8 @@ async fn explain(
         None => None,
     };
     let index = match_index(&app, &route, &message)?;
-    let states = initial_states(&app, &uri, route.id).await?;
-    let mut dry_run = DryRun::new(&app, &route, &states);
+    let state = app.routes.existing_state(tenant, route.id);
+    let mut dry_run = DryRun::new(&app, &route, starts_with_state(&uri)?.then_some(state).flatten());
     let mut forwarded = Vec::new();
     if refusal.is_some() {
         dry_run.outcome = MessageOutcome::Refused;
@@ -202,7 +202,7 @@ async fn explain(
     let used_bytes = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
     let added_bytes: usize = encoded_frames.iter().map(Bytes::len).sum();
     let RenderedBody { body, text, base64 } = match &forwarded[..] {
-        [only] => RenderedBody::from_bytes(&only.message.body),
+        [only] => RenderedBody::from_typed_bytes(&only.message.body, only.content_type.as_deref()),
         _ => RenderedBody::default(),
     };
     let explanation = Explanation {
@@ -250,16 +250,17 @@ struct TracedMessage {
     message: Arc<Message>,
     /// Whether a processor has changed the API, which then replaces the type under which the original matched.
     has_other_api: bool,
+    content_type: Option<Arc<str>>,
 }
 
 impl TracedMessage {
     fn replaced_by(&self, message: Arc<Message>) -> Self {
-        Self { has_other_api: self.has_other_api || message.api != self.message.api, message }
+        Self { has_other_api: self.has_other_api || message.api != self.message.api, message, content_type: None }
     }
 
     fn encode(&self, matched_kind: &str) -> Bytes {
         let kind = if self.has_other_api { self.message.api.as_str() } else { matched_kind };
-        encode_message(&self.message, kind, &self.message.body)
+        encode_typed_message(&self.message, kind, &self.message.body, self.content_type.as_deref())
     }
 }
 
@@ -267,7 +268,8 @@ impl TracedMessage {
 struct DryRun<'a> {
     app: &'a AdminState,
     route: &'a SubscriptionRoute,
-    states: &'a StateTable,
+    /// What the plugins start with, if not with empty state.
+    state: Option<Arc<SubscriptionState>>,
     steps: Vec<ExplainedStep>,
     outcome: MessageOutcome,
     started: Instant,
@@ -276,11 +278,11 @@ struct DryRun<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    fn new(app: &'a AdminState, route: &'a SubscriptionRoute, states: &'a StateTable) -> Self {
+    fn new(app: &'a AdminState, route: &'a SubscriptionRoute, state: Option<Arc<SubscriptionState>>) -> Self {
         Self {
             app,
             route,
-            states,
+            state,
             steps: Vec::new(),
             outcome: MessageOutcome::NotSelected,
             started: Instant::now(),
@@ -290,13 +292,15 @@ impl<'a> DryRun<'a> {
 
     /// Runs the plugins in order, until no message is left. Returns the messages that are forwarded.
     async fn run_plugins(&mut self, message: &Arc<Message>) -> Result<Vec<TracedMessage>, ApiError> {
-        let mut messages = vec![TracedMessage { message: message.clone(), has_other_api: false }];
+        let mut messages = vec![TracedMessage { message: message.clone(), has_other_api: false, content_type: None }];
         for world in [World::Filter, World::Transform] {
             for (step, instance) in self.route.instances(world).iter().enumerate() {
                 let canary = self.route.canary_for(world, step, &message.source);
-                let canary =
-                    canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true, self.states, step));
-                let current = FreshInstance::new(self.app, instance, false, self.states, step);
+                let store = |scope| Some(self.state.clone()?.read_only_store(scope, self.app.topics.now_ms()));
+                let canary_store = StateScope::of_canary(self.route).and_then(store);
+                let canary = canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true, canary_store));
+                let current =
+                    FreshInstance::new(self.app, instance, false, store(StateScope::of_step(self.route, world, step)));
                 messages = self.run_step(current, canary, messages).await?;
                 if messages.is_empty() {
                     return Ok(messages);
@@ -333,8 +337,10 @@ impl<'a> DryRun<'a> {
             match result {
                 Ok(Verdict::Pass) => results.push(traced),
                 Ok(Verdict::Drop) => self.outcome = MessageOutcome::Dropped,
-                Ok(Verdict::Body(body)) => {
-                    results.push(traced.replaced_by(Arc::new(Message { body, ..(*traced.message).clone() })));
+                Ok(Verdict::Body(NewBody { bytes: body, content_type })) => {
+                    let kept_type = traced.content_type.clone().filter(|_| body == traced.message.body);
+                    let transformed = traced.replaced_by(Arc::new(Message { body, ..(*traced.message).clone() }));
+                    results.push(TracedMessage { content_type: content_type.or(kept_type), ..transformed });
                 }
                 Ok(Verdict::Results(outcome)) => {
                     self.outcome = MessageOutcome::Consumed;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::de::Error as _;
@@ -12,9 +13,8 @@ use serde_json::value::RawValue;
 use tidegate_base::message::{Message, SourceId};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
-use tidegate_engine::plugin_state::StateTable;
 use tidegate_plugin::{
-    PluginError, PluginFault, PluginInstance, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
+    PluginError, PluginFault, PluginInstance, StateStore, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
 };
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::Parameter;
@@ -70,18 +70,14 @@ pub struct CalledPlugin {
 /// A call as it is shown, and its result.
 pub(super) type ExplainedCall = (ExplainedStep, Result<Verdict, PluginFault>);
 
-/// Describes the parameter that [`initial_states`] reads.
+/// Describes the parameter that [`starts_with_state`] reads.
 pub(super) fn with_state() -> Parameter {
-    let description = "Start decoders and processors with a copy of their stored state, instead of empty state.";
+    let description = "Start the plugins with a copy of their stored state, instead of empty state.";
     Parameter::query("withState", description).schema(json!({"type": "boolean"}))
 }
 
-/// The states with which the plugins of an input or subscription start: the stored ones with `withState`, or none.
-pub(super) async fn initial_states(app: &AdminState, uri: &Uri, owner: u64) -> Result<StateTable, ApiError> {
-    if parse_flag(&query(uri), "withState")? {
-        return Ok(StateTable::load(&app.store, owner).await?);
-    }
-    Ok(StateTable::new(owner))
+pub(super) fn starts_with_state(uri: &Uri) -> Result<bool, ApiError> {
+    Ok(parse_flag(&query(uri), "withState")?)
 }
 
 /// A copy of a live instance, which is started at its first call. A plugin that is quarantined or cannot be
@@ -90,9 +86,8 @@ pub(super) struct FreshInstance<'a> {
     app: &'a AdminState,
     instance: &'a PluginInstance,
     is_canary: bool,
-    states: &'a StateTable,
-    /// The plugin's index in the keys of `states`.
-    step: usize,
+    /// The state that the copy starts with, unless that is empty.
+    store: Option<Arc<dyn StateStore>>,
     runner: Option<TrialRunner>,
 }
 
@@ -101,17 +96,17 @@ impl<'a> FreshInstance<'a> {
         app: &'a AdminState,
         instance: &'a PluginInstance,
         is_canary: bool,
-        states: &'a StateTable,
-        step: usize,
+        store: Option<Arc<dyn StateStore>>,
     ) -> Self {
-        Self { app, instance, is_canary, states, step, runner: None }
+        Self { app, instance, is_canary, store, runner: None }
     }
 
     /// Calls a filter, transform or processor.
     pub(super) async fn run_message(&mut self, message: &Arc<Message>) -> Result<ExplainedCall, ApiError> {
         if self.instance.plugin().world() == World::Processor {
             let event = StatefulEvent::Message(message.clone());
-            return self.run_stateful(&message.source, event, self.app.clock.now_ms()).await;
+            let state = self.store.as_ref().map(|store| store.source_state(0, &message.source)).unwrap_or_default();
+            return self.run_stateful(&message.source, state, event, self.app.clock.now_ms()).await;
         }
         let result = match self.runner().await {
             Ok(runner) => runner.run(message.clone()).await,
@@ -120,14 +115,14 @@ impl<'a> FreshInstance<'a> {
         self.explain(result)
     }
 
-    /// Calls a decoder or processor.
+    /// Calls a decoder or processor. The source starts with `state` at its first call.
     pub(super) async fn run_stateful(
         &mut self,
         source: &SourceId,
+        state: Bytes,
         event: StatefulEvent,
         now_ms: i64,
     ) -> Result<ExplainedCall, ApiError> {
-        let state = self.states.get(&(self.step, source.clone()));
         let result = match self.runner().await {
             Ok(runner) => {
                 runner.seed_state(source.clone(), state);
@@ -148,7 +143,13 @@ impl<'a> FreshInstance<'a> {
         }
         let runner = match self.runner.take() {
             Some(runner) => runner,
-            None => plugins.start_trials(tenant, plugin, self.instance.settings()).await?,
+            None => {
+                let mut runner = plugins.start_trials(tenant, plugin, self.instance.settings()).await?;
+                if let Some(store) = &self.store {
+                    runner.start_from(store.clone());
+                }
+                runner
+            }
         };
         Ok(self.runner.insert(runner))
     }

@@ -65,7 +65,7 @@ fn source_operation(summary: &str) -> Operation {
 }
 
 /// An operation with the roles of [`require_read_access`].
-fn read_operation(summary: &str) -> Operation {
+pub(super) fn read_operation(summary: &str) -> Operation {
     source_operation(summary).role(Role::TidegateConfigRead)
 }
 
@@ -353,7 +353,7 @@ fn last_fault<'a>(instances: impl IntoIterator<Item = &'a PluginInstance>) -> Op
 }
 
 /// Returns the caller's tenant if the caller may list plugins.
-fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
+pub(super) fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     require_source_access(caller).or_else(|_| require_plugin_admin_or(caller, &[Role::TidegateConfigRead]))
 }
 

@@ -15,7 +15,8 @@ use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_engine::consumer::slot_of;
-use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::decoder_keys::DecoderKeysGuard;
+use tidegate_engine::plugin_state::{StateChanges, StateTable};
 use tidegate_input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
 use tidegate_plugin::{PluginFault, Verdict};
 use tidegate_server::access::Role;
@@ -26,7 +27,7 @@ use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
-use super::fresh_instance::{ExplainedStep, FreshInstance, initial_states, with_state};
+use super::fresh_instance::{ExplainedStep, FreshInstance, starts_with_state, with_state};
 use super::samples::RawSample;
 use super::trial::acquire_permit;
 use crate::api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
@@ -163,8 +164,13 @@ async fn explain(
         let source = active.source_of(&message);
         explanation.source = Some(source.to_string());
         explanation.waits = input.queue.is_blocked(&source);
-        let states = initial_states(&app, &uri, input.queue.id).await?;
-        let objects = decode(&app, &input, &active, &states, &message, &source, &mut explanation.steps).await?;
+        let states = if starts_with_state(&uri)? {
+            StateTable::load(&app.store, input.queue.id).await?
+        } else {
+            StateTable::new(input.queue.id)
+        };
+        let objects =
+            decode(&app, &input, &active, &Arc::new(states), &message, &source, &mut explanation.steps).await?;
         let objects = objects.map_err(|fault| fault.to_string());
         match objects.and_then(|objects| plan_devices(&app, &input, &active, &message, objects)) {
             Ok(devices) => {
@@ -192,19 +198,22 @@ async fn decode(
     app: &AdminState,
     input: &Input,
     active: &ActiveInput,
-    states: &StateTable,
+    states: &Arc<StateTable>,
     message: &Arc<RawMessage>,
     source: &SourceId,
     steps: &mut Vec<ExplainedStep>,
 ) -> Result<Result<ValidObjects, PluginFault>, ApiError> {
     let canary = active.canary.as_ref().filter(|canary| canary.covers(slot_of(source)));
+    let mut no_changes = StateChanges::default();
+    let keys = DecoderKeysGuard::new(states, &mut no_changes, app.topics.now_ms());
     let mut decoders: Vec<_> =
-        canary.iter().map(|canary| FreshInstance::new(app, &canary.instance, true, states, 0)).collect();
-    decoders.push(FreshInstance::new(app, &active.decoder, false, states, 0));
+        canary.iter().map(|canary| FreshInstance::new(app, &canary.instance, true, Some(keys.store()))).collect();
+    decoders.push(FreshInstance::new(app, &active.decoder, false, Some(keys.store())));
     let mut objects = Ok(Vec::new());
     for mut decoder in decoders {
-        let (mut step, result) =
-            decoder.run_stateful(source, input.event_for(message.clone()), message.time_ms).await?;
+        let (mut step, result) = decoder
+            .run_stateful(source, states.get(&(0, source.clone())), input.event_for(message.clone()), message.time_ms)
+            .await?;
         objects = result.and_then(|verdict| match verdict {
             Verdict::Results(results) => parse_objects(&results, message.time_ms, &app.config),
             _ => Ok(Vec::new()),

@@ -2,12 +2,14 @@
 
 pub mod canary;
 pub mod canary_json;
+mod data_access;
 pub mod explain;
 pub mod explain_formats;
 pub mod fresh_instance;
 pub(crate) mod handlers;
 pub(crate) mod input_canary;
 pub mod input_explain;
+pub mod logs;
 pub mod plugin_json;
 pub mod plugin_use;
 mod rollback;
@@ -15,6 +17,8 @@ pub mod sample_runner;
 pub mod sample_validation;
 pub mod samples;
 pub(crate) mod script_trial;
+pub(crate) mod state;
+pub mod state_json;
 pub mod trial;
 pub mod trial_outcome;
 pub mod usage;
@@ -34,7 +38,7 @@ fn all_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({"allOf": [generator.subschema_for::<T>()]})
 }
 
-fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
+pub(super) fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
     let principal = &caller.principal;
     if !roles.iter().any(|role| principal.allows(*role)) {
         principal.require(Role::TidegatePluginAdmin)?;

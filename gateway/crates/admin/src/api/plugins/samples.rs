@@ -129,7 +129,8 @@ pub fn to_sample(text: &str, limits: &JsonLimits) -> Result<Box<RawValue>, Inval
 
 /// Whether the object is a bare body instead of a sample. A bare body may have its own `body` fragment, so an
 /// object-valued `source` is checked too.
-fn is_bare_body(fields: &JsonFields<'_>) -> bool {
+#[must_use]
+pub fn is_bare_body(fields: &JsonFields<'_>) -> bool {
     let is_object = |name: &str| fields.get(name).is_some_and(|raw| raw.starts_with('{'));
     fields.get("body").is_none() || (is_object("source") && !is_object("body"))
 }

@@ -11,13 +11,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidegate_base::json::write_one_line;
+use tidegate_base::media_type;
 use tidegate_base::message::Message;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_plugin::{
-    CommandAcknowledgement, DecodedObject, LogLine, Notice, PluginFault, ReportedValues, ScriptPosition,
+    CommandAcknowledgement, DecodedObject, LogLine, NewBody, Notice, PluginFault, ReportedValues, ScriptPosition,
     SettableDeclaration, StatefulOutcome, TrialResult, Verdict, World,
 };
 use tidegate_server::http::open_enum::OpenEnum;
+
+const TOPIC_NOTICE: &str = "plugins cannot choose an MQTT topic, so this whole object is sent as the body; return only \
+                            the payload, and set the topic in the topic template of an MQTT output";
+
+/// Whether a result looks like that of a thin-edge.io flow, which publishes `payload` to `topic`.
+fn is_mqtt_message(body: &RawValue) -> bool {
+    let Ok(fields) = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(body.get()) else { return false };
+    let is_known = |name: &String| matches!(name.as_str(), "topic" | "payload" | "timestamp" | "qos" | "retain");
+    fields.contains_key("topic") && fields.contains_key("payload") && fields.keys().all(is_known)
+}
 
 /// A message body in one of three forms.
 // Serde cannot read a flattened `RawValue`, so the types that the command line reads repeat these fields.
@@ -38,9 +49,17 @@ pub(super) struct RenderedBody {
 impl RenderedBody {
     /// Renders `body` in the first form that fits.
     pub(super) fn from_bytes(body: &[u8]) -> Self {
+        Self::from_typed_bytes(body, None)
+    }
+
+    /// Like [`RenderedBody::from_bytes`] for a body whose media type may be declared.
+    pub(super) fn from_typed_bytes(body: &[u8], content_type: Option<&str>) -> Self {
+        let is_json = content_type.map_or_else(|| media_type::looks_like_json(body), media_type::is_json);
         match (serde_json::from_slice(body), std::str::from_utf8(body)) {
-            (Ok(json), _) => Self { body: Some(json), ..Self::default() },
-            (_, Ok(text)) => Self { text: Some(text.to_owned()), ..Self::default() },
+            (Ok(json), _) if is_json => Self { body: Some(json), ..Self::default() },
+            (_, Ok(text)) if content_type.is_none_or(media_type::is_text) => {
+                Self { text: Some(text.to_owned()), ..Self::default() }
+            }
             _ => Self { base64: Some(STANDARD.encode(body)), ..Self::default() },
         }
     }
@@ -183,6 +202,9 @@ pub struct TrialOutcome {
     /// The transformed body in Base64, if it is binary.
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
+    /// The media type that the transform has declared for the body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
     /// A decoder's objects. Also present with a fault if the API would refuse one of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<Vec<RenderedObject>>,
@@ -208,7 +230,7 @@ pub struct TrialOutcome {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
     pub late: bool,
-    /// What a decoder reported about the message.
+    /// What a decoder reported about the message, or a probable mistake in the result of a transform or processor.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Notice>,
     /// The pointers and selectors in a decoder's settings that do not match the message.
@@ -251,12 +273,19 @@ impl TrialOutcome {
         match outcome {
             Ok(Verdict::Pass) => rendered.verdict = TrialVerdict::Pass.into(),
             Ok(Verdict::Drop) => rendered.verdict = TrialVerdict::Drop.into(),
-            Ok(Verdict::Body(body)) => {
-                let RenderedBody { body, text, base64 } = RenderedBody::from_bytes(body);
+            Ok(Verdict::Body(NewBody { bytes, content_type })) => {
+                let RenderedBody { body, text, base64 } =
+                    RenderedBody::from_typed_bytes(bytes, content_type.as_deref());
+                rendered.content_type = content_type.as_deref().map(str::to_owned);
                 rendered = Self { verdict: TrialVerdict::Transformed.into(), body, text, base64, ..rendered };
             }
             Ok(Verdict::Results(results)) => rendered.set_results(results, world),
             Err(fault) => rendered.set_fault(fault),
+        }
+        let emitted = rendered.messages.iter().flatten().filter_map(|message| message.body.as_deref());
+        let has_mqtt_message = rendered.body.as_deref().into_iter().chain(emitted).any(is_mqtt_message);
+        if has_mqtt_message && world != World::Metadata {
+            rendered.notices.push(Notice { subject: "topic".into(), text: TOPIC_NOTICE.into() });
         }
         rendered
     }
@@ -370,7 +399,7 @@ mod tests {
     fn outcome_field_depends_on_the_body_type() {
         let plain = json!({"verdict": "pass", "processorMicroseconds": 12, "memoryBytes": 65_536});
         assert_eq!(render_outcome(Ok(Verdict::Pass)), plain);
-        let transformed = |body: &'static [u8]| render_outcome(Ok(Verdict::Body(Bytes::from_static(body))));
+        let transformed = |body: &'static [u8]| render_outcome(Ok(Bytes::from_static(body).into()));
         for (body, field, expected) in [
             (&br#"{"a":1}"#[..], "body", json!({"a": 1})),
             (b"\"a\"", "body", json!("a")),
@@ -414,5 +443,15 @@ mod tests {
         }
         assert_eq!((counts.to_string(), counts.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));
         assert_eq!(VerdictCounts::new(World::Transform).to_string(), "0 fault, 0 shaped");
+    }
+
+    #[test]
+    fn only_topic_and_payload_look_like_an_mqtt_message() {
+        let check = |text: &str| RawValue::from_string(text.to_owned()).is_ok_and(|body| is_mqtt_message(&body));
+        assert!(check(r#"{"topic": "a", "payload": {}}"#));
+        assert!(check(r#"{"topic": "a", "payload": "1", "qos": 1}"#));
+        assert!(!check(r#"{"topic": "a", "payload": "1", "device": "b"}"#));
+        assert!(!check(r#"{"topic": "a"}"#));
+        assert!(!check("[]"));
     }
 }

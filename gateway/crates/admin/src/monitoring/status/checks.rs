@@ -126,7 +126,8 @@ fn check_plugins(quarantined: &QuarantinedPlugins, names: &DisplayNames<'_>) -> 
     // Omit the reason, which may contain message data.
     let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
         let name = names.qualify(tenant, &plugin.to_string());
-        let description = format!("{name} since {}", timestamps::format_ms(quarantine.since_ms));
+        let since = timestamps::format_ms(quarantine.since_ms);
+        let description = format!("{name} since {since}; see `tidegate plugin logs {}`", plugin.name);
         StatusProblem::about(format!("plugin {plugin}"), &names.of_tenant(tenant), "quarantined", description)
     };
     let summary = match quarantined.unused {

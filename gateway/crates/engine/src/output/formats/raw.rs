@@ -5,6 +5,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::media_type;
 
 use super::{Format, FormatConfig, RenderContext};
 use crate::output::skips::SkipReason;
@@ -24,15 +25,11 @@ impl FormatConfig for RawFormat {
     const NAME: Option<&'static str> = Some("raw");
 
     fn build(self, _target: &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput> {
-        if self.content_type.as_deref().is_some_and(|text| !is_media_type(text)) {
+        if self.content_type.as_deref().is_some_and(|text| !media_type::is_valid(text)) {
             return Err(InvalidInput::new("contentType", "must be a media type in ASCII characters, such as text/csv"));
         }
         Ok(Arc::new(self))
     }
-}
-
-pub(super) fn is_media_type(text: &str) -> bool {
-    text.contains('/') && text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')
 }
 
 impl Format for RawFormat {

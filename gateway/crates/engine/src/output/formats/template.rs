@@ -7,11 +7,11 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::media_type;
 use tidegate_base::message::Action;
 use tidegate_base::text::shorten;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 
-use super::raw::is_media_type;
 use super::{Format, FormatConfig, RenderContext};
 use crate::output::placeholders::{BodySyntax, Template, TemplateKind, escape_markup};
 use crate::output::skips::SkipReason;
@@ -86,7 +86,7 @@ fn default_content_type(example: &str) -> &'static str {
 }
 
 fn syntax_of(content_type: &str) -> Option<BodySyntax> {
-    if !is_media_type(content_type) {
+    if !media_type::is_valid(content_type) {
         return None;
     }
     let essence = content_type.split(';').next()?.trim().to_ascii_lowercase();

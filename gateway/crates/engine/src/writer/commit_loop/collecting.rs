@@ -83,7 +83,8 @@ impl CommitLoop {
             return None;
         }
         // If something else needs the disk earlier, the batch shares that flush.
-        let other_writes = [self.write_connection.flush_due(), self.delayed_acks.deadline(self.max_delay)];
+        let other_writes =
+            [self.write_connection.flush_due(), self.delayed_acks.deadline(self.max_delay), self.state_pool.save_due()];
         loop {
             let now = Instant::now();
             let due =

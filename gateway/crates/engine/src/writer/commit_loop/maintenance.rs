@@ -140,6 +140,7 @@ impl CommitLoop {
                 probe,
                 memory_release,
                 checkpoint,
+                self.state_pool.save_due(),
                 self.write_connection.flush_due(),
             ];
             let Some(next) = deadlines.into_iter().flatten().min() else {
@@ -153,6 +154,8 @@ impl CommitLoop {
             let failed_acks = self.take_due_acks();
             if !failed_acks.is_empty() {
                 self.commit(failed_acks).await;
+            } else if self.state_pool.save_due().is_some_and(|due| due <= now) {
+                self.save_states().await;
             } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
                 self.flush().await;
             } else if probe.is_some_and(|due| due <= now) {

@@ -12,11 +12,10 @@ use tidegate_base::process::cpu_clock::thread_cpu_time;
 use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::{commits_failed, counters};
 use tidegate_store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
-use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 pub(super) use self::maintenance::MaintenanceState;
-use super::chain::ChainLink;
 use super::change::{AttachError, Change, WriteError};
 use super::commit_timing::DEFERRED_INTERVAL;
 use super::delayed_acks::DelayedAcks;
@@ -27,6 +26,7 @@ use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
 use crate::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
+use crate::subscription_state::{StatePool, StateTransaction, TransactionKind};
 
 /// Interval for retrying failed acknowledgements and checkpoints, and for checking whether the store still rejects
 /// writes.
@@ -38,6 +38,7 @@ pub(super) struct CommitLoop {
     pub(super) gathering: Gathering,
     pub(super) write_connection: WriteConnection,
     pub(super) ledger: Ledger,
+    pub(super) state_pool: Arc<StatePool>,
     pub(super) full_topics: FullTopics,
     pub(super) clock: Clock,
     pub(super) limits: ConsumerLimits,
@@ -91,11 +92,12 @@ impl CommitLoop {
                         self.ledger.store_settings(&mut self.write_connection, scope, settings, statements).await;
                     let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::Release { topic, releases, statements, reply }) => {
+                Some(WriterCommand::Release { topic, releases, statements, states, reply }) => {
                     let mut staged = self.ledger.release(&topic, releases);
                     staged.transaction.statements.extend(statements);
                     fault_points::point("release-staged");
-                    let released = self.commit_staged(staged, 1).await;
+                    let released = self.commit_staged(staged, states.as_ref().as_slice(), 1).await;
+                    drop(states);
                     let _ = reply.send(released.map_err(|error| to_write_error(&error)));
                 }
                 Some(WriterCommand::ManageSpace { request, reply }) => {
@@ -103,13 +105,26 @@ impl CommitLoop {
                     self.maintenance.record_commit();
                     let _ = reply.send(result.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::Stop) => break,
+                Some(WriterCommand::Stop) => {
+                    self.save_states().await;
+                    break;
+                }
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
             }
         }
         match self.write_connection.disk_failure() {
             Some(error) => Err(error),
             None => self.write_connection.close().await,
+        }
+    }
+
+    /// Writes the state of plugins that no other commit has taken along. After a failure, it is due again later.
+    async fn save_states(&mut self) {
+        if self.state_pool.save_due().is_some() {
+            let states = Some(StateTransaction::new(TransactionKind::Internal));
+            let change = Change { states, ..Change::default() };
+            // The error has been logged.
+            let _ = self.try_commit(&[CommitItem::Change(change, oneshot::channel().0)]).await;
         }
     }
 
@@ -138,16 +153,17 @@ impl CommitLoop {
             |item| match item {
                 CommitItem::Change(change, reply) => {
                     let _ = reply.send(Ok(()));
-                    CommitItem::Change(change, tokio::sync::oneshot::channel().0)
+                    CommitItem::Change(change, oneshot::channel().0)
                 }
                 acknowledge @ CommitItem::Acknowledge(_) => acknowledge,
             },
         )
         .await;
-        for item in batch.extract_if(.., |item| item.follows_failure()) {
-            item.fail(WriteError::Failed);
-        }
         loop {
+            for item in batch.extract_if(.., |item| item.blocking_error().is_some()) {
+                let error = item.blocking_error().unwrap_or(WriteError::Failed);
+                item.fail(error);
+            }
             match self.try_commit_and_gather(&batch).await {
                 Ok(outcomes) => {
                     fault_points::point("before-answer");
@@ -164,7 +180,7 @@ impl CommitLoop {
                         "a batch failed, trying its commands one at a time"
                     );
                     for item in batch {
-                        if item.follows_failure() {
+                        if item.blocking_error().is_some() {
                             item.fail(to_write_error(&error));
                             continue;
                         }
@@ -232,7 +248,12 @@ impl CommitLoop {
         staged.reserve(batch.len());
         let mut outcomes = Vec::with_capacity(batch.len());
         let mut has_deferred_objects = false;
+        let mut states = Vec::new();
         for item in batch {
+            // It builds on a change of this batch that was rejected, and fails once that one is committed.
+            if !outcomes.is_empty() && item.blocking_error().is_some() {
+                break;
+            }
             if let CommitItem::Change(change, _) = item {
                 // A transaction runs its statements before it inserts objects, so a deletion would miss the objects
                 // that have been waiting since before it was requested.
@@ -242,19 +263,31 @@ impl CommitLoop {
                 has_deferred_objects |= change.defer_until.is_some() && change.has_objects();
             }
             outcomes.push(match self.stage(&mut staged, item) {
-                Ok(()) => Ok(()),
-                Err(StageError::Rejected(rejection)) => Err(rejection),
+                Ok(()) => {
+                    states.extend(item.states());
+                    Ok(())
+                }
+                Err(StageError::Rejected(rejection)) => {
+                    item.states().inspect(|states| states.fail(rejection.clone().into()));
+                    Err(rejection)
+                }
                 Err(StageError::NeedsNewBatch) => break,
             });
         }
         self.ledger.seal(&mut staged);
         fault_points::point("staged");
-        self.commit_staged(staged, outcomes.len()).await?;
+        self.commit_staged(staged, &states, outcomes.len()).await?;
         Ok(outcomes)
     }
 
-    /// Commits a sealed batch and applies it to memory. `commands` is for the metrics.
-    pub(super) async fn commit_staged(&mut self, staged: StagedBatch, commands: usize) -> Result<(), StoreError> {
+    /// Commits a sealed batch with the state of its plugins, and applies both to memory. `commands` is for the metrics.
+    pub(super) async fn commit_staged(
+        &mut self,
+        mut staged: StagedBatch,
+        states: &[&StateTransaction],
+        commands: usize,
+    ) -> Result<(), StoreError> {
+        let state_commit = self.state_pool.prepare(states, &mut staged.transaction);
         let started = Instant::now();
         let committed = self.write_connection.commit(&staged.transaction).await;
         if staged.transaction.effect == WriteEffect::Grows {
@@ -273,12 +306,14 @@ impl CommitLoop {
                 if staged.updates_consumers() {
                     fault_points::point("ack-committed");
                 }
+                state_commit.finish();
                 self.ledger.apply(staged);
                 Ok(())
             }
             Err(error) => {
                 commits_failed(to_write_error(&error).reason()).increment(1);
                 self.record_failure(&error);
+                state_commit.roll_back();
                 self.ledger.roll_back(staged);
                 Err(error)
             }
@@ -308,7 +343,10 @@ impl CommitLoop {
         match item {
             CommitItem::Change(change, _) => {
                 let messages_before = staged.transaction.messages.len();
-                let appended = self.ledger.append(staged, &change.messages, change.skip_full);
+                let appended = match change.inherited_error() {
+                    Some(WriteError::Rejected(rejection)) => Err(StageError::Rejected(rejection)),
+                    _ => self.ledger.append(staged, &change.messages, change.skip_full),
+                };
                 match &appended {
                     Err(StageError::NeedsNewBatch) => return appended,
                     Err(StageError::Rejected(rejection)) => self.full_topics.record(rejection),
@@ -371,6 +409,7 @@ impl CommitItem {
 
     fn fail(self, error: WriteError) {
         let Self::Change(change, reply) = self else { return };
+        change.states.as_ref().inspect(|states| states.fail(error.clone()));
         // Break the chain before the producer can retry.
         drop(change);
         let _ = reply.send(Err(error));
@@ -383,8 +422,14 @@ impl CommitItem {
         }
     }
 
-    fn follows_failure(&self) -> bool {
-        matches!(self, Self::Change(change, _) if change.link.as_ref().is_some_and(ChainLink::follows_failure))
+    fn states(&self) -> Option<&StateTransaction> {
+        if let Self::Change(change, _) = self { change.states.as_ref() } else { None }
+    }
+
+    /// Why nothing of this item can be written.
+    fn blocking_error(&self) -> Option<WriteError> {
+        let Self::Change(change, _) = self else { return None };
+        change.inherited_error().filter(|error| !matches!(error, WriteError::Rejected(_)))
     }
 }
 

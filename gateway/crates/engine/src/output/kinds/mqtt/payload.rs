@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tidegate_base::json::{write_string, write_string_field};
+use tidegate_base::media_type;
 
 use crate::output::transport::OutgoingMessage;
 
@@ -31,7 +32,7 @@ pub fn encode_payload<'a>(
 /// Appends a JSON body as it is, other text as a JSON string, and binary data as a Base64 string.
 pub(crate) fn write_json_body(outgoing: &OutgoingMessage, out: &mut Vec<u8>) {
     match str::from_utf8(&outgoing.body) {
-        Ok(json) if outgoing.media_type.ends_with("json") => out.extend_from_slice(json.as_bytes()),
+        Ok(json) if media_type::is_json(&outgoing.media_type) => out.extend_from_slice(json.as_bytes()),
         Ok(text) if outgoing.media_type.starts_with("text/") => write_string(text, out),
         _ => write_string(&STANDARD.encode(&outgoing.body), out),
     }

@@ -1,0 +1,225 @@
+//! `/tidegate/v1/tables`: the tables in which plugins look up rows.
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use hyper::StatusCode;
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Parts;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_engine::tables::{LookupTable, StoredTable, TableUpload, check_name};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::{ok, ok_serialized};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
+use tidegate_server::http::routes::HttpRoute;
+
+use super::plugins::{TAG, require_plugin_admin_or};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+/// The path of the list of tables.
+pub const TABLES_PATH: &str = "/tidegate/v1/tables";
+/// These roles can give plugins to subscriptions and outputs, or to NGSI-LD subscriptions, and so read any table.
+const SUBSCRIBER_ROLES: [Role; 2] = [Role::Notification2Admin, Role::InventoryAdmin];
+const FILE_MEDIA_TYPE: &str = "application/octet-stream";
+
+/// A lookup table, without its rows.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TableSummary {
+    /// The name by which plugins know the table.
+    pub name: String,
+    /// `csv` or `json`. Absent if the table is damaged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
+    /// The column that has the keys. Absent if the keys are the names in a JSON object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The names of the columns, in the order of the file.
+    pub columns: Vec<String>,
+    /// The number of rows.
+    pub rows: usize,
+    /// The bytes that count towards the limits: the size of the file or the size in memory, whichever is larger.
+    pub size: usize,
+    /// SHA-256 of the file, in hexadecimal.
+    pub digest: String,
+    /// The user who uploaded the file.
+    pub author: String,
+    /// When the file was uploaded.
+    pub upload_time: String,
+    /// Whether the stored file is damaged. Lookups then fail until it is uploaded again.
+    pub damaged: bool,
+}
+
+/// The lookup tables of a tenant.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct TableList {
+    /// Sorted by name.
+    pub tables: Vec<TableSummary>,
+}
+
+impl TableSummary {
+    fn new(table: &StoredTable) -> Self {
+        let content = table.content.as_ref();
+        Self {
+            name: table.name.clone(),
+            format: content.map(|content| content.format().name().to_owned()),
+            key: content.and_then(LookupTable::key_column).map(str::to_owned),
+            columns: content.map(|content| content.columns().to_vec()).unwrap_or_default(),
+            rows: content.map_or(0, LookupTable::row_count),
+            size: table.size(),
+            digest: table.digest.clone(),
+            author: table.author.clone(),
+            upload_time: format_ms(table.uploaded_ms),
+            damaged: content.is_none(),
+        }
+    }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    let table = |suffix: &str| {
+        AdminRoute::new(format!("{TABLES_PATH}/{{name}}{suffix}"))
+            .parameter(|| Parameter::path("name", "The name of the table."))
+    };
+    vec![
+        HttpRoute::new(TABLES_PATH).get(list, describe_list),
+        table("").get(get, describe_get).put(upload, describe_upload).delete(delete, describe_delete),
+        table("/file").get(download, describe_download),
+        table("/rows/{key}").parameter(|| Parameter::path("key", "The key of the row.")).get(get_row, describe_get_row),
+    ]
+}
+
+fn read_operation(summary: &str) -> Operation {
+    let operation = Operation::new(TAG, summary).role(Role::TidegatePluginAdmin);
+    SUBSCRIBER_ROLES.into_iter().fold(operation, Operation::role)
+}
+
+fn require_reader(caller: &Caller) -> Result<&Tenant, ApiError> {
+    require_plugin_admin_or(caller, &SUBSCRIBER_ROLES)
+}
+
+fn not_found() -> ApiError {
+    ApiError::not_found("table", "There is no such table. `tidegate table list` lists the tables.")
+}
+
+fn describe_list() -> Operation {
+    read_operation("List the lookup tables").response(200, "The tables, sorted by name.", schema::<TableList>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    let stored = app.tables.loaded().list(require_reader(&caller)?);
+    Ok(ok(&TableList { tables: stored.iter().map(|table| TableSummary::new(table)).collect() }))
+}
+
+fn describe_get() -> Operation {
+    read_operation("Get a lookup table")
+        .response(200, "The table, without its rows.", schema::<TableSummary>())
+        .errors(&[404])
+}
+
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let table = app.tables.loaded().get(require_reader(&caller)?, &name).ok_or_else(not_found)?;
+    Ok(ok(&TableSummary::new(&table)))
+}
+
+fn describe_get_row() -> Operation {
+    read_operation("Look up a row")
+        .response(200, "The row, as a plugin gets it.", json!({"type": "object"}))
+        .errors(&[404, 422])
+}
+
+async fn get_row(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams((name, key)): PathParams<(String, String)>,
+) -> Result<Response, ApiError> {
+    let table = app.tables.loaded().get(require_reader(&caller)?, &name).ok_or_else(not_found)?;
+    let row = table.row(&key).map_err(ApiError::unprocessable)?;
+    let row = row.ok_or_else(|| ApiError::not_found("table", "The table has no row with this key."))?;
+    Ok(ok_serialized(row.into_bytes()))
+}
+
+fn describe_download() -> Operation {
+    read_operation("Download a lookup table")
+        .empty_response(200, "The uploaded file, byte for byte.")
+        .content(FILE_MEDIA_TYPE, json!({}))
+        .errors(&[404])
+}
+
+async fn download(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let file = app.tables.file(require_reader(&caller)?, &name).await?.ok_or_else(not_found)?;
+    Ok(([(CONTENT_TYPE, FILE_MEDIA_TYPE)], file).into_response())
+}
+
+fn describe_upload() -> Operation {
+    let key = "The column that has the keys. By default, the first column, or the names in a JSON object of objects.";
+    let row = json!({"type": "object"});
+    let rows = json!({"anyOf": [{"type": "array", "items": row}, {"type": "object", "additionalProperties": row}]});
+    Operation::new(TAG, "Upload a lookup table")
+        .description(
+            "Creates or replaces the table. The format is detected from the content. If the upload is refused, the \
+             previous table stays in use.",
+        )
+        .role(Role::TidegatePluginAdmin)
+        .parameter(Parameter::query("key", key))
+        .body(rows)
+        .body_as("text/csv", json!({"type": "string", "description": "A header and rows."}))
+        .response(200, "The table is in use.", schema::<TableSummary>())
+        .errors(&[507])
+}
+
+async fn upload(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let principal = caller.require(Role::TidegatePluginAdmin)?;
+    check_name(&name)?;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["key"])?;
+    let key = parameter(&query, "key").map(str::to_owned);
+    let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
+    let upload = TableUpload { name, key, author: principal.user.to_string(), file };
+    let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
+    let table = app.tables.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
+    Ok(ok(&TableSummary::new(&table)))
+}
+
+fn body_limit(app: &AdminState) -> BodyLimit {
+    BodyLimit { bytes: app.tables.limits().table_bytes, setting: Some("the limit of a table with this limits.profile") }
+}
+
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a lookup table")
+        .description("A plugin that still looks up rows in it fails on its messages.")
+        .role(Role::TidegatePluginAdmin)
+        .empty_response(204, "The table was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, ApiError> {
+    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    let existed = app.tables.delete(tenant, &name).await?;
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(not_found()) }
+}

@@ -1,0 +1,108 @@
+//! The [`StateStore`]s through which plugins reach a [`SubscriptionState`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::message::SourceId;
+use tidegate_plugin::{KeyWrite, PluginFault, PluginInstance, StateStore, StateWrites};
+
+use super::{StateScope, SubscriptionState, Transaction, WriteOrigin};
+use crate::plugin_state::{SourceState, StateKey, StateLimits};
+
+/// Starts the stored form of a key's value, which may be empty, because an empty state means a deletion.
+const VALUE_MARKER: u8 = b'=';
+
+/// The state of one plugin, for one batch of messages.
+pub(crate) struct CallStore {
+    pub(crate) state: Arc<SubscriptionState>,
+    pub(crate) scope: StateScope,
+    /// Counts the sources that are evicted.
+    pub(crate) instance: PluginInstance,
+    pub(crate) limits: StateLimits,
+    /// Backlog time, by which keys expire.
+    pub(crate) now_ms: i64,
+    /// For each message, the transaction that its changes belong to.
+    pub(crate) calls: Vec<(Arc<Transaction>, WriteOrigin)>,
+}
+
+impl CallStore {
+    /// Applies the changes of one call, or none of them if they exceed a limit.
+    pub(crate) fn apply(
+        &self,
+        index: usize,
+        source_state: Option<(&SourceId, SourceState)>,
+        keys: Vec<KeyWrite>,
+    ) -> Result<(), PluginFault> {
+        let (transaction, origin) = &self.calls[index];
+        let source_state = source_state.map(|(source, state)| ((self.scope.stored(false), source.clone()), state));
+        let keys = keys.into_iter().map(|write| key_entry(self.scope, write, self.now_ms));
+        let changes = source_state.into_iter().chain(keys).collect();
+        if self.state.write(transaction, Some(*origin), changes, Some(self.limits))? {
+            self.instance.record_evicted_source();
+        }
+        Ok(())
+    }
+}
+
+/// The entry for a change of a key. `now_ms` is the backlog time.
+#[must_use]
+pub fn key_entry(scope: StateScope, write: KeyWrite, now_ms: i64) -> (StateKey, SourceState) {
+    let KeyWrite { key, value, ttl_ms } = write;
+    let state = value.map(|value| SourceState {
+        bytes: if value.is_empty() {
+            Bytes::from_static(&[VALUE_MARKER])
+        } else {
+            [&[VALUE_MARKER], &*value].concat().into()
+        },
+        wake_ms: ttl_ms.map(|ttl_ms| now_ms + ttl_ms),
+    });
+    ((scope.stored(true), (*key).into()), state.unwrap_or_default())
+}
+
+/// The value in a key's entry, unless it has expired.
+pub(crate) fn key_value(entry: &SourceState, now_ms: i64) -> Option<Bytes> {
+    let is_live = !entry.bytes.is_empty() && entry.wake_ms.is_none_or(|expiry_ms| expiry_ms > now_ms);
+    is_live.then(|| entry.bytes.slice(size_of_val(&VALUE_MARKER)..))
+}
+
+impl StateStore for CallStore {
+    fn source_state(&self, index: usize, source: &SourceId) -> Bytes {
+        self.state.read(&self.calls[index].0, &(self.scope.stored(false), source.clone())).bytes
+    }
+
+    fn key(&self, index: usize, key: &str) -> Option<Bytes> {
+        key_value(&self.state.read(&self.calls[index].0, &(self.scope.stored(true), key.into())), self.now_ms)
+    }
+
+    fn write(&self, index: usize, source: &SourceId, writes: StateWrites) -> Result<(), PluginFault> {
+        let source_state = writes.source_state.map(|bytes| (source, SourceState { bytes, wake_ms: None }));
+        self.apply(index, source_state, writes.keys)
+    }
+}
+
+/// The accepted state of one plugin, for a trial to start from.
+pub(super) struct ReadOnlyStore {
+    pub(super) state: Arc<SubscriptionState>,
+    pub(super) scope: StateScope,
+    pub(super) now_ms: i64,
+}
+
+impl ReadOnlyStore {
+    fn entry(&self, is_key: bool, name: SourceId) -> SourceState {
+        self.state.entries.lock().table.latest(&(self.scope.stored(is_key), name)).cloned().unwrap_or_default()
+    }
+}
+
+impl StateStore for ReadOnlyStore {
+    fn source_state(&self, _index: usize, source: &SourceId) -> Bytes {
+        self.entry(false, source.clone()).bytes
+    }
+
+    fn key(&self, _index: usize, key: &str) -> Option<Bytes> {
+        key_value(&self.entry(true, key.into()), self.now_ms)
+    }
+
+    fn write(&self, _index: usize, _source: &SourceId, _writes: StateWrites) -> Result<(), PluginFault> {
+        Ok(())
+    }
+}

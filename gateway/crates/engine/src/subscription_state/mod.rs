@@ -1,0 +1,345 @@
+//! The one owner of what a subscription's filters, transforms and processors keep: a state and a timer for each source,
+//! and keys.
+//!
+//! ```text
+//! plugin call ─▶ pending write of a StateTransaction ─▶ Change ─▶ writer ─▶ StateTable, in the message's commit
+//! ```
+//!
+//! The pipeline evaluates a batch while earlier ones are still being committed, so a call reads the pending writes of
+//! earlier requests. The writer may yet refuse such a request, for example because a queue is full. Its writes then
+//! vanish, and the requests that have read them are refused too. No result is thus ever based on a refused message.
+//! Only requests for the same source or key, in flight at the same time, depend on each other.
+//!
+//! Evaluating those requests again would save their producers a retry. But it would call plugins twice for a message,
+//! and the cause of the refusal nearly always applies to them as well.
+
+mod call_store;
+mod inspection;
+mod saving;
+mod scope;
+#[cfg(test)]
+mod tests;
+mod transaction;
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use tidegate_base::message::SourceId;
+use tidegate_plugin::PluginFault;
+
+pub use self::call_store::key_entry;
+pub(crate) use self::call_store::{CallStore, key_value};
+pub use self::inspection::{ListedEntry, StateListing, StateSelection};
+pub use self::saving::StatePool;
+pub use self::scope::StateScope;
+pub use self::transaction::StateTransaction;
+use self::transaction::Write;
+pub(crate) use self::transaction::{Transaction, TransactionKind, WriteOrigin};
+use crate::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable, StateUsage};
+use crate::routing_table::SubscriptionRoute;
+
+/// A filter or transform has state for this many sources. Beyond that, the least recently seen one is evicted.
+const MAX_SOURCES: usize = 10_000;
+
+/// The state of one subscription's plugins. It outlives changes to the subscription's route.
+pub struct SubscriptionState {
+    id: u64,
+    /// False for a non-persistent topic, whose state is only in memory.
+    is_stored: bool,
+    pool: Arc<StatePool>,
+    entries: Mutex<Entries>,
+}
+
+struct Entries {
+    /// What the writer has accepted.
+    table: StateTable,
+    /// The writes of open transactions, oldest first.
+    pending: HashMap<StateKey, VecDeque<PendingWrite>>,
+    pending_growth: StateUsage,
+    write_count: u64,
+    /// The scopes of the route's filters and transforms. `None` until the route is known.
+    derived_scopes: Option<Vec<StateScope>>,
+    /// The sources with state, by derived scope. After a restart, their order is arbitrary.
+    recent_sources: HashMap<StateScope, LruCache<SourceId, ()>>,
+    /// This state's part of [`StatePool::bytes`].
+    counted_bytes: isize,
+}
+
+struct PendingWrite {
+    number: u64,
+    transaction: Arc<Transaction>,
+    value: SourceState,
+    growth: StateUsage,
+}
+
+impl SubscriptionState {
+    pub(crate) fn new(table: StateTable, id: u64, is_stored: bool, pool: Arc<StatePool>) -> Arc<Self> {
+        let entries = Entries {
+            table,
+            pending: HashMap::new(),
+            pending_growth: StateUsage::default(),
+            write_count: 0,
+            derived_scopes: None,
+            recent_sources: HashMap::new(),
+            counted_bytes: 0,
+        };
+        let state = Arc::new(Self { id, is_stored, pool, entries: Mutex::new(entries) });
+        state.update(|_| ());
+        state
+    }
+
+    /// Changes the entries, and updates the pool's count.
+    fn update<T>(&self, change: impl FnOnce(&mut Entries) -> T) -> T {
+        let mut entries = self.entries.lock();
+        let result = change(&mut entries);
+        let bytes = entries.usage().bytes;
+        self.pool.bytes.fetch_add(bytes - std::mem::replace(&mut entries.counted_bytes, bytes), Relaxed);
+        result
+    }
+
+    /// Deletes the state of the filters and transforms that are not in this route, or were not in the previous one.
+    pub(crate) fn follow_route(self: &Arc<Self>, route: &SubscriptionRoute) {
+        let scopes = StateScope::all_derived(route);
+        let previous = self.entries.lock().derived_scopes.replace(scopes.clone());
+        if previous.as_ref() == Some(&scopes) {
+            return;
+        }
+        // A batch that was still on the old route may have left entries in a scope that now comes back.
+        let is_kept = |scope| scopes.contains(&scope) && previous.as_ref().is_none_or(|before| before.contains(&scope));
+        self.delete(|key| {
+            let (scope, _) = StateScope::from_stored(key.0);
+            scope.is_derived() && !is_kept(scope)
+        });
+    }
+
+    /// Deletes a part of a plugin's state with the next commit. No transaction may be open.
+    pub(crate) fn reset(self: &Arc<Self>, scope: StateScope, selection: &StateSelection) {
+        self.delete(|key| selection.contains(scope, key));
+    }
+
+    fn delete(self: &Arc<Self>, is_deleted: impl Fn(&StateKey) -> bool) {
+        self.accept_unsaved(|entries| {
+            let deleted = entries.table.iter_latest().filter(|(key, _)| is_deleted(key));
+            let deletions: Vec<_> = deleted.map(|(key, _)| (key.clone(), SourceState::default())).collect();
+            for ((stored, source), _) in &deletions {
+                if let (scope, false) = StateScope::from_stored(*stored)
+                    && let Entry::Occupied(mut recent) = entries.recent_sources.entry(scope)
+                {
+                    recent.get_mut().pop(source);
+                    if recent.get().is_empty() {
+                        recent.remove();
+                    }
+                }
+            }
+            deletions
+        });
+    }
+
+    /// Puts changes into the table, and leaves them to a later commit.
+    fn accept_unsaved(self: &Arc<Self>, writes: impl FnOnce(&mut Entries) -> Vec<(StateKey, SourceState)>) {
+        let needs_saving = self.update(|entries| {
+            let writes = writes(entries);
+            let needs_saving = self.is_stored && !writes.is_empty();
+            let mut changes = StateChanges::default();
+            for (key, value) in writes {
+                if self.is_stored {
+                    entries.table.stage(&mut changes, key, value, None).expect("invariant: no limits apply");
+                } else {
+                    entries.table.set_in_memory(&key, value);
+                }
+            }
+            entries.table.add_uncommitted(changes);
+            needs_saving
+        });
+        if needs_saving {
+            self.pool.mark_unsaved(self);
+        }
+    }
+
+    /// Returns an entry as the earlier requests have left it. It is empty if there is none.
+    fn read(&self, transaction: &Arc<Transaction>, key: &StateKey) -> SourceState {
+        let mut entries = self.entries.lock();
+        let value = entries.visible(transaction, key);
+        if !value.is_empty()
+            && let Some(recent) = entries.recent_sources_for(key)
+        {
+            recent.put(key.1.clone(), ());
+        }
+        value
+    }
+
+    /// Adds changes to a transaction, unless they exceed a limit. Returns whether they have evicted another source.
+    fn write(
+        self: &Arc<Self>,
+        transaction: &Arc<Transaction>,
+        origin: Option<WriteOrigin>,
+        changes: Vec<(StateKey, SourceState)>,
+        limits: Option<StateLimits>,
+    ) -> Result<bool, PluginFault> {
+        self.update(|entries| {
+            if let Some(limits) = limits {
+                self.check_limits(entries, transaction, &changes, limits)?;
+            }
+            let evicted = changes.first().and_then(|(key, value)| entries.track_source(key, value));
+            let has_evicted = evicted.is_some();
+            for (key, value) in changes.into_iter().chain(evicted.map(|key| (key, SourceState::default()))) {
+                let before = entries.visible(transaction, &key);
+                if before == value {
+                    continue;
+                }
+                let growth = value.usage(&key) - before.usage(&key);
+                entries.pending_growth += growth;
+                entries.write_count += 1;
+                let number = entries.write_count;
+                let pending = PendingWrite { number, transaction: transaction.clone(), value: value.clone(), growth };
+                entries.pending.entry(key.clone()).or_default().push_back(pending);
+                transaction.progress.lock().writes.push(Write { state: self.clone(), key, value, number, origin });
+            }
+            Ok(has_evicted)
+        })
+    }
+
+    fn check_limits(
+        &self,
+        entries: &Entries,
+        transaction: &Arc<Transaction>,
+        changes: &[(StateKey, SourceState)],
+        limits: StateLimits,
+    ) -> Result<(), PluginFault> {
+        let mut growth = StateUsage::default();
+        for (key, value) in changes {
+            growth += value.usage(key) - entries.visible(transaction, key).usage(key);
+        }
+        let mut usage = entries.usage();
+        usage += growth;
+        limits.check(usage, growth)?;
+        let limit = limits.all_subscriptions_bytes;
+        if growth.bytes > 0 && self.pool.bytes.load(Relaxed).saturating_add(growth.bytes) > limit.cast_signed() {
+            let text =
+                format!("state beyond {limit} bytes for all subscriptions together (plugins.state_memory_bytes)");
+            return Err(PluginFault::Output(text.into()));
+        }
+        Ok(())
+    }
+
+    fn remove_pending(&self, key: &StateKey, number: u64) {
+        self.update(|entries| {
+            let Some(writes) = entries.pending.get_mut(key) else { return };
+            if let Some(removed) =
+                writes.iter().position(|write| write.number == number).and_then(|at| writes.remove(at))
+            {
+                entries.pending_growth = entries.pending_growth - removed.growth;
+            }
+            if writes.is_empty() {
+                entries.pending.remove(key);
+            }
+        });
+    }
+
+    /// The number of sources for which the processor at `step` has a state or a timer.
+    pub(crate) fn processor_source_count(&self, step: usize) -> usize {
+        let stored = StateScope::of_processor(step).stored(false);
+        self.entries.lock().table.iter_latest().filter(|(key, _)| key.0 == stored).count()
+    }
+
+    /// Moves the entries of each processor to `new_step`, or deletes them if that is `None`. No other transaction may be
+    /// open.
+    pub(crate) fn move_processors(
+        self: &Arc<Self>,
+        transaction: &StateTransaction,
+        new_step: impl Fn(usize) -> Option<usize>,
+    ) {
+        let mut deletions = Vec::new();
+        let mut insertions = Vec::new();
+        for (key, value) in self.entries.lock().table.iter_latest() {
+            let (scope, is_key) = StateScope::from_stored(key.0);
+            let target = || new_step(scope.stored(false)).map(StateScope::of_processor);
+            if !scope.is_derived() && target() != Some(scope) {
+                deletions.push((key.clone(), SourceState::default()));
+                insertions.extend(target().map(|target| ((target.stored(is_key), key.1.clone()), value.clone())));
+            }
+        }
+        // Delete first, because a state may move to where another one was.
+        deletions.append(&mut insertions);
+        self.write(transaction.handle(), None, deletions, None).expect("invariant: no limits apply");
+    }
+
+    /// The backlog time at which the next timer is due, or the next key expires.
+    pub(crate) fn next_due_ms(&self) -> Option<i64> {
+        Some(self.entries.lock().table.timers().next()?.0)
+    }
+
+    /// Drops the keys that have expired, and returns up to `limit` timers of processors that are due. A stored key has
+    /// its time of expiry, so dropping it needs no commit.
+    pub(crate) fn take_due(&self, now_ms: i64, limit: usize) -> Vec<StateKey> {
+        self.update(|Entries { table, .. }| {
+            let mut expired = Vec::new();
+            let mut timers = Vec::new();
+            for (_, key) in table.timers().take_while(|(due_ms, _)| *due_ms <= now_ms) {
+                match StateScope::from_stored(key.0) {
+                    (_, true) => expired.push(key.clone()),
+                    _ if timers.len() < limit => timers.push(key.clone()),
+                    _ => break,
+                }
+            }
+            expired.iter().for_each(|key| table.set_in_memory(key, SourceState::default()));
+            timers
+        })
+    }
+
+    /// See [`StateTable::postpone`].
+    pub(crate) fn postpone(&self, timer: &StateKey, until_ms: i64) {
+        self.entries.lock().table.postpone(timer, until_ms);
+    }
+}
+
+impl Entries {
+    fn usage(&self) -> StateUsage {
+        let mut usage = self.table.staged_usage(&StateChanges::default());
+        usage += self.pending_growth;
+        usage
+    }
+
+    /// The latest value of an entry. If that is a pending write, `reader` comes to depend on its transaction.
+    fn visible(&self, reader: &Arc<Transaction>, key: &StateKey) -> SourceState {
+        let is_valid =
+            |write: &&PendingWrite| Arc::ptr_eq(&write.transaction, reader) || write.transaction.add_dependent(reader);
+        let pending = self.pending.get(key).and_then(|writes| writes.iter().rev().find(is_valid));
+        pending.map(|write| &write.value).or_else(|| self.table.latest(key)).cloned().unwrap_or_default()
+    }
+
+    /// The sources of the key's scope, if they are subject to [`MAX_SOURCES`].
+    fn recent_sources_for(&mut self, key: &StateKey) -> Option<&mut LruCache<SourceId, ()>> {
+        let (scope, is_key) = StateScope::from_stored(key.0);
+        let load = || {
+            let mut recent = LruCache::unbounded();
+            for ((_, source), _) in self.table.iter_latest().filter(|(other, _)| other.0 == key.0) {
+                recent.put(source.clone(), ());
+            }
+            recent
+        };
+        (scope.is_derived() && !is_key).then(|| self.recent_sources.entry(scope).or_insert_with(load))
+    }
+
+    /// Records the new state of a source, and returns the entry of the source that has to give way.
+    fn track_source(&mut self, key: &StateKey, value: &SourceState) -> Option<StateKey> {
+        let recent = self.recent_sources_for(key)?;
+        if value.is_empty() {
+            recent.pop(&key.1);
+        } else {
+            recent.put(key.1.clone(), ());
+        }
+        let (evicted, ()) = (recent.len() > MAX_SOURCES).then(|| recent.pop_lru())??;
+        Some((key.0, evicted))
+    }
+}
+
+impl Drop for SubscriptionState {
+    fn drop(&mut self) {
+        self.pool.bytes.fetch_sub(self.entries.get_mut().counted_bytes, Relaxed);
+    }
+}

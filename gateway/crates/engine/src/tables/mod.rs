@@ -1,0 +1,19 @@
+//! Lookup tables: files that a user uploads as CSV or JSON, and in which plugins look up rows by key.
+//!
+//! The database has each file as it was uploaded, so that an export returns it unchanged. All tables are read into
+//! memory at startup, because a plugin's thread must not wait for the disk with every message. An upload is read and
+//! committed before it replaces the table in memory, so a broken one changes nothing.
+
+mod decimal_marks;
+mod directory;
+mod limits;
+mod reader;
+mod registry;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use self::directory::{LoadedTables, LocalTables, StoredTable};
+pub use self::limits::{TableLimits, check_name};
+pub use self::registry::{TableError, TableRegistry, TableUpload};
+pub use self::table::{LookupTable, TableFormat};

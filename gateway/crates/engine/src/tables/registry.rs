@@ -1,0 +1,231 @@
+//! Stores and deletes tables, and keeps those in memory in step with the database.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::json;
+use sqlx::SqlitePool;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_store::{Statement, StoreError, Value};
+
+use super::directory::{LoadedTables, StoredTable};
+use super::limits::{TableLimits, check_name};
+use super::reader::read_table;
+use super::table::LookupTable;
+use crate::audit::{self, View};
+use crate::writer::{WriteError, Writer};
+
+/// A stored table is loaded even if the limit has been lowered since its upload.
+const MAX_STORED_BYTES: usize = 1 << 30;
+
+/// A request to create or replace a table.
+pub struct TableUpload {
+    /// The table's name.
+    pub name: String,
+    /// The column that has the keys, by default the first.
+    pub key: Option<String>,
+    /// The user who uploads the table.
+    pub author: String,
+    /// CSV or JSON.
+    pub file: Bytes,
+}
+
+/// Why a table could not be stored.
+#[derive(Debug, thiserror::Error)]
+pub enum TableError {
+    /// The upload is invalid or exceeds a limit.
+    #[error(transparent)]
+    Invalid(#[from] InvalidInput),
+    /// The database could not be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The database could not be written.
+    #[error(transparent)]
+    Refused(#[from] WriteError),
+}
+
+/// The tenant, name, key column, digest, author, upload time and file.
+type TableRow = (String, String, Option<String>, String, String, i64, Vec<u8>);
+
+/// The lookup tables of all tenants.
+pub struct TableRegistry {
+    readers: SqlitePool,
+    writer: Writer,
+    limits: TableLimits,
+    loaded: Arc<LoadedTables>,
+    /// Shared by all tenants, because one limit applies to their sum, and reading a file takes much memory.
+    change_lock: tokio::sync::Mutex<()>,
+}
+
+impl TableRegistry {
+    /// Reads all stored tables into memory.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read. A damaged file only affects its own table.
+    pub async fn load(readers: SqlitePool, writer: Writer, limits: TableLimits) -> Result<Self, StoreError> {
+        let loaded = Arc::new(LoadedTables::default());
+        let sql = "SELECT tenant, name, key_column, digest, author, uploaded, file FROM lookup_table WHERE rowid = ?";
+        // One query for all rows would read the next files ahead, and keep them in memory at the same time.
+        let ids: Vec<i64> = sqlx::query_scalar("SELECT rowid FROM lookup_table").fetch_all(&readers).await?;
+        for id in ids {
+            let row: TableRow = sqlx::query_as(sql).bind(id).fetch_one(&readers).await?;
+            let (tenant, table) = read_stored(row);
+            loaded.insert(&tenant, Arc::new(table));
+        }
+        Ok(Self { readers, writer, limits, loaded, change_lock: tokio::sync::Mutex::default() })
+    }
+
+    /// The tables in memory, which are also the plugins' directory.
+    #[must_use]
+    pub fn loaded(&self) -> &Arc<LoadedTables> {
+        &self.loaded
+    }
+
+    /// The limits on the size of tables.
+    #[must_use]
+    pub fn limits(&self) -> TableLimits {
+        self.limits
+    }
+
+    /// Creates or replaces a table. `now_ms` is the time since the epoch.
+    ///
+    /// # Errors
+    /// Fails if the upload is invalid, a limit is reached, or the commit fails. The old table then stays in use.
+    pub async fn upload(
+        &self,
+        tenant: &Tenant,
+        upload: TableUpload,
+        now_ms: i64,
+    ) -> Result<Arc<StoredTable>, TableError> {
+        check_name(&upload.name)?;
+        let _guard = self.change_lock.lock().await;
+        self.require_tenant(tenant).await?;
+        let (content, digest) = self.read(&upload).await.map_err(unusable_error)?;
+        let TableUpload { name, key, author, file } = upload;
+        self.check_capacity(tenant, &BTreeMap::from([(name.clone(), content.size())])).map_err(unusable_error)?;
+        let table =
+            StoredTable { name, requested_key: key, digest, author, uploaded_ms: now_ms, content: Some(content) };
+        let previous = self.loaded.get(tenant, &table.name);
+        if let Some(previous) = &previous
+            && previous.is_from(&table.digest, table.requested_key.as_deref())
+        {
+            // A job that uploads the same file every hour should not wear the disk.
+            return Ok(previous.clone());
+        }
+        audit::change("table", &table.name, || (previous.as_deref().map(audit_view), Some(audit_view(&table))));
+        self.writer.commit_rows(vec![insert_statement(tenant, &table, file)]).await?;
+        let table = Arc::new(table);
+        self.loaded.insert(tenant, table.clone());
+        Ok(table)
+    }
+
+    /// Reads the file of an upload without storing it, and returns the size that the table would have.
+    ///
+    /// # Errors
+    /// Says what is wrong with the file.
+    pub async fn measure(&self, upload: &TableUpload) -> Result<usize, String> {
+        let _guard = self.change_lock.lock().await;
+        let (content, _) = self.read(upload).await?;
+        Ok(content.size())
+    }
+
+    /// Checks that the tenant can upload tables with these names and sizes.
+    ///
+    /// # Errors
+    /// Names the limit that they would exceed.
+    pub fn check_capacity(&self, tenant: &Tenant, uploads: &BTreeMap<String, usize>) -> Result<(), String> {
+        let before = self.loaded.usage_with(tenant, &BTreeMap::new());
+        self.limits.check(before, self.loaded.usage_with(tenant, uploads))
+    }
+
+    /// The file of a table, as it was uploaded.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn file(&self, tenant: &Tenant, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        let query = sqlx::query_scalar("SELECT file FROM lookup_table WHERE tenant = ? AND name = ?");
+        let file: Option<Vec<u8>> = query.bind(tenant.as_str()).bind(name).fetch_optional(&self.readers).await?;
+        Ok(file)
+    }
+
+    /// Deletes a table, and returns whether it existed.
+    ///
+    /// # Errors
+    /// Fails if the commit fails.
+    pub async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, WriteError> {
+        let _guard = self.change_lock.lock().await;
+        let Some(table) = self.loaded.get(tenant, name) else { return Ok(false) };
+        audit::change("table", name, || (Some(audit_view(&table)), None));
+        let sql = "DELETE FROM lookup_table WHERE tenant = ? AND name = ?";
+        let values = vec![Value::Text(tenant.to_string()), Value::Text(name.to_owned())];
+        self.writer.delete_rows(vec![Statement { sql, values }]).await?;
+        self.loaded.remove(tenant, name);
+        Ok(true)
+    }
+
+    /// Forgets the tables of a removed tenant. A trigger has deleted their rows.
+    pub async fn remove_tenant(&self, tenant: &Tenant) {
+        let _guard = self.change_lock.lock().await;
+        self.loaded.remove_tenant(tenant);
+    }
+
+    /// A request can outlast its tenant, whose table nobody could then remove from memory.
+    async fn require_tenant(&self, tenant: &Tenant) -> Result<(), TableError> {
+        let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM tenant WHERE name = ? AND removed IS NULL)");
+        let exists: bool = query.bind(tenant.as_str()).fetch_one(&self.readers).await.map_err(StoreError::from)?;
+        if exists { Ok(()) } else { Err(InvalidInput::new("", "The tenant has been removed.").into()) }
+    }
+
+    /// Returns the table, and the digest of its file.
+    async fn read(&self, upload: &TableUpload) -> Result<(LookupTable, String), String> {
+        let file = upload.file.clone();
+        let key = upload.key.clone();
+        let max_bytes = self.limits.table_bytes;
+        let reading = tokio::task::spawn_blocking(move || {
+            read_table(&file, key.as_deref(), max_bytes).map(|table| (table, tidegate_plugin::digest(&file)))
+        });
+        reading.await.map_err(|_| "reading the file was interrupted; try again".to_owned())?
+    }
+}
+
+fn read_stored((tenant, name, requested_key, digest, author, uploaded_ms, file): TableRow) -> (Tenant, StoredTable) {
+    let content = if tidegate_plugin::digest(&file) == digest {
+        read_table(&file, requested_key.as_deref(), MAX_STORED_BYTES)
+    } else {
+        Err("the file does not match its digest".to_owned())
+    };
+    if let Err(reason) = &content {
+        tracing::warn!(%tenant, table = %name, %reason, "a lookup table is damaged; upload it again");
+    }
+    let table = StoredTable { name, requested_key, digest, author, uploaded_ms, content: content.ok() };
+    (Tenant::from(tenant.as_str()), table)
+}
+
+fn unusable_error(reason: impl std::fmt::Display) -> InvalidInput {
+    InvalidInput::new("", format!("The table was not stored: {reason}"))
+}
+
+/// The audit log shows no rows, because its readers may not read tables.
+fn audit_view(table: &StoredTable) -> View {
+    let rows = table.content.as_ref().map(LookupTable::row_count);
+    View::public(json!({"digest": table.digest, "key": table.requested_key, "rows": rows}))
+}
+
+/// The statement inserts nothing if the tenant has been removed in the meantime.
+fn insert_statement(tenant: &Tenant, table: &StoredTable, file: Bytes) -> Statement {
+    Statement {
+        sql: "INSERT OR REPLACE INTO lookup_table(tenant, name, key_column, digest, author, uploaded, file)
+              SELECT name, ?, ?, ?, ?, ?, ? FROM tenant WHERE name = ? AND removed IS NULL",
+        values: vec![
+            Value::Text(table.name.clone()),
+            table.requested_key.clone().map_or(Value::Null, Value::Text),
+            Value::Text(table.digest.clone()),
+            Value::Text(table.author.clone()),
+            Value::Int(table.uploaded_ms),
+            Value::Blob(file),
+            Value::Text(tenant.to_string()),
+        ],
+    }
+}

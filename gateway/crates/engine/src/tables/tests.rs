@@ -1,0 +1,253 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use tidegate_base::config::Profile;
+use tidegate_base::message::Tenant;
+use tidegate_plugin::TableDirectory as _;
+
+use super::limits::{MAX_TABLES_PER_TENANT, MIB};
+use super::reader::read_table;
+use super::table::{MAX_COLUMNS, MAX_ROW_BYTES};
+use super::{LoadedTables, LocalTables, LookupTable, StoredTable, TableFormat, TableLimits, check_name};
+
+fn read(text: &str) -> LookupTable {
+    read_table(text.as_bytes(), None, MIB).unwrap()
+}
+
+fn row(table: &LookupTable, key: &str) -> Value {
+    serde_json::from_str(&table.get(key).unwrap()).unwrap()
+}
+
+#[track_caller]
+fn assert_refused(text: &str, key: Option<&str>, reason: &str) {
+    let error = read_table(text.as_bytes(), key, MIB).err().unwrap();
+    assert!(error.contains(reason), "{reason:?} is not in {error:?}");
+}
+
+#[test]
+fn csv_is_read_as_spreadsheets_write_it() {
+    let text = "id,site,limit\na1,Süd,5\n";
+    let utf16 = "\u{feff}id\tsite\tlimit\r\na1\tSüd\t5\r\n".encode_utf16();
+    let files: [Vec<u8>; 9] = [
+        text.into(),
+        text.trim_end().into(),
+        text.replace('\n', "\r").into(),
+        "\u{feff}id;site;limit\r\na1;Süd;5\r\n;;\r\n".into(),
+        "sep=|\r\nid|site|limit\r\na1|Süd|5\r\n".into(),
+        "\n\"id\", \"site\",limit,,\n\n \"a1\" ,\"Süd\", 5,,\n".into(),
+        b"id;site;limit\r\na1;S\xfcd;5\r\n".to_vec(),
+        utf16.clone().flat_map(u16::to_le_bytes).collect(),
+        utf16.flat_map(u16::to_be_bytes).collect(),
+    ];
+    for file in files {
+        let table = read_table(&file, None, MIB).unwrap();
+        assert_eq!(table.get("a1").as_deref(), Some(r#"{"id":"a1","site":"Süd","limit":5}"#), "{file:?}");
+        assert_eq!((table.format(), table.key_column(), table.row_count()), (TableFormat::Csv, Some("id"), 1));
+        assert_eq!(table.get("A1"), None);
+    }
+}
+
+#[test]
+fn cells_can_contain_separators_quotes_and_line_breaks() {
+    assert_eq!(row(&read("id,note\na,\"x, \"\"y\"\"\nz\"\n"), "a")["note"], "x, \"y\"\nz");
+    assert_eq!(row(&read("id;w, h, d\na;1,x\n"), "a"), json!({"id": "a", "w, h, d": "1,x"}));
+}
+
+#[test]
+fn decimal_commas_are_read_unless_they_are_ambiguous() {
+    assert_eq!(row(&read("id;a;b\n1,5;-65,5;0,125\n"), "1,5"), json!({"id": "1,5", "a": -65.5, "b": 0.125}));
+    assert_eq!(row(&read("id;a\nx;1.200\n"), "x")["a"], 1.2);
+    assert_refused("id;a\nx;1,200\n", None, "line 2: the comma in");
+    assert_refused("id;a\nx;1.200\ny;65,5\n", None, "line 3: the file has both decimal commas and the number");
+}
+
+#[test]
+fn a_line_above_the_header_is_refused() {
+    assert_refused("# Exported\n# today\nid,site\na,Hall\n", None, "line 3: has several cells");
+    assert_refused("```json\n[\n{\"id\": 1},\n", None, "line 3: has several cells");
+    assert_eq!(read("id\na\nb\n").row_count(), 2);
+}
+
+#[test]
+fn only_plain_numbers_become_numbers() {
+    let cell = |text: &str| read(&format!("id,v\n7,{text}\n")).get("7").unwrap();
+    for number in ["0", "-3", "21.50", "1.5E-05", "1e+3", "123456789012345"] {
+        assert_eq!(cell(number), format!(r#"{{"id":"7","v":{number}}}"#));
+    }
+    for text in ["007", "+49", "1.", ".5", "-", "12E3", "1.0e999", "1.2.3", "2026-01-01", "true", "8949020000123456789"]
+    {
+        assert_eq!(cell(text), format!(r#"{{"id":"7","v":"{text}"}}"#));
+    }
+    assert_eq!(cell(""), r#"{"id":"7","v":null}"#);
+}
+
+#[test]
+fn another_column_can_be_the_key() {
+    let csv = read_table(b"n,serial\n1,007\n1,8\n", Some("serial"), MIB).unwrap();
+    assert_eq!(row(&csv, "8"), json!({"n": 1, "serial": "8"}));
+    assert_eq!((csv.get("007").is_some(), csv.get("7")), (true, None));
+    for text in [r#"[{"n": 1, "serial": 8}]"#, r#"{"x": {"n": 1, "serial": 8}}"#] {
+        let table = read_table(text.as_bytes(), Some("serial"), MIB).unwrap();
+        assert_eq!(row(&table, "8"), json!({"n": 1, "serial": 8}));
+    }
+}
+
+#[test]
+fn json_rows_keep_their_fields_and_digits() {
+    let array = read("\u{feff} [{\"id\": \"\\u0061\", \"n\": 1.50, \"tags\": [1,\n2]},\n{\"x\": null, \"id\": \"b\"}]");
+    assert!(array.get("a").unwrap().contains(r#""n":1.50"#));
+    assert_eq!(row(&array, "a"), json!({"id": "a", "n": 1.5, "tags": [1, 2]}));
+    assert_eq!(array.get("b").as_deref(), Some(r#"{"x":null,"id":"b"}"#));
+    assert_eq!(array.columns(), ["id", "n", "tags", "x"]);
+
+    let object = read(r#"{"a": {"site": "Hall"}, "b": {}}"#);
+    assert_eq!((row(&object, "a"), row(&object, "b")), (json!({"site": "Hall"}), json!({})));
+    assert_eq!((object.format(), object.key_column()), (TableFormat::Json, None));
+}
+
+#[test]
+fn a_table_can_be_empty() {
+    for text in ["id,site\n", "[]", "{}"] {
+        assert_eq!(read(text).row_count(), 0, "{text}");
+    }
+}
+
+#[test]
+fn errors_name_their_line() {
+    for (text, reason) in [
+        ("", "line 1: the file is empty"),
+        ("id,v\nb,1\na,2\n\nb,3\na,4\n", "line 5: the key 'b' is already in line 2"),
+        ("sep=;\nid;v\na\n", "line 3: has only 1 of the header's 2 cells"),
+        ("id,v\na,1\nb,1,5\n", "line 3: has 3 cells, but the header has 2"),
+        ("id,v\n,1\n", "line 2: the key is empty"),
+        ("id,v\na,\"1\nb,2\n", "line 2: has a quotation mark that is never closed"),
+        ("id,,v\n", "line 1: column 2 has no name"),
+        ("id,v,v\n", "line 1: the header has the column 'v' twice"),
+        ("PK\u{3}\u{4}\0\0", "the file is not text"),
+        ("[{\"id\": 1},\n{\"id\": \"1\"}]", "line 2: the key '1' is already in line 1"),
+        ("{\"a\": {},\n\"a\": {}}", "line 2: the key 'a' is already in line 1"),
+        ("[{\"id\": 1},\n\n{\"v\": 2}]", "line 3: the row lacks its key, the field 'id'"),
+        ("[{\"id\": true}]", "line 1: the key, the field 'id', must be a string or a number"),
+        ("[{\"id\": 1, \"id\": 2}]", "line 1: id: occurs twice"),
+        ("{\n\"a\": 1}", "line 2: a row must be an object"),
+        ("[{\"id\": 1},\n{\"id\"", "line 2"),
+    ] {
+        assert_refused(text, None, reason);
+    }
+    assert_refused("id,serial\n", Some("Serial"), "line 1: the header has no column 'Serial' for the keys");
+}
+
+#[test]
+fn one_table_is_limited() {
+    let header = |count: usize| (0..count).map(|index| format!("c{index}")).collect::<Vec<_>>().join(",");
+    let widest = read(&format!("{0}\n{0}\n", header(MAX_COLUMNS)));
+    assert_eq!(row(&widest, "c0").as_object().unwrap().len(), MAX_COLUMNS);
+    assert_refused(&header(MAX_COLUMNS + 1), None, "at most 256 columns");
+    assert_refused(&"c".repeat(257), None, "more than 256 characters");
+    assert_refused(&format!("id,v\na,{}", "x".repeat(MAX_ROW_BYTES)), None, "line 2: a row may have at most 64 KiB");
+    assert_refused(&"\n".repeat(MIB + 1), None, "a table may have at most 1 MiB");
+    let short_rows: Vec<_> = (0..60_000).map(|number| number.to_string()).collect();
+    assert_refused(&short_rows.join("\n"), None, "a table may have at most 1 MiB");
+}
+
+#[test]
+fn a_hundred_thousand_rows_fit_the_small_profile() {
+    let mut text = "id,site,line,owner,limit\n".to_owned();
+    for number in 0..100_000 {
+        text += &format!("sensor-{number},Plant {number},Assembly line 4,maintenance@example.com,{number}.5\n");
+    }
+    let table = read_table(text.as_bytes(), None, TableLimits::for_profile(Profile::Small).table_bytes).unwrap();
+    assert!(table.size() < 2 * text.len(), "{} for a file of {}", table.size(), text.len());
+    for number in [0, 9, 54_321, 99_999] {
+        assert_eq!(row(&table, &format!("sensor-{number}"))["site"], format!("Plant {number}"));
+    }
+}
+
+fn stored(name: &str, content: Option<LookupTable>) -> Arc<StoredTable> {
+    let name = name.to_owned();
+    let table = StoredTable {
+        name,
+        requested_key: None,
+        digest: String::new(),
+        author: String::new(),
+        uploaded_ms: 0,
+        content,
+    };
+    Arc::new(table)
+}
+
+#[test]
+fn tables_are_limited_per_tenant_and_in_sum() {
+    let limits = TableLimits { table_bytes: MIB, tenant_bytes: 2 * MIB, total_bytes: 3 * MIB };
+    let tables = LoadedTables::default();
+    let add_mebibyte = |tenant: &str, name: &str| {
+        tables.insert(&tenant.into(), stored(name, Some(read(&format!("[{}]", " ".repeat(MIB - 2))))));
+    };
+    let check = |tenant: &str, name: &str, size: usize| {
+        let tenant = Tenant::from(tenant);
+        let before = tables.usage_with(&tenant, &BTreeMap::new());
+        limits.check(before, tables.usage_with(&tenant, &BTreeMap::from([(name.to_owned(), size)])))
+    };
+    add_mebibyte("a", "one");
+    add_mebibyte("a", "two");
+    assert!(check("a", "three", 1).unwrap_err().contains("tables of a tenant may have at most 2 MiB"));
+    assert_eq!(check("b", "one", MIB), Ok(()));
+    add_mebibyte("b", "one");
+    assert!(check("b", "two", 1).unwrap_err().contains("tables of all tenants may have at most 3 MiB"));
+    add_mebibyte("a", "three");
+    assert_eq!(check("a", "one", MIB), Ok(()), "a replacement that does not grow");
+
+    tables.remove_tenant(&"a".into());
+    for number in 0..MAX_TABLES_PER_TENANT {
+        tables.insert(&"c".into(), stored(&format!("t{number}"), None));
+    }
+    assert!(check("c", "more", 1).unwrap_err().contains("at most 100 tables"));
+    assert_eq!(check("c", "t0", 1), Ok(()));
+}
+
+#[test]
+fn lookups_explain_missing_and_damaged_tables() {
+    let tables = LoadedTables::default();
+    let tenant = Tenant::from("a");
+    tables.insert(&tenant, stored("sites", Some(read("id\nx\n"))));
+    tables.insert(&tenant, stored("broken", None));
+    assert_eq!(tables.lookup(&tenant, "sites", "x"), Ok(Some(r#"{"id":"x"}"#.to_owned())));
+    assert_eq!(tables.lookup(&tenant, "sites", "y"), Ok(None));
+    assert!(tables.lookup(&"b".into(), "sites", "x").unwrap_err().contains("there is no table 'sites'"));
+    assert!(tables.lookup(&tenant, "broken", "x").unwrap_err().contains("is damaged"));
+}
+
+#[test]
+fn local_tables_keep_the_old_table_after_a_broken_file() {
+    let mut tables = LocalTables::default();
+    let tenant = Tenant::from("any");
+    tables.insert("sites", br#"{"x": {"n": 1}}"#).unwrap();
+    assert!(tables.insert("sites", b"id\nx\nx\n").unwrap_err().starts_with("line 3"));
+    assert_eq!(tables.lookup(&tenant, "sites", "x"), Ok(Some(r#"{"n":1}"#.to_owned())));
+    assert!(tables.lookup(&tenant, "other", "x").unwrap_err().contains("--table"));
+}
+
+#[test]
+fn names_are_safe_as_file_names() {
+    for good in ["a", "cost_centres", "sites-2", &"a".repeat(64)] {
+        assert_eq!(check_name(good), Ok(()), "{good}");
+    }
+    for bad in ["", "1a", "A", "a.b", "a/b", "ä", &"a".repeat(65)] {
+        assert!(check_name(bad).unwrap_err().reason.contains("lowercase letters"), "{bad}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn any_text_is_refused_or_gives_json_objects(text in r#"(sep=)?[a1ä,;\t\r\n"\\ \[\]{}:.-]{0,40}"#) {
+        if let Ok(table) = read_table(text.as_bytes(), None, MIB) {
+            for found in ["a", "1", "ä"].into_iter().filter_map(|key| table.get(key)) {
+                prop_assert!(serde_json::from_str::<Value>(&found).unwrap().is_object());
+            }
+        }
+    }
+}

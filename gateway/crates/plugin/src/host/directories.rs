@@ -1,0 +1,78 @@
+//! The imports through which plugins look up devices and tables.
+
+use tidegate_base::message::Tenant;
+use wasmtime::Result;
+
+use super::functions::{CallBatch, HostState, truncate};
+use crate::sandbox::bindings::filter::tidegate::plugin::{source_access, source_details, tables};
+
+/// Looks up the devices that messages come from.
+pub trait SourceDirectory: Send + Sync {
+    /// The device's main external id.
+    fn external_id(&self, tenant: &Tenant, source: &str) -> Option<String>;
+
+    /// The device's name.
+    fn name(&self, tenant: &Tenant, source: &str) -> Option<String>;
+}
+
+/// Describes the devices that messages come from. It is called on plugin threads, which may block.
+pub trait DeviceDirectory: Send + Sync {
+    /// The device's area.
+    fn area(&self, tenant: &Tenant, source: &str) -> Option<String>;
+
+    /// The device's attributes as a JSON object, which is empty for an unknown device.
+    ///
+    /// # Errors
+    /// If they cannot be read now.
+    fn attributes(&self, tenant: &Tenant, source: &str) -> Result<String, String>;
+}
+
+/// Reads the tables that tenants have uploaded.
+pub trait TableDirectory: Send + Sync {
+    /// The row with this key, as a JSON object.
+    ///
+    /// # Errors
+    /// If the table does not exist.
+    fn lookup(&self, tenant: &Tenant, table: &str, key: &str) -> Result<Option<String>, String>;
+}
+
+impl HostState {
+    /// A plugin must not learn about devices whose messages its subscription does not get.
+    fn device_directory_for(&self, source: &str) -> Option<&dyn DeviceDirectory> {
+        let batch = self.batch.as_ref().map(CallBatch::messages).unwrap_or_default();
+        let mut sources = self.source.iter().chain(batch.iter().map(|message| &message.source));
+        let is_in_call = sources.any(|known| known.as_str() == source);
+        self.services.devices.get().filter(|_| is_in_call).map(|directory| &**directory)
+    }
+}
+
+impl source_access::Host for HostState {
+    fn external_id(&mut self, source: String) -> Result<Option<String>> {
+        Ok(self.services.sources.get().and_then(|directory| directory.external_id(&self.tenant, &source)))
+    }
+
+    fn name(&mut self, source: String) -> Result<Option<String>> {
+        Ok(self.services.sources.get().and_then(|directory| directory.name(&self.tenant, &source)))
+    }
+}
+
+impl source_details::Host for HostState {
+    fn area(&mut self, source: String) -> Result<Option<String>> {
+        Ok(self.device_directory_for(&source).and_then(|directory| directory.area(&self.tenant, &source)))
+    }
+
+    fn attributes(&mut self, source: String) -> Result<Result<String, String>> {
+        let directory = self.device_directory_for(&source);
+        Ok(directory.map_or_else(|| Ok("{}".to_owned()), |directory| directory.attributes(&self.tenant, &source)))
+    }
+}
+
+impl tables::Host for HostState {
+    fn lookup(&mut self, table: String, key: String) -> Result<Result<Option<String>, String>> {
+        let table = truncate(&table);
+        Ok(match self.services.tables.get() {
+            Some(directory) => directory.lookup(&self.tenant, table, &key),
+            None => Err(format!("there is no table '{table}'")),
+        })
+    }
+}

@@ -1,0 +1,53 @@
+// Recognizes objects such as `{value: 2.5, unit: "kPa"}`, for the setting `valueObjects` and its notices. The rules are
+// those of plugins/json/src/value_objects.rs.
+
+import { encodeUtf8 } from "./encoding.js";
+import { MAX_UNIT_BYTES } from "./selectors.js";
+import { NO_READING } from "./values.js";
+
+const UNIT_KEYS = ["unit", "units"];
+const CONTROL = /\p{Cc}/u;
+
+/**
+ * @typedef {object} ObjectUnit The unit that an object gives to the numbers in its field `value`.
+ * @property {string} [text] Absent if the unit is invalid.
+ * @property {string} [problem] Why it is invalid. It follows "the unit" in a sentence.
+ */
+
+/**
+ * @typedef {object} ValueObject
+ * @property {string} valueKey
+ * @property {string} [unitKey] Absent for an invalid unit, which may be a number that the user wants.
+ * @property {ObjectUnit} [unit]
+ */
+
+/**
+ * Finds the first field that is named like a value, and the first that is named like a unit.
+ * @param {Record<string, unknown>} object
+ * @param {string[]} keys The object's keys.
+ * @returns {ValueObject | undefined}
+ */
+export function findValueObject(object, keys) {
+  const valueKey = keys.find((key) => key.toLowerCase() === "value");
+  if (valueKey === undefined) return undefined;
+  const unitKey = keys.find((key) => UNIT_KEYS.includes(key.toLowerCase()) && object[key] !== undefined);
+  const unit = unitKey === undefined ? undefined : readUnit(object[unitKey]);
+  return unit?.problem === undefined ? { valueKey, unitKey, unit } : { valueKey, unit };
+}
+
+/**
+ * Returns nothing if the field says that there is no unit.
+ * @param {unknown} field
+ * @returns {ObjectUnit | undefined}
+ */
+function readUnit(field) {
+  if (field === null) return undefined;
+  if (typeof field !== "string") return { problem: "is not printable text" };
+  // A lone surrogate has no UTF-8 form.
+  const text = field.trim().toWellFormed();
+  if (NO_READING.test(text)) return undefined;
+  if (CONTROL.test(text)) return { problem: "is not printable text" };
+  // A UTF-16 code unit takes at most three bytes, so short units need no encoding.
+  const isTooLong = text.length * 3 > MAX_UNIT_BYTES && encodeUtf8(text).length > MAX_UNIT_BYTES;
+  return isTooLong ? { problem: `has more than ${MAX_UNIT_BYTES} bytes` } : { text };
+}
