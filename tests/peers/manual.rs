@@ -45,6 +45,47 @@ async fn first_broker_example_works() {
     assert_eq!(run_in_shell(&gateway, &mosquitto_clients(&gateway), commands), "hall/temp 21.5\n");
 }
 
+/// Turns a part of a page into a shell script, which saves each file that the text names and runs the commands.
+fn script_of(text: &str) -> String {
+    let parts: Vec<_> = text.split("```").collect();
+    let mut script = String::new();
+    for pair in parts.chunks_exact(2) {
+        let (language, code) = pair[1].split_once('\n').unwrap();
+        if language == "sh" {
+            script.push_str(code);
+            continue;
+        }
+        let file = pair[0].rsplit_once("Save this as `").unwrap().1.split('`').next().unwrap();
+        script.push_str(&format!("cat > {file} <<'EOF'\n{code}EOF\n"));
+    }
+    script
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn first_plugin_examples_work() {
+    let gateway = Gateway::start().await;
+    let readme = include_str!(concat!(repository_root!(), "/README.md"));
+    let input = readme.lines().find(|line| line.starts_with("tidegate input create zigbee")).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let prelude = format!(
+        "cd '{}'\nPATH=$(dirname '{}'):$PATH\nexport XDG_CACHE_HOME='{}/workbench' npm_config_audit=false\n{}{input}",
+        folder.path().display(),
+        crate::harness::binary(),
+        env!("CARGO_TARGET_TMPDIR"),
+        mosquitto_clients(&gateway),
+    );
+    let page = include_str!(concat!(repository_root!(), "/docs/guide/plugins.md"));
+    let script = script_of(page.split("\n## Kinds of plugin").next().unwrap());
+    let script = script.replace(" 1000", " $(tidegate subscription list | awk 'NR == 2 { print $1 }')");
+    let stdout = run_in_shell(&gateway, &prelude, &script);
+    for expected in [r#""value":28.5"#, r#""value":31"#, r#"{"isHot":true}"#, r#""value":-9"#] {
+        assert!(stdout.contains(expected), "{expected}: {stdout}");
+    }
+    assert!(!stdout.contains(r#""value":22.5"#), "{stdout}");
+    gateway.get("/tidegate/v1/plugins/encode").await.expect(200);
+}
+
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn messaging_api_tutorial_works() {

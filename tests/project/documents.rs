@@ -192,11 +192,11 @@ fn readme_and_guide_avoid_the_terms_of_cumulocity() {
     }
 }
 
-// Only a reader who writes a consumer needs this term.
+// Only a reader who writes a consumer or a plugin needs this term.
 #[test]
-fn guide_mentions_subscriptions_only_for_consumers() {
+fn guide_mentions_subscriptions_only_for_consumers_and_plugins() {
     for page in pages_in(&["docs/guide"]) {
-        if page.ends_with("consumers.md") {
+        if page.ends_with("consumers.md") || page.ends_with("plugins.md") {
             continue;
         }
         let is_overview = page.ends_with("README.md") || page.ends_with("concepts.md");
