@@ -3,7 +3,7 @@
 //! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
 //! met.
 //!
-//! - `-- PART...` runs only the named [`PARTS`]. `builds` and `soak` run only when they are named.
+//! - `-- PART...` runs only the named [`PARTS`]. `builds`, `filters` and `soak` run only when they are named.
 //! - `-- --quick` uses short rounds and less data, and takes only a few minutes.
 //! - `-- --publish` uses the rounds that `docs/benchmarks.md` states, and prints the rows as JSON. The `compare` crate
 //!   runs the suite in this way to write that page.
@@ -18,6 +18,7 @@ mod chart;
 mod device_list;
 mod entity_notifications;
 mod entity_queries;
+mod filters;
 mod footprint;
 mod gateway;
 mod http_client;
@@ -85,7 +86,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 13] = [
+const PARTS: [Part; 14] = [
     ("plugins", plugins::measure),
     ("box", startup_and_memory::measure),
     ("footprint", footprint::measure),
@@ -98,10 +99,11 @@ const PARTS: [Part; 13] = [
     ("streams", streams::measure),
     ("kafka", kafka::measure),
     ("builds", builds::measure),
+    ("filters", filters::measure),
     ("soak", soak::measure),
 ];
 /// Parts that run only when they are named.
-const OPT_IN_PARTS: [&str; 2] = ["builds", "soak"];
+const OPT_IN_PARTS: [&str; 3] = ["builds", "filters", "soak"];
 
 fn measure_lists(plan: &Plan, report: &mut Report) -> Result<()> {
     inventory_lists::measure(plan, report)?;
