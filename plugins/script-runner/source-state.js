@@ -18,7 +18,11 @@ const statesInInstance = new Map();
  * @returns {object}
  */
 export function loadState(source, stored) {
-  if (typeof stored !== "string") return keepInInstance(source, statesInInstance.get(source) ?? {});
+  if (typeof stored !== "string") {
+    // A state that was lost with an earlier instance starts again, and can be stored again.
+    const kept = statesInInstance.get(source);
+    return kept === undefined ? {} : keepInInstance(source, kept);
+  }
   if (statesInInstance.size > 0) statesInInstance.delete(source);
   return stored === "" ? {} : JSON.parse(stored);
 }
@@ -29,7 +33,7 @@ export function loadState(source, stored) {
  * @param {object} state
  */
 export function saveState(source, stored, state) {
-  if (typeof stored !== "string") return;
+  if (typeof stored !== "string" && statesInInstance.has(source)) return;
   if (isPlainData(state)) {
     const json = JSON.stringify(state);
     const text = json === "{}" ? "" : json;

@@ -38,6 +38,17 @@ async fn messages_behind_a_failed_one_wait_and_a_fault_leaves_no_state() {
 }
 
 #[tokio::test]
+async fn state_is_stored_again_once_the_instance_that_held_it_is_gone() {
+    let plugins = start(&quick_limits());
+    let store = Arc::new(MemoryStore::default());
+    let marker = crate::StateWrites { source_state: Some(crate::STATE_IN_INSTANCE.into()), keys: Vec::new() };
+    crate::StateStore::write(&*store, 0, &"a".into(), marker).unwrap();
+    let filter = script_filter(&plugins, "(m, _, state) => (state.n = 1)").await.with_store(store.clone());
+    assert_eq!(run_filter(&plugins, &filter, vec![from_source("a", "")]).await, [Ok(true)]);
+    assert_eq!(crate::StateStore::source_state(&*store, 0, &"a".into()), r#"{"n":1}"#);
+}
+
+#[tokio::test]
 async fn state_that_json_cannot_hold_stays_in_the_instance() {
     let plugins = start(&PluginLimits { state_bytes: 1_000, ..quick_limits() });
     for (initial, check, is_in_instance) in [
