@@ -6,7 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::skips::{SkipCount, SkipReason};
-use tidegate_plugin::BuiltInPlugin;
 
 use crate::AdminState;
 use crate::monitoring::status::REFUSAL_WARNING_PERIOD;
@@ -59,13 +58,15 @@ impl SkippedMessages {
 /// nobody writes a transform in order to have its results discarded.
 pub(crate) fn problem_age(app: &AdminState, output: &Output, skips: &SkipCount) -> Option<Duration> {
     let age = skips.last_at?.elapsed();
-    (skips.reason.concerns_body() && age < REFUSAL_WARNING_PERIOD && has_transforms(app, output)).then_some(age)
+    (skips.reason.concerns_body() && age < REFUSAL_WARNING_PERIOD && has_uploaded_transforms(app, output))
+        .then_some(age)
 }
 
-/// `fragmentsToCopy` does not count, because it is meant to remove values.
-fn has_transforms(app: &AdminState, output: &Output) -> bool {
+/// Built-in plugins do not count: `fragmentsToCopy` is meant to remove values, and the others pass on a message that
+/// has none.
+fn has_uploaded_transforms(app: &AdminState, output: &Output) -> bool {
     let routes = app.routes.list(&output.topic.tenant);
     let feeding = routes.iter().filter(|route| route.topic == output.topic);
     let mut transforms = feeding.flat_map(|route| &route.extension.transforms);
-    transforms.any(|transform| transform.plugin != BuiltInPlugin::FragmentsToCopy.name())
+    transforms.any(|transform| transform.version.is_some())
 }
