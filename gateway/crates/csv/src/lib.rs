@@ -11,7 +11,7 @@
 //! Earlier releases read only files whose headers name the values, ignored their other columns, and took a repeated
 //! local time for the first. Such files must keep working, so for them these two doubts are only warnings.
 //!
-//! [`PlainRows`] reads the cells of a file without times, such as a lookup table.
+//! [`PlainRows`] and [`PlainNumbers`] read the cells of a file without times, such as a lookup table.
 
 mod cells;
 mod header;
@@ -19,6 +19,7 @@ mod labels;
 mod layout;
 mod numbers;
 mod options;
+mod plain_numbers;
 mod plain_rows;
 mod records;
 mod repeated_hour;
@@ -41,6 +42,7 @@ use self::cells::{Cell, CellReader, CellSurvey, FileFormat, is_unavailable};
 use self::layout::{Hints, PossibleLabels};
 use self::numbers::MarkSet;
 pub use self::options::{CsvOptions, DateOrder, DecimalMark, HourPass};
+pub use self::plain_numbers::PlainNumbers;
 pub use self::plain_rows::PlainRows;
 use self::records::Records;
 use self::repeated_hour::RepeatedHours;

@@ -4,7 +4,6 @@
 //! memory at startup, because a plugin's thread must not wait for the disk with every message. An upload is read and
 //! committed before it replaces the table in memory, so a broken one changes nothing.
 
-mod decimal_marks;
 mod directory;
 mod limits;
 mod reader;

@@ -7,13 +7,9 @@ use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet};
-use tidegate_csv::PlainRows;
+use tidegate_csv::{PlainNumbers, PlainRows};
 
-use super::decimal_marks::DecimalMarks;
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
-
-/// A script's numbers cannot hold every whole number with more digits.
-const MAX_EXACT_DIGITS: usize = 15;
 
 /// Reads a file, whose first character decides between JSON and CSV. `key` names the column with the keys, by default
 /// the first. An error in a row starts with its line.
@@ -34,6 +30,9 @@ pub(super) fn read_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Re
 
 /// Does not copy a file in UTF-8.
 fn decode(file: &[u8]) -> Result<Cow<'_, str>, String> {
+    if matches!(file, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) && !file.len().is_multiple_of(2) {
+        return Err("the file is in UTF-16, and ends in the middle of a character; export it again".to_owned());
+    }
     let text = match std::str::from_utf8(file) {
         Ok(text) => Cow::Borrowed(text.trim_start_matches(BYTE_ORDER_MARK)),
         Err(_) => Cow::Owned(decode_spreadsheet(file.to_vec())),
@@ -54,16 +53,17 @@ fn read_csv(rows: &mut PlainRows<'_>, key: Option<&str>, builder: &mut TableBuil
         return Err("the file is empty; start it with a header such as id,site".to_owned());
     }
     let mut header: Vec<String> = rows.cells().iter().map(ToString::to_string).collect();
+    let written_width = header.len();
     // Spreadsheets also export empty columns that were once formatted.
     while header.last().is_some_and(String::is_empty) {
         header.pop();
     }
     let columns = add_columns(&header, builder)?;
     let key_index = key.map_or(Ok(0), |key| find_column(&header, key))?;
-    let mut marks = DecimalMarks::default();
+    let mut numbers = PlainNumbers::default();
     while rows.advance()? {
         let cells = rows.cells();
-        check_width(cells, header.len())?;
+        check_width(cells, header.len(), written_width)?;
         // A title, a comment or a code fence would otherwise pass as the header of a single column.
         if header.len() == 1 && cells[0].contains([',', ';']) {
             return Err(format!(
@@ -73,9 +73,12 @@ fn read_csv(rows: &mut PlainRows<'_>, key: Option<&str>, builder: &mut TableBuil
         }
         builder.start_row(&cells[key_index])?;
         for (index, (column, cell)) in columns.iter().zip(cells).enumerate() {
-            let is_key = index == key_index;
-            let cell = if is_key { Cow::Borrowed(&**cell) } else { marks.normalize(cell)? };
-            builder.add_cell(*column, |out| write_cell(&cell, is_key, out));
+            let number = if index == key_index { None } else { numbers.read(cell)? };
+            builder.add_cell(*column, |out| match number {
+                Some(number) => out.extend_from_slice(number.as_bytes()),
+                None if cell.is_empty() => {}
+                None => json::write_string(cell, out),
+            });
         }
         builder.end_row(rows.line())?;
     }
@@ -86,7 +89,7 @@ fn add_columns(header: &[String], builder: &mut TableBuilder) -> Result<Vec<u8>,
     let mut columns = Vec::new();
     for (index, name) in header.iter().enumerate() {
         if name.is_empty() {
-            return Err(format!("column {} has no name in the header", index + 1));
+            return Err(unnamed_column(index));
         }
         let column = builder.column(name)?;
         if columns.contains(&column) {
@@ -104,36 +107,22 @@ fn find_column(header: &[String], key: &str) -> Result<usize, String> {
     })
 }
 
-fn check_width(cells: &[Cow<'_, str>], width: usize) -> Result<(), String> {
+fn unnamed_column(index: usize) -> String {
+    format!("column {} has no name in the header", index + 1)
+}
+
+/// `written_width` also counts the empty cells at the end of the header.
+fn check_width(cells: &[Cow<'_, str>], width: usize, written_width: usize) -> Result<(), String> {
     let Some(extra_cells) = cells.get(width..) else {
         return Err(format!("has only {} of the header's {width} cells", cells.len()));
     };
-    if extra_cells.iter().all(|cell| cell.is_empty()) {
-        return Ok(());
+    match extra_cells.iter().position(|cell| !cell.is_empty()) {
+        None => Ok(()),
+        Some(extra) if width + extra < written_width => Err(unnamed_column(width + extra)),
+        Some(_) => {
+            Err(format!("has {} cells, but the header has {width}; put a cell with a separator in quotes", cells.len()))
+        }
     }
-    Err(format!("has {} cells, but the header has {width}; put a cell with a separator in quotes", cells.len()))
-}
-
-fn write_cell(cell: &str, is_key: bool, out: &mut Vec<u8>) {
-    if !is_key && is_plain_number(cell) {
-        out.extend_from_slice(cell.as_bytes());
-    } else if !cell.is_empty() {
-        json::write_string(cell, out);
-    }
-}
-
-/// Whether a cell is a JSON number, and not an identifier that looks like one, such as `12E3` or a SIM card's number.
-fn is_plain_number(cell: &str) -> bool {
-    let digits = cell.strip_prefix('-').unwrap_or(cell);
-    if !digits.starts_with(|first: char| first.is_ascii_digit()) {
-        return false;
-    }
-    let is_plain = if digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        digits.len() <= MAX_EXACT_DIGITS
-    } else {
-        digits.contains(['.', '+', '-'])
-    };
-    is_plain && serde_json::from_str::<f64>(cell).is_ok()
 }
 
 /// Returns the name of the key column, unless the keys are the names in an object.

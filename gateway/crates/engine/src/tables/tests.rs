@@ -66,6 +66,17 @@ fn decimal_commas_are_read_unless_they_are_ambiguous() {
 }
 
 #[test]
+fn a_value_below_an_empty_header_cell_is_refused() {
+    assert_refused("k,\na,1\n", None, "line 2: column 2 has no name in the header");
+}
+
+#[test]
+fn truncated_utf16_is_refused() {
+    let reason = read_table(b"\xff\xfek\0,", None, MIB).err().unwrap();
+    assert!(reason.contains("ends in the middle of a character"), "{reason}");
+}
+
+#[test]
 fn a_line_above_the_header_is_refused() {
     assert_refused("# Exported\n# today\nid,site\na,Hall\n", None, "line 3: has several cells");
     assert_refused("```json\n[\n{\"id\": 1},\n", None, "line 3: has several cells");
