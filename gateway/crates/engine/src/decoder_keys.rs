@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tidegate_base::message::SourceId;
 use tidegate_plugin::{PluginFault, PluginInstance, StateStore, StateWrites};
 
-use crate::plugin_state::{SourceState, StateChanges, StateTable};
+use crate::plugin_state::{StateChanges, StateTable};
 use crate::subscription_state::{StateScope, key_value};
 
 /// Lets a decoder, which runs on another thread, read its keys. The input's worker gets its staged changes back, and is
@@ -65,14 +65,5 @@ impl StateStore for KeyReader {
 
     fn write(&self, _index: usize, _source: &SourceId, _writes: StateWrites) -> Result<(), PluginFault> {
         Ok(())
-    }
-}
-
-/// Frees the keys that have expired. A stored key has its time of expiry, so this needs no commit.
-pub fn drop_expired_keys(table: &mut StateTable, now_ms: i64) {
-    let due = table.timers().take_while(|(due_ms, _)| *due_ms <= now_ms);
-    let expired: Vec<_> = due.map(|(_, key)| key.clone()).collect();
-    for key in &expired {
-        table.set_in_memory(key, SourceState::default());
     }
 }

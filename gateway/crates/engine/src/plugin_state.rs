@@ -35,6 +35,8 @@ const DERIVED_RECORD_OVERHEAD_BYTES: usize = 160;
 /// The scopes from this one on hold the state of filters and transforms, and keys. See
 /// [`crate::subscription_state::StateScope`].
 pub(crate) const FIRST_DERIVED_SCOPE: usize = 1 << 30;
+/// Set in the scope of a plugin's keys. The other bits are those of the scope of its sources.
+pub(crate) const KEY_SCOPE_FLAG: usize = FIRST_DERIVED_SCOPE << 1;
 
 /// A scope, and a source or a key in it. A decoder's scope is 0, and a processor's its index among the transforms.
 pub type StateKey = (usize, SourceId);
@@ -77,8 +79,12 @@ pub struct StateLimits {
 }
 
 impl StateLimits {
-    /// Refuses a change that grows a table to `usage`, if that is beyond a limit.
-    pub(crate) fn check(self, usage: StateUsage, growth: StateUsage) -> Result<(), PluginFault> {
+    /// Refuses a change that grows a table's `usage` beyond a limit.
+    ///
+    /// # Errors
+    /// The fault names the setting.
+    pub fn check(self, mut usage: StateUsage, growth: StateUsage) -> Result<(), PluginFault> {
+        usage += growth;
         let fault = |text: String| Err(PluginFault::Output(text.into()));
         if growth.sources > 0 && usage.sources > self.sources.cast_signed() {
             return fault(format!("state for more than {} sources (plugins.state_sources)", self.sources));
@@ -129,8 +135,7 @@ impl Sub for StateUsage {
 #[derive(Clone, Default)]
 pub struct StateChanges {
     states: HashMap<StateKey, SourceState>,
-    added_sources: isize,
-    added_bytes: isize,
+    growth: StateUsage,
 }
 
 /// Changes whose statements are being committed.
@@ -248,13 +253,13 @@ impl StateTable {
         changes.states.get(key).or_else(|| self.latest(key))
     }
 
-    /// The state that staging builds on. It may be empty.
+    /// Returns a state with the changes that are not committed yet. It is empty if they delete it.
     pub(crate) fn latest(&self, key: &StateKey) -> Option<&SourceState> {
         let changed = [&self.uncommitted, &self.committing].into_iter().find_map(|layer| layer.states.get(key));
         changed.or_else(|| self.states.get(key).map(|(state, _)| state))
     }
 
-    /// All states that staging builds on, in no particular order.
+    /// Returns all states with the changes that are not committed yet, in no particular order.
     pub(crate) fn iter_latest(&self) -> impl Iterator<Item = (&StateKey, &SourceState)> {
         let is_uncommitted = |key: &StateKey| self.uncommitted.states.contains_key(key);
         let committing = self.committing.states.iter().filter(move |(key, _)| !is_uncommitted(key));
@@ -269,7 +274,7 @@ impl StateTable {
     pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
         let mut usage = StateUsage { sources: self.limited_sources, bytes: self.current_bytes.cast_signed() };
         for layer in [changes, &self.uncommitted, &self.committing] {
-            usage += StateUsage { sources: layer.added_sources, bytes: layer.added_bytes };
+            usage += layer.growth;
         }
         usage
     }
@@ -288,6 +293,26 @@ impl StateTable {
     /// The timers, earliest first.
     pub(crate) fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
         self.timers.iter()
+    }
+
+    /// Drops the keys that have expired, and returns up to `limit` timers that are due. A stored key has its time of
+    /// expiry, so dropping it needs no commit.
+    pub fn take_due(&mut self, now_ms: i64, limit: usize) -> Vec<StateKey> {
+        let mut expired = Vec::new();
+        let mut timers = Vec::new();
+        for (_, key) in self.timers.iter().take_while(|(due_ms, _)| *due_ms <= now_ms) {
+            if key.0 & KEY_SCOPE_FLAG != 0 {
+                expired.push(key.clone());
+            } else if timers.len() < limit {
+                timers.push(key.clone());
+            } else {
+                break;
+            }
+        }
+        for key in &expired {
+            self.set_in_memory(key, SourceState::default());
+        }
+        timers
     }
 
     /// Moves a timer in memory. After a restart it is due at its stored time again.
@@ -313,55 +338,49 @@ impl StateTable {
         state: SourceState,
         limits: Option<StateLimits>,
     ) -> Result<(), PluginFault> {
-        let before = self.find_staged(changes, &key);
-        if before.map_or(state.is_empty(), |before| *before == state) {
-            return Ok(());
-        }
-        let growth = state.usage(&key) - before.map(|before| before.usage(&key)).unwrap_or_default();
+        let Some(growth) = self.growth(changes, &key, &state) else { return Ok(()) };
         if let Some(limits) = limits {
-            let mut usage = self.staged_usage(changes);
-            usage += growth;
-            limits.check(usage, growth)?;
+            limits.check(self.staged_usage(changes), growth)?;
         }
-        changes.added_sources += growth.sources;
-        changes.added_bytes += growth.bytes;
+        changes.growth += growth;
         changes.states.insert(key, state);
         Ok(())
     }
 
-    /// By how much `entries` would grow the table. Each key occurs once.
-    #[must_use]
-    pub fn growth(&self, changes: &StateChanges, entries: &[(StateKey, SourceState)]) -> StateUsage {
-        let mut growth = StateUsage::default();
-        for (key, state) in entries {
-            let before = self.find_staged(changes, key).map(|before| before.usage(key));
-            growth += state.usage(key) - before.unwrap_or_default();
-        }
-        growth
-    }
-
-    /// Like [`StateTable::stage`], for all of `entries` or none.
+    /// Like [`StateTable::stage`], for all of `entries` or none. Each key occurs once. `check` gets the table's usage
+    /// and its growth, which is also returned.
     ///
     /// # Errors
-    /// The fault names the setting.
-    pub fn stage_all(
+    /// The error of `check`.
+    pub fn stage_all<E>(
         &self,
         changes: &mut StateChanges,
-        entries: Vec<(StateKey, SourceState)>,
-        limits: StateLimits,
-    ) -> Result<(), PluginFault> {
-        let growth = self.growth(changes, &entries);
-        let mut usage = self.staged_usage(changes);
-        usage += growth;
-        limits.check(usage, growth)?;
-        entries.into_iter().try_for_each(|(key, state)| self.stage(changes, key, state, None))
+        mut entries: Vec<(StateKey, SourceState)>,
+        check: impl FnOnce(StateUsage, StateUsage) -> Result<(), E>,
+    ) -> Result<StateUsage, E> {
+        let mut total = StateUsage::default();
+        entries.retain(|(key, state)| {
+            let growth = self.growth(changes, key, state);
+            total += growth.unwrap_or_default();
+            growth.is_some()
+        });
+        check(self.staged_usage(changes), total)?;
+        changes.growth += total;
+        changes.states.extend(entries);
+        Ok(total)
+    }
+
+    /// Returns by how much `state` would grow the table, or `None` if it would change nothing.
+    fn growth(&self, changes: &StateChanges, key: &StateKey, state: &SourceState) -> Option<StateUsage> {
+        let empty = SourceState::default();
+        let before = self.find_staged(changes, key).unwrap_or(&empty);
+        (before != state).then(|| state.usage(key) - before.usage(key))
     }
 
     /// Keeps staged changes for a later commit. Further changes are staged on top of them.
     pub fn add_uncommitted(&mut self, changes: StateChanges) {
         self.uncommitted.states.extend(changes.states);
-        self.uncommitted.added_sources += changes.added_sources;
-        self.uncommitted.added_bytes += changes.added_bytes;
+        self.uncommitted.growth += changes.growth;
     }
 
     /// Like [`StateTable::prepare`] for the kept changes. If the commit fails, call
@@ -401,8 +420,9 @@ impl StateTable {
 
     /// Adds the statements that store `changes`. Pass the result to [`StateTable::apply`] once they are committed.
     pub fn prepare(&self, changes: StateChanges, statements: &mut Vec<Statement>) -> PreparedStates {
-        let StateChanges { mut states, added_bytes, .. } = changes;
-        let deleted_segments = self.plan_compaction(&mut states, self.current_bytes.saturating_add_signed(added_bytes));
+        let StateChanges { mut states, growth } = changes;
+        let deleted_segments =
+            self.plan_compaction(&mut states, self.current_bytes.saturating_add_signed(growth.bytes));
         let owner = || Value::Int(self.owner.cast_signed());
         if let Some(last) = deleted_segments.checked_sub(1) {
             let values = vec![owner(), Value::Int(self.segments[last].number)];

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidegate_base::message::SourceId;
 use tidegate_plugin::{KeyWrite, PluginFault, PluginInstance, StateStore, StateWrites};
 
-use super::{StateScope, SubscriptionState, Transaction, WriteOrigin};
+use super::{SharedTransaction, StateScope, SubscriptionState, WriteOrigin};
 use crate::plugin_state::{SourceState, StateKey, StateLimits};
 
 /// Starts the stored form of a key's value, which may be empty, because an empty state means a deletion.
@@ -22,7 +22,7 @@ pub(crate) struct CallStore {
     /// Backlog time, by which keys expire.
     pub(crate) now_ms: i64,
     /// For each message, the transaction that its changes belong to.
-    pub(crate) calls: Vec<(Arc<Transaction>, WriteOrigin)>,
+    pub(crate) calls: Vec<(Arc<SharedTransaction>, WriteOrigin)>,
 }
 
 impl CallStore {

@@ -38,7 +38,7 @@ pub use self::saving::StatePool;
 pub use self::scope::StateScope;
 pub use self::transaction::StateTransaction;
 use self::transaction::Write;
-pub(crate) use self::transaction::{Transaction, TransactionKind, WriteOrigin};
+pub(crate) use self::transaction::{SharedTransaction, TransactionKind, WriteOrigin};
 use crate::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable, StateUsage};
 use crate::routing_table::SubscriptionRoute;
 
@@ -71,7 +71,7 @@ struct Entries {
 
 struct PendingWrite {
     number: u64,
-    transaction: Arc<Transaction>,
+    transaction: Arc<SharedTransaction>,
     value: SourceState,
     growth: StateUsage,
 }
@@ -161,7 +161,7 @@ impl SubscriptionState {
     }
 
     /// Returns an entry as the earlier requests have left it. It is empty if there is none.
-    fn read(&self, transaction: &Arc<Transaction>, key: &StateKey) -> SourceState {
+    fn read(&self, transaction: &Arc<SharedTransaction>, key: &StateKey) -> SourceState {
         let mut entries = self.entries.lock();
         let value = entries.visible(transaction, key);
         if !value.is_empty()
@@ -175,7 +175,7 @@ impl SubscriptionState {
     /// Adds changes to a transaction, unless they exceed a limit. Returns whether they have evicted another source.
     fn write(
         self: &Arc<Self>,
-        transaction: &Arc<Transaction>,
+        transaction: &Arc<SharedTransaction>,
         origin: Option<WriteOrigin>,
         changes: Vec<(StateKey, SourceState)>,
         limits: Option<StateLimits>,
@@ -197,7 +197,7 @@ impl SubscriptionState {
                 let number = entries.write_count;
                 let pending = PendingWrite { number, transaction: transaction.clone(), value: value.clone(), growth };
                 entries.pending.entry(key.clone()).or_default().push_back(pending);
-                transaction.progress.lock().writes.push(Write { state: self.clone(), key, value, number, origin });
+                transaction.data.lock().writes.push(Write { state: self.clone(), key, value, number, origin });
             }
             Ok(has_evicted)
         })
@@ -206,7 +206,7 @@ impl SubscriptionState {
     fn check_limits(
         &self,
         entries: &Entries,
-        transaction: &Arc<Transaction>,
+        transaction: &Arc<SharedTransaction>,
         changes: &[(StateKey, SourceState)],
         limits: StateLimits,
     ) -> Result<(), PluginFault> {
@@ -214,9 +214,7 @@ impl SubscriptionState {
         for (key, value) in changes {
             growth += value.usage(key) - entries.visible(transaction, key).usage(key);
         }
-        let mut usage = entries.usage();
-        usage += growth;
-        limits.check(usage, growth)?;
+        limits.check(entries.usage(), growth)?;
         let limit = limits.all_subscriptions_bytes;
         if growth.bytes > 0 && self.pool.bytes.load(Relaxed).saturating_add(growth.bytes) > limit.cast_signed() {
             let text =
@@ -273,22 +271,9 @@ impl SubscriptionState {
         Some(self.entries.lock().table.timers().next()?.0)
     }
 
-    /// Drops the keys that have expired, and returns up to `limit` timers of processors that are due. A stored key has
-    /// its time of expiry, so dropping it needs no commit.
+    /// See [`StateTable::take_due`].
     pub(crate) fn take_due(&self, now_ms: i64, limit: usize) -> Vec<StateKey> {
-        self.update(|Entries { table, .. }| {
-            let mut expired = Vec::new();
-            let mut timers = Vec::new();
-            for (_, key) in table.timers().take_while(|(due_ms, _)| *due_ms <= now_ms) {
-                match StateScope::from_stored(key.0) {
-                    (_, true) => expired.push(key.clone()),
-                    _ if timers.len() < limit => timers.push(key.clone()),
-                    _ => break,
-                }
-            }
-            expired.iter().for_each(|key| table.set_in_memory(key, SourceState::default()));
-            timers
-        })
+        self.update(|entries| entries.table.take_due(now_ms, limit))
     }
 
     /// See [`StateTable::postpone`].
@@ -305,7 +290,7 @@ impl Entries {
     }
 
     /// The latest value of an entry. If that is a pending write, `reader` comes to depend on its transaction.
-    fn visible(&self, reader: &Arc<Transaction>, key: &StateKey) -> SourceState {
+    fn visible(&self, reader: &Arc<SharedTransaction>, key: &StateKey) -> SourceState {
         let is_valid =
             |write: &&PendingWrite| Arc::ptr_eq(&write.transaction, reader) || write.transaction.add_dependent(reader);
         let pending = self.pending.get(key).and_then(|writes| writes.iter().rev().find(is_valid));

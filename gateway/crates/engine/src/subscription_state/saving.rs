@@ -74,7 +74,7 @@ impl StatePool {
                 .extend(unsaved.into_iter().filter_map(|(id, state)| Some((id, (state.upgrade()?, Vec::new())))));
         }
         for transaction in transactions {
-            for write in &transaction.0.progress.lock().writes {
+            for write in &transaction.0.data.lock().writes {
                 let (_, writes) =
                     by_subscription.entry(write.state.id).or_insert_with(|| (write.state.clone(), Vec::new()));
                 writes.push((write.key.clone(), write.value.clone()));

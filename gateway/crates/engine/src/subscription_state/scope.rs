@@ -2,11 +2,8 @@
 
 use tidegate_plugin::{PluginInstance, World};
 
-use crate::plugin_state::FIRST_DERIVED_SCOPE;
+use crate::plugin_state::{FIRST_DERIVED_SCOPE, KEY_SCOPE_FLAG};
 use crate::routing_table::SubscriptionRoute;
-
-/// Set in the scope of a plugin's keys. The other bits are those of the scope of its sources.
-const KEYS: usize = FIRST_DERIVED_SCOPE << 1;
 
 /// The entries of one plugin. Scopes are stored, so how they are computed must not change.
 ///
@@ -60,12 +57,12 @@ impl StateScope {
 
     /// The scope that an entry with this stored number belongs to, and whether it is a key.
     pub(super) fn from_stored(number: usize) -> (Self, bool) {
-        (Self(number & !KEYS), number & KEYS != 0)
+        (Self(number & !KEY_SCOPE_FLAG), number & KEY_SCOPE_FLAG != 0)
     }
 
     /// The stored number for the states of sources, or for keys.
     pub(crate) fn stored(self, is_key: bool) -> usize {
-        if is_key { self.0 | KEYS } else { self.0 }
+        if is_key { self.0 | KEY_SCOPE_FLAG } else { self.0 }
     }
 
     pub(super) fn is_derived(self) -> bool {

@@ -10,9 +10,9 @@ use crate::plugin_state::{SourceState, StateKey};
 use crate::writer::WriteError;
 
 /// Undoes its changes when it is dropped, unless the writer has committed them.
-pub struct StateTransaction(pub(super) Arc<Transaction>);
+pub struct StateTransaction(pub(super) Arc<SharedTransaction>);
 
-/// Whom a transaction is for.
+/// What has started a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TransactionKind {
     /// A producer's request. If it stores nothing else, its state is written within a second.
@@ -34,17 +34,19 @@ pub(crate) struct WriteOrigin {
     pub(crate) step: usize,
 }
 
+/// The part of a [`StateTransaction`] that plugin calls and pending writes refer to.
+///
 /// A [`SubscriptionState`] is locked before a transaction, and two transactions are never locked at once.
-pub(crate) struct Transaction {
+pub(crate) struct SharedTransaction {
     pub(super) kind: TransactionKind,
-    pub(super) progress: Mutex<Progress>,
+    pub(super) data: Mutex<TransactionData>,
 }
 
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct TransactionData {
     pub(super) writes: Vec<Write>,
     /// The transactions that have read one of the writes.
-    dependents: Vec<Arc<Transaction>>,
+    dependents: Vec<Arc<SharedTransaction>>,
     failure: Option<WriteError>,
 }
 
@@ -57,13 +59,13 @@ pub(super) struct Write {
     pub(super) origin: Option<WriteOrigin>,
 }
 
-impl Transaction {
+impl SharedTransaction {
     /// Records that `reader` builds on this transaction. Returns false if this one has failed, and must not be read.
     pub(super) fn add_dependent(&self, reader: &Arc<Self>) -> bool {
-        let mut progress = self.progress.lock();
-        let is_valid = progress.failure.is_none();
-        if is_valid && !progress.dependents.last().is_some_and(|last| Arc::ptr_eq(last, reader)) {
-            progress.dependents.push(reader.clone());
+        let mut data = self.data.lock();
+        let is_valid = data.failure.is_none();
+        if is_valid && !data.dependents.last().is_some_and(|last| Arc::ptr_eq(last, reader)) {
+            data.dependents.push(reader.clone());
         }
         is_valid
     }
@@ -82,56 +84,56 @@ impl Transaction {
 
 impl StateTransaction {
     pub(crate) fn new(kind: TransactionKind) -> Self {
-        Self(Arc::new(Transaction { kind, progress: Mutex::default() }))
+        Self(Arc::new(SharedTransaction { kind, data: Mutex::default() }))
     }
 
-    pub(crate) fn handle(&self) -> &Arc<Transaction> {
+    pub(crate) fn handle(&self) -> &Arc<SharedTransaction> {
         &self.0
     }
 
     /// Why the transaction cannot be committed.
     pub(crate) fn failure(&self) -> Option<WriteError> {
-        self.0.progress.lock().failure.clone()
+        self.0.data.lock().failure.clone()
     }
 
     /// Fails this transaction, and all that have built on it, directly or not. Later reads skip their changes.
     pub(crate) fn fail(&self, error: WriteError) {
         let mut failing = vec![(self.0.clone(), error)];
         while let Some((transaction, error)) = failing.pop() {
-            let mut progress = transaction.progress.lock();
-            let dependents = std::mem::take(&mut progress.dependents);
+            let mut data = transaction.data.lock();
+            let dependents = std::mem::take(&mut data.dependents);
             failing.extend(dependents.into_iter().map(|dependent| {
                 let inherited = dependent.inherited_error(&error);
                 (dependent, inherited)
             }));
-            progress.failure.get_or_insert(error);
+            data.failure.get_or_insert(error);
         }
     }
 
     pub(crate) fn has_writes(&self) -> bool {
-        !self.0.progress.lock().writes.is_empty()
+        !self.0.data.lock().writes.is_empty()
     }
 
     /// The calls that have changed keys.
     pub(crate) fn key_writers(&self) -> Vec<WriteOrigin> {
-        let progress = self.0.progress.lock();
-        let key_writes = progress.writes.iter().filter(|write| StateScope::from_stored(write.key.0).1);
+        let data = self.0.data.lock();
+        let key_writes = data.writes.iter().filter(|write| StateScope::from_stored(write.key.0).1);
         key_writes.filter_map(|write| write.origin).collect()
     }
 
-    /// Undoes the changes of some calls. The caller must see to it that no other call has built on them.
+    /// Undoes the changes of some calls. The caller must ensure that no other call has built on them.
     pub(crate) fn undo(&self, is_undone: impl Fn(WriteOrigin) -> bool) {
         let undone: Vec<Write> =
-            self.0.progress.lock().writes.extract_if(.., |write| write.origin.is_some_and(&is_undone)).collect();
+            self.0.data.lock().writes.extract_if(.., |write| write.origin.is_some_and(&is_undone)).collect();
         undone.iter().for_each(Write::withdraw);
     }
 
     /// Ends the transaction. Its changes are then either in their tables, or gone.
     pub(super) fn withdraw_writes(&self) {
-        let mut progress = self.0.progress.lock();
-        let writes = std::mem::take(&mut progress.writes);
-        progress.dependents = Vec::new();
-        drop(progress);
+        let mut data = self.0.data.lock();
+        let writes = std::mem::take(&mut data.writes);
+        data.dependents = Vec::new();
+        drop(data);
         writes.iter().for_each(Write::withdraw);
     }
 }

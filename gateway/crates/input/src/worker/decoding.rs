@@ -279,18 +279,17 @@ impl DecodedBatch<'_> {
         // The state of an overtaken message is older than the source's.
         let source = (!claimed.is_overtaken()).then(|| claimed.source.clone());
         let entries = state_entries(decoder.app, source, outcome);
-        let before = decoder.states.staged_usage(&self.states);
-        let growth = decoder.states.growth(&self.states, &entries);
-        // Without users, all messages of an input have the same sender.
-        if let Some(user) = &message.user {
-            let exhausted =
-                decoder.state_shares.exhausted_setting(&self.state_shares, &claimed.origin, before, growth, config);
-            if let Some(setting) = exhausted {
+        let check = |usage, growth| {
+            // Without users, all messages of an input have the same sender.
+            if let Some(user) = &message.user
+                && let Some(setting) =
+                    decoder.state_shares.exhausted_setting(&self.state_shares, &claimed.origin, usage, growth, config)
+            {
                 return Err(format!("the user '{user}' has used its share of the decoder's state ({setting})"));
             }
-        }
-        let staged = decoder.states.stage_all(&mut self.states, entries, StateLimits::from(config));
-        staged.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
+            StateLimits::from(config).check(usage, growth).map_err(|fault| reject(&decoder.active.decoder, &fault))
+        };
+        let growth = decoder.states.stage_all(&mut self.states, entries, check)?;
         self.state_shares.add(&claimed.origin, growth);
         Ok(())
     }

@@ -30,7 +30,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tidegate_core::error::ApiError;
 use tidegate_core::value_preview::ValuePreview;
-use tidegate_engine::decoder_keys::drop_expired_keys;
 use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::subscription_state::{StateListing, StateScope, StateSelection};
 use tidegate_engine::writer::WriteError;
@@ -411,7 +410,8 @@ impl InputWorker {
     ) -> Result<u64, ApiError> {
         let (app, queue) = (&self.context.app, &self.queue);
         let inventory_revision = app.inventory.revision();
-        drop_expired_keys(self.uncommitted.states_mut(), app.topics.now_ms());
+        // A decoder has no timers, so this only frees its expired keys.
+        self.uncommitted.states_mut().take_due(app.topics.now_ms(), 0);
         let UncommittedBatches { states, state_shares, .. } = &self.uncommitted;
         if let Some(catalog) = &mut self.catalog {
             catalog.forget_deleted_devices().await?;

@@ -87,7 +87,8 @@ impl UnstoredDecoder {
             // A fault is reported if the message is ever stored.
             let Ok((outcome, Ok(parsed))) = result else { continue };
             let entries = state_entries(app, Some(queue.source_of(&message)), &outcome);
-            if states.stage_all(&mut self.scratch_states, entries, StateLimits::from(&app.config)).is_err() {
+            let check = |usage, growth| StateLimits::from(&app.config).check(usage, growth);
+            if states.stage_all(&mut self.scratch_states, entries, check).is_err() {
                 continue;
             }
             // The rules would take a message of the same millisecond as the previous batch for a repetition.
