@@ -130,7 +130,7 @@ async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<
 fn read_trial_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
     let limits = JsonLimits::default();
     let devices = Arc::new(SampleDevices::default());
-    let mut converter = SampleConverter::new(devices.clone(), limits).keeping_flat_bodies(None);
+    let mut converter = SampleConverter::new(devices.clone(), limits).for_plugin(None);
     let mut messages = Vec::new();
     for line in sample_input::from_stdin() {
         let line = line?;

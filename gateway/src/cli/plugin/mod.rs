@@ -43,7 +43,7 @@ use self::rollout::RolloutCommand;
 use self::state::StateArgs;
 use self::test_run::TestArgs;
 use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{optional_cell, parse_subscription_id, print, print_pages, print_response, table};
+use super::terminal::{eprint, optional_cell, parse_subscription_id, print, print_pages, print_response, table};
 use crate::cli::plugin::arguments::{
     LATEST, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, read_plugin_file,
     wait_until_loaded,
@@ -192,8 +192,13 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         }
         PluginCommand::Upload { file, name, world, settings } => {
             let version = upload(&client()?, &file, name, world, settings).await?;
+            let needs_settings = version.get("configure").is_some();
             let rows = field_lines(&version);
-            show(version, rows)
+            show(version, rows)?;
+            if needs_settings {
+                eprint("the plugin was uploaded; it needs settings where it is used, as the line `configure` says");
+            }
+            Ok(())
         }
         PluginCommand::Download { name, version, output } => {
             download(&client()?, &name, &version, |name| output.unwrap_or(name)).await.map(drop)

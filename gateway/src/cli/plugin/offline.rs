@@ -374,7 +374,7 @@ impl LocalSandbox {
             _ => Box::new(sample_input::from_stdin()),
         };
         let script = str::from_utf8(&self.body).ok().filter(|_| self.plugin.is_script());
-        let mut converter = self.converter().keeping_flat_bodies(script);
+        let mut converter = self.converter().for_plugin(script);
         let mut parse = move |line: InputSample| -> anyhow::Result<Option<LocatedSample>> {
             let locate = |error: InvalidInput| anyhow!("{}: {error}", line.location());
             let fields = JsonFields::parse(line.text.as_bytes(), &limits).map_err(locate)?;

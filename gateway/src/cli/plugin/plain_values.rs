@@ -55,8 +55,9 @@ impl SampleConverter {
         Self { devices, limits, next_time_ms: FIRST_TIME_MS, keeps_flat_bodies: false, has_shown_hint: false }
     }
 
-    /// Leaves a line such as `{"temperature": 38.5}` a body, unless `script` shows that the plugin never reads one.
-    pub(super) fn keeping_flat_bodies(self, script: Option<&str>) -> Self {
+    /// A line such as `{"temperature": 38.5}` is then passed as the body, as earlier releases did. The exception is a
+    /// plugin whose `script` never mentions the body: it gets the line as a reading.
+    pub(super) fn for_plugin(self, script: Option<&str>) -> Self {
         Self { keeps_flat_bodies: script.is_none_or(|script| script.contains("body")), ..self }
     }
 

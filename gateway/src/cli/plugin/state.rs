@@ -90,9 +90,10 @@ pub(super) async fn run(client: &GatewayClient, args: &StateArgs, json: bool) ->
     }
     for plugin in plugins.iter().filter(|plugin| plugin.state_in_instance) {
         eprint(&format!(
-            "{} keeps state in its instance, which cannot be shown and does not survive a restart. A component's \
-             memory is reset only by a restart, or by changing its settings or version. To have the state stored, \
-             build a component with the interface source-state, or keep only small JSON values in a script's state.",
+            "{} has kept state in its instance, which cannot be shown and does not survive a restart. --reset deletes \
+             a script's `state`, but a component's memory is reset only by a restart, or by changing its settings or \
+             version. To have the state stored, build a component with the interface source-state, or keep only small \
+             JSON values in a script's `state`.",
             title(plugin)
         ));
     }
@@ -148,7 +149,7 @@ fn value_text(entry: &StateEntry) -> String {
     match entry {
         StateEntry { in_instance: Some(true), .. } => "in the instance".to_owned(),
         StateEntry { value: Some(json), .. } => json.get().to_owned(),
-        StateEntry { text: Some(text), .. } if text.is_empty() => "no value".to_owned(),
+        StateEntry { text: Some(text), .. } if text.is_empty() => "empty".to_owned(),
         StateEntry { text: Some(text), .. } => format!("text {text}"),
         StateEntry { base64: Some(base64), .. } => format!("base64 {base64}"),
         // Serde reads the JSON value `null` as `None`.

@@ -71,6 +71,8 @@ pub(super) fn check_topics<'a>(
                 format!("{}: {} because a plugin is failing", names.topic(&topic.key), format_pending(held));
             if let Some(output) = topic.key.owning_output() {
                 description += &format!("; see `tidegate output held {output}`");
+            } else if let Some((id, _)) = topic.held.iter().find(|(_, held)| held.messages > 0) {
+                description += &format!("; see `tidegate plugin usage {id}`");
             }
             problems.push((Reverse(0), "held", description, &topic.key));
         }
@@ -277,7 +279,11 @@ mod tests {
         assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
         let expected = [
             ("queue full", "filling", "full uses 80 % of its quota; new messages are refused at 100 %"),
-            ("queue held", "held", "held: 7 messages pending because a plugin is failing"),
+            (
+                "queue held",
+                "held",
+                "held: 7 messages pending because a plugin is failing; see `tidegate plugin usage 1`",
+            ),
         ];
         let expected =
             expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), "", state, text.into()));
