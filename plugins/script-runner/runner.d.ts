@@ -15,6 +15,7 @@ export class Message {
   );
   readonly source: string;
   body: unknown;
+  static setCurrent(message: Message): void;
   static hasReadBody(message: Message): boolean;
   static isCopyWithoutReadings(result: unknown, message: Message): boolean;
 }
@@ -23,6 +24,7 @@ export class Message {
 export const runnerHost: {
   setState(text: string): boolean;
   keepStateInInstance(): void;
+  measurementValues(): string | null | undefined;
   fail(text: string): void;
   randomBytes(count: number): Uint8Array;
 };

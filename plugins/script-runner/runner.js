@@ -16,6 +16,8 @@ import runnerHost from "tidegate:script-runner/runner-host";
 
 /** The time of the message that is being looked at, in milliseconds since 1970. */
 let instant;
+/** The message that a filter or transform is being called for. A script may still have earlier ones. */
+let currentMessage;
 
 /** A property that `{...message}` copies and JSON leaves out, so that such a copy can be recognized. */
 const COPIED_FROM = Symbol("copied from");
@@ -56,12 +58,22 @@ class Message {
   }
 
   get units() {
-    return this.#readPlain().units;
+    return (this.#readPlain().units ??= plainValues(this.api, () => JSON.parse(this.#body)).units);
   }
 
   /** This does not count as reading the body, so a message that is returned keeps its digits. */
   #readPlain() {
-    return (this.#plain ??= plainValues(this.api, () => this.#parsed ?? JSON.parse(this.#body)));
+    return (this.#plain ??= this.#askGateway() ?? plainValues(this.api, () => this.#parsed ?? JSON.parse(this.#body)));
+  }
+
+  #askGateway() {
+    if (this !== currentMessage || this.#parsed !== undefined || this.api !== "measurements") return undefined;
+    const values = runnerHost.measurementValues();
+    return typeof values === "string" ? { values: Object.freeze(JSON.parse(values)), units: undefined } : undefined;
+  }
+
+  static setCurrent(message) {
+    currentMessage = message;
   }
 
   get externalId() {

@@ -90,6 +90,7 @@ function messageHandler(convert, afterFault) {
   return (api, source, type, action, time, instant, body, stored) => {
     setClock(instant);
     const message = new Message(api, source, type, action, time, body);
+    Message.setCurrent(message);
     try {
       if (!takesState) return convert(main(message, settings), message);
       const state = loadState(source, stored);

@@ -29,6 +29,7 @@ const ROUND_DURATION: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const STATELESS_SCRIPT: &str = "(message) => message.values.level >= 0";
+const BODY_SCRIPT: &str = "(message) => message.body.level.level.value >= 0";
 const STATEFUL_SCRIPT: &str = "(message, settings, state) => {
     const before = state.level;
     state.level = message.values.level;
@@ -61,6 +62,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     for (name, plugins, has_state) in [
         ("threshold", filter("threshold", json!({"value": "level", "above": -1})), false),
         ("stateless script", filter("stateless", json!({})), false),
+        ("stateless script that reads the body", filter("body", json!({})), false),
         ("deadband", filter("deadband", json!({"value": "level", "band": 0.5})), true),
         ("script with state", filter("stateful", json!({})), true),
     ] {
@@ -167,7 +169,7 @@ impl Subject {
         let gateway = Gateway::start_precompiled(binary, &dir.path().join("data"), &[])?;
         let mut client = HttpClient::connect(gateway.http)?;
         let devices = (0..DEVICES).map(|number| create_device(&mut client, number)).collect::<Result<_>>()?;
-        for (name, script) in [("stateless", STATELESS_SCRIPT), ("stateful", STATEFUL_SCRIPT)] {
+        for (name, script) in [("stateless", STATELESS_SCRIPT), ("body", BODY_SCRIPT), ("stateful", STATEFUL_SCRIPT)] {
             if plugins["filters"][0]["plugin"] == name {
                 let path = format!("/tidegate/v1/plugins?name={name}&world=filter");
                 upload(&mut client, "POST", &path, "text/javascript", script)?;

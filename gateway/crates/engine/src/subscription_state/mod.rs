@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::SourceId;
 use tidegate_plugin::PluginFault;
 
@@ -64,7 +65,7 @@ struct Entries {
     /// The scopes of the route's filters and transforms. `None` until the route is known.
     derived_scopes: Option<Vec<StateScope>>,
     /// The sources with state, by derived scope. After a restart, their order is arbitrary.
-    recent_sources: HashMap<StateScope, LruCache<SourceId, ()>>,
+    recent_sources: FastHashMap<StateScope, LruCache<SourceId, ()>>,
     /// This state's part of [`StatePool::bytes`].
     counted_bytes: isize,
 }
@@ -84,7 +85,7 @@ impl SubscriptionState {
             pending_growth: StateUsage::default(),
             write_count: 0,
             derived_scopes: None,
-            recent_sources: HashMap::new(),
+            recent_sources: FastHashMap::default(),
             counted_bytes: 0,
         };
         let state = Arc::new(Self { id, is_stored, pool, entries: Mutex::new(entries) });
@@ -167,12 +168,13 @@ impl SubscriptionState {
         if !value.is_empty()
             && let Some(recent) = entries.recent_sources_for(key)
         {
-            recent.put(key.1.clone(), ());
+            recent.promote(&key.1);
         }
         value
     }
 
-    /// Adds changes to a transaction, unless they exceed a limit. Returns whether they have evicted another source.
+    /// Adds changes to a transaction, unless they exceed a limit. Each key occurs once. Returns whether they have
+    /// evicted another source.
     fn write(
         self: &Arc<Self>,
         transaction: &Arc<SharedTransaction>,
@@ -181,17 +183,17 @@ impl SubscriptionState {
         limits: Option<StateLimits>,
     ) -> Result<bool, PluginFault> {
         self.update(|entries| {
+            let mut writes: Vec<_> =
+                changes.into_iter().filter_map(|(key, value)| entries.difference(transaction, key, value)).collect();
             if let Some(limits) = limits {
-                self.check_limits(entries, transaction, &changes, limits)?;
+                let mut growth = StateUsage::default();
+                writes.iter().for_each(|(.., added)| growth += *added);
+                self.check_limits(entries, growth, limits)?;
             }
-            let evicted = changes.first().and_then(|(key, value)| entries.track_source(key, value));
+            let evicted = writes.first().and_then(|(key, value, _)| entries.track_source(key, value));
             let has_evicted = evicted.is_some();
-            for (key, value) in changes.into_iter().chain(evicted.map(|key| (key, SourceState::default()))) {
-                let before = entries.visible(transaction, &key);
-                if before == value {
-                    continue;
-                }
-                let growth = value.usage(&key) - before.usage(&key);
+            writes.extend(evicted.and_then(|key| entries.difference(transaction, key, SourceState::default())));
+            for (key, value, growth) in writes {
                 entries.pending_growth += growth;
                 entries.write_count += 1;
                 let number = entries.write_count;
@@ -203,17 +205,7 @@ impl SubscriptionState {
         })
     }
 
-    fn check_limits(
-        &self,
-        entries: &Entries,
-        transaction: &Arc<SharedTransaction>,
-        changes: &[(StateKey, SourceState)],
-        limits: StateLimits,
-    ) -> Result<(), PluginFault> {
-        let mut growth = StateUsage::default();
-        for (key, value) in changes {
-            growth += value.usage(key) - entries.visible(transaction, key).usage(key);
-        }
+    fn check_limits(&self, entries: &Entries, growth: StateUsage, limits: StateLimits) -> Result<(), PluginFault> {
         limits.check(entries.usage(), growth)?;
         let limit = limits.all_subscriptions_bytes;
         if growth.bytes > 0 && self.pool.bytes.load(Relaxed).saturating_add(growth.bytes) > limit.cast_signed() {
@@ -226,14 +218,15 @@ impl SubscriptionState {
 
     fn remove_pending(&self, key: &StateKey, number: u64) {
         self.update(|entries| {
-            let Some(writes) = entries.pending.get_mut(key) else { return };
+            let Entry::Occupied(mut entry) = entries.pending.entry(key.clone()) else { return };
+            let writes = entry.get_mut();
             if let Some(removed) =
                 writes.iter().position(|write| write.number == number).and_then(|at| writes.remove(at))
             {
                 entries.pending_growth = entries.pending_growth - removed.growth;
             }
             if writes.is_empty() {
-                entries.pending.remove(key);
+                entry.remove();
             }
         });
     }
@@ -262,8 +255,9 @@ impl SubscriptionState {
             }
         }
         // Delete first, because a state may move to where another one was.
-        deletions.append(&mut insertions);
-        self.write(transaction.handle(), None, deletions, None).expect("invariant: no limits apply");
+        for changes in [deletions, insertions] {
+            self.write(transaction.handle(), None, changes, None).expect("invariant: no limits apply");
+        }
     }
 
     /// The backlog time at which the next timer is due, or the next key expires.
@@ -295,6 +289,18 @@ impl Entries {
             |write: &&PendingWrite| Arc::ptr_eq(&write.transaction, reader) || write.transaction.add_dependent(reader);
         let pending = self.pending.get(key).and_then(|writes| writes.iter().rev().find(is_valid));
         pending.map(|write| &write.value).or_else(|| self.table.latest(key)).cloned().unwrap_or_default()
+    }
+
+    /// Returns the change with its growth, unless the entry already has this value.
+    fn difference(
+        &self,
+        writer: &Arc<SharedTransaction>,
+        key: StateKey,
+        value: SourceState,
+    ) -> Option<(StateKey, SourceState, StateUsage)> {
+        let before = self.visible(writer, &key);
+        let growth = value.usage(&key) - before.usage(&key);
+        (before != value).then_some((key, value, growth))
     }
 
     /// The sources of the key's scope, if they are subject to [`MAX_SOURCES`].

@@ -44,8 +44,10 @@ impl PointerSet {
             let mut tokens = pointer.as_ref().split('/');
             // An invalid pointer matches nothing.
             if tokens.next() == Some("") {
-                let end =
-                    tokens.fold(&mut root, |node, token| node.child(&token.replace("~1", "/").replace("~0", "~")));
+                let end = tokens.fold(&mut root, |node, token| match token.contains('~') {
+                    true => node.child(&token.replace("~1", "/").replace("~0", "~")),
+                    false => node.child(token),
+                });
                 end.pointer_indices.push(index);
             }
         }

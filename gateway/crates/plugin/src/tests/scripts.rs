@@ -353,3 +353,37 @@ async fn script_transforms_bodies() {
         );
     }
 }
+
+/// The gateway finds the values of an unread measurement. Assigning the body makes the script find them itself.
+#[tokio::test]
+async fn the_gateway_and_the_script_find_the_same_values() {
+    let plugins = start(&quick_limits());
+    let text = "let earlier; export default (message) => {
+        const describe = (m) => JSON.stringify([Object.entries(m.values), m.units, Object.isFrozen(m.values)]);
+        if (message.type === 'keep') return (earlier = message);
+        const read = [describe(earlier), describe(message)];
+        earlier.body = earlier.body;
+        message.body = message.body;
+        if (String(read) !== String([describe(earlier), describe(message)])) throw String(read);
+        return true;
+    }";
+    let filter = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "null").await;
+    let message = |kind: &str, body: &'static str| {
+        Arc::new(Message { kind: Some(kind.into()), ..Message::example(body.as_bytes().into()) })
+    };
+    let mut batch = vec![message("keep", r#"{"old":{"old":{"value":1}}}"#)];
+    batch.extend(
+        [
+            r#"{"t":{"t":{"value":21.50,"unit":"°C"},"b":{"value":-1e3}},"source":{"x":{"value":1}},"a":[{"value":1}]}"#,
+            r#"{"t":{"s":"text","n":null,"l":[1],"q":{"value":"1"},"o":{"value":{}}},"n":null}"#,
+            r#"{"a.b":{"a.b":{"value":1}},"c":{"c":{"value":3}},"a":{"b":{"value":2}},"\u0071\"":{"x":{"value":4}}}"#,
+            r#"{"z":{"z":{"value":1}},"2":{"x":{"value":2}},"1":{"1":{"value":3}}}"#,
+            r#"{"t":{"t":{"value":1,"value":2}},"t":{"u":{"value":3}}}"#,
+            r#"{"__proto__":{"__proto__":{"value":1}}}"#,
+            "{}",
+            r#"[{"a":{"value":1}}]"#,
+        ]
+        .map(|body| message("compare", body)),
+    );
+    assert_eq!(run_filter(&plugins, &filter, batch.clone()).await, vec![Ok(true); batch.len()]);
+}
