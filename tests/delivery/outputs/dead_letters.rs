@@ -212,3 +212,19 @@ async fn full_list_drops_its_oldest_only_if_the_endpoint_accepts_other_messages(
     gateway.wait_for_backlog("Sub1", "subA", 0).await;
     assert_eq!((dead_values(&gateway, &path).await, counts(&gateway, &path).await), (vec![12, 13], [2, 2]));
 }
+
+#[tokio::test]
+async fn a_redirect_counts_as_delivered_only_by_choice() {
+    let (gateway, device) = start_gateway("").await;
+    let mut endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(302));
+    let path = create_output(&gateway, "subA", json!({"uri": endpoint.url("/"), "format": "raw"})).await;
+    measure(&gateway, &device, 1..=3).await;
+    assert!(wait_for_error(&gateway, &path).await.contains("or set acceptRedirects"));
+    let push = json!({"uri": endpoint.url("/"), "format": "raw", "acceptRedirects": true});
+    gateway.put(&path, &json!({"push": push})).await.expect(200);
+    gateway.wait_for_backlog("Sub1", "subA", 0).await;
+    let received = values(&endpoint.drain());
+    assert_eq!(received[received.len() - 3..], [1, 2, 3]);
+    assert_eq!(counts(&gateway, &path).await, [0, 0]);
+}

@@ -101,6 +101,9 @@ pub(super) struct OutputOptions {
     /// Whether to compress requests
     #[arg(long, help_heading = HTTP_HEADING, value_name = "BOOL")]
     gzip: Option<bool>,
+    /// Whether the statuses 302 and 303 count as delivered
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "BOOL")]
+    accept_redirects: Option<bool>,
 
     /// Client id at the broker (default: a generated one)
     #[arg(long, help_heading = MQTT_HEADING, value_name = "ID")]
@@ -165,6 +168,7 @@ impl OutputOptions {
             ("proxy.password", json!(proxy_password)),
             ("batch.maxMessages", json!(self.batch)),
             ("gzip", json!(self.gzip)),
+            ("acceptRedirects", json!(self.accept_redirects)),
             ("clientId", json!(self.client_id)),
             ("mqttVersion", json!(self.mqtt_version)),
             ("qos", json!(self.qos)),

@@ -448,7 +448,7 @@ impl OutputManager {
     pub fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn OutputTransport> {
         let options = RequestOptions { timeout, ..RequestOptions::default() };
         let client = self.http_client(RemoteEndpoint::from_uri(&uri), options);
-        Arc::new(HttpTransport { client, uri, gzip: false, blames_message_for_client_errors: true })
+        Arc::new(HttpTransport { client, uri, gzip: false, accepts_redirects: false, blames_message_for_client_errors: true })
     }
 
     /// Creates a transport to a topic on an MQTT broker.

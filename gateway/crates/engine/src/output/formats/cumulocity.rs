@@ -52,8 +52,8 @@ impl FormatConfig for CumulocityConfig {
         let required = |name: &str| target.get(name).ok_or_else(|| InvalidInput::new(name, REQUIRED));
         let user = json::string(required("user")?, "user")?.into_owned();
         required("password")?;
-        if target.get("gzip").is_some() {
-            return Err(InvalidInput::new("gzip", "is not available for the format cumulocity"));
+        if let Some(name) = ["gzip", "acceptRedirects"].into_iter().find(|name| target.get(name).is_some()) {
+            return Err(InvalidInput::new(name, "is not available for the format cumulocity"));
         }
         // With a colon, the external ids of two gateways' devices could be the same.
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);

@@ -46,7 +46,7 @@ impl FormatConfig for TidegateConfig {
                 "is required for the format tidegate; `tidegate site create` prints it",
             ));
         }
-        if let Some(name) = ["gzip", "token"].into_iter().find(|name| target.get(name).is_some()) {
+        if let Some(name) = ["gzip", "token", "acceptRedirects"].into_iter().find(|name| target.get(name).is_some()) {
             return Err(InvalidInput::new(name, "is not available for the format tidegate"));
         }
         Ok(Arc::new(LinkOptions {

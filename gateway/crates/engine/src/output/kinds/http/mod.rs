@@ -54,6 +54,9 @@ pub(super) struct HttpConfig {
     /// Whether each request is compressed, with or without batches. Not available for the formats `cumulocity` and
     /// `tidegate`. Default: `true` for the format `influx`, otherwise `false`.
     gzip: Option<bool>,
+    /// Whether the statuses 302 and 303 count as delivered, as Google's Apps Script needs. The redirect is not followed.
+    /// Not available for the formats `cumulocity` and `tidegate`. Default: `false`.
+    accept_redirects: Option<bool>,
     #[serde(flatten)]
     connection: ConnectionFields,
     #[serde(flatten)]
@@ -137,6 +140,7 @@ impl Destination for HttpDestination {
             client: context.services.http.client_for(self.endpoint(), options),
             uri: self.request_uri.clone(),
             gzip: self.config.gzip.unwrap_or(self.format.default_gzip()),
+            accepts_redirects: self.config.accept_redirects.unwrap_or(false),
             blames_message_for_client_errors: false,
         };
         let Some((limits, encoding)) = self.batch else { return Transport::Single(Arc::new(http)) };

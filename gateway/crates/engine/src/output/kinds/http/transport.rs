@@ -29,6 +29,7 @@ pub(crate) struct HttpTransport {
     pub(crate) client: EndpointClient,
     pub(crate) uri: Uri,
     pub(crate) gzip: bool,
+    pub(crate) accepts_redirects: bool,
     /// Whether every 4xx status that is not temporary counts as a refusal of the message, as NGSI-LD needs.
     pub(crate) blames_message_for_client_errors: bool,
 }
@@ -56,10 +57,15 @@ impl HttpTransport {
         }
         let response = self.client.request_status(request).await?;
         let status = response.status();
-        if status.is_success() {
+        // 307 and 308 ask for the same request at another address, so the endpoint has not processed it.
+        let may_be_processed = matches!(status, StatusCode::FOUND | StatusCode::SEE_OTHER);
+        if status.is_success() || (may_be_processed && self.accepts_redirects) {
             return Ok(());
         }
         let mut failure = self.client.failure(&response);
+        if may_be_processed && !self.blames_message_for_client_errors {
+            failure.reason += ", or set acceptRedirects if the endpoint processes a request before it redirects";
+        }
         // With placeholders, the URL depends on the message.
         let url_errors = [StatusCode::NOT_FOUND, StatusCode::URI_TOO_LONG];
         failure.is_message_specific |= destination.is_some() && url_errors.contains(&status);
