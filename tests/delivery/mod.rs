@@ -6,13 +6,15 @@ mod dashboards;
 #[cfg(target_os = "linux")]
 mod home_assistant;
 pub(crate) mod live_stream;
+mod named_subscriptions;
 mod non_persistent_topics;
 mod notifications;
 mod outputs;
+mod plain_consumers;
 mod shared_consumers;
 mod slow_clients;
 mod subscription_updates;
 mod subscriptions;
-mod tokens;
+pub(crate) mod tokens;
 mod topic_quota;
 mod topics;

@@ -22,6 +22,10 @@ fn mint(gateway: &Gateway, issued: i64, expires: i64) -> String {
     sign_token(&key, issued, expires)
 }
 
+pub(crate) fn expired_token(gateway: &Gateway) -> String {
+    mint(gateway, now() - 120, now() - 60)
+}
+
 fn sign_token(key: &[u8], issued: i64, expires: i64) -> String {
     let claims = json!({
         "sub": "subA", "topic": "edge/relnotif/Sub1", "jti": "0f1e2d3c4b5a69788796a5b4c3d2e1f0", "iat": issued, "exp": expires,
@@ -149,7 +153,7 @@ async fn verifying_a_token_returns_its_claims() {
     gateway.get(PATH).await.expect_error(422, "token");
     gateway.get(&path("x")).await.expect_error(401, "malformed");
     gateway.get(&path(&sign_token(&[7; 32], now(), now() + 60))).await.expect_error(401, "signature");
-    gateway.get(&path(&mint(&gateway, now() - 120, now() - 60))).await.expect_error(401, "expired");
+    gateway.get(&path(&expired_token(&gateway))).await.expect_error(401, "expired");
 }
 
 // Notifications 2.0, "Creating tokens". `signed` and `type` are fields that clients add.
@@ -212,7 +216,7 @@ async fn invalid_tokens_get_401_on_the_upgrade() {
         ("another algorithm", forge(r#"{"alg":"HS512"}"#, decode_claims(&genuine), parts[2])),
         ("no signature", format!("{}.{}.", parts[0], parts[1])),
         ("another key", sign_token(&[7; 32], now(), now() + 60)),
-        ("expired", mint(&gateway, now() - 120, now() - 60)),
+        ("expired", expired_token(&gateway)),
         ("10 kB", "a".repeat(10_000)),
     ] {
         let status = handshake(&gateway, &token).await;
@@ -316,7 +320,7 @@ async fn expired_token_can_unsubscribe_but_a_forged_one_cannot() {
     gateway.call("POST", "/notification2/unsubscribe").await.expect_error(422, "token");
     assert_eq!(consumer.drain().await, [], "still connected");
 
-    let expired = mint(&gateway, now() - 120, now() - 60);
+    let expired = expired_token(&gateway);
     // The body is ignored: clients send `{}`, empty text, or nothing.
     let call = gateway.call("POST", &format!("/notification2/unsubscribe?token={expired}"));
     call.body("text/plain", "").await.expect(200);

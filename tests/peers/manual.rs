@@ -77,7 +77,6 @@ async fn first_plugin_examples_work() {
     );
     let page = include_str!(concat!(repository_root!(), "/docs/guide/plugins.md"));
     let script = script_of(page.split("\n## Kinds of plugin").next().unwrap());
-    let script = script.replace(" 1000", " $(tidegate subscription list | awk 'NR == 2 { print $1 }')");
     let stdout = run_in_shell(&gateway, &prelude, &script);
     for expected in [r#""value":28.5"#, r#""value":31"#, r#"{"isHot":true}"#, r#""value":-9"#] {
         assert!(stdout.contains(expected), "{expected}: {stdout}");

@@ -19,6 +19,7 @@ mod broker_libraries;
 mod broker_programs;
 mod client_calls;
 mod client_script;
+mod consumer_clients;
 mod dashboards;
 mod disk;
 mod influx_clients;

@@ -1,15 +1,18 @@
-//! `tidegate consumer`: inspect and unsubscribe the consumers of queues.
+//! `tidegate consumer`: inspect and unsubscribe the consumers of queues, and manage their dead letters.
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::api::topics::{Persistence, Topic, TopicConsumer, TopicWithConsumers};
+use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{GatewayClient, decode, decode_all};
+use super::dead_letters::{DeadLetterCommand, dead_letter_lines};
 use super::queue::{QueueScope, QueueTerm, duration_cell};
-use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, table};
+use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, print_response, table};
 
 /// The columns after the queue's name.
 const COLUMNS: [&str; 10] =
@@ -38,6 +41,22 @@ enum ConsumerCommand {
     /// Like `delete`, but also deletes an output, as in version 0.4
     #[command(hide = true)]
     Remove(ConsumerName),
+    /// Set aside the oldest message of a consumer as a dead letter, so that the later ones can be delivered
+    Skip {
+        #[command(flatten)]
+        consumer: PersistentConsumer,
+        /// Skip nothing unless the oldest message has this id
+        message_id: Option<u64>,
+    },
+    #[command(flatten)]
+    DeadLetters(DeadLetterCommand<PersistentConsumer>),
+}
+
+#[derive(Args, Debug)]
+struct PersistentConsumer {
+    /// Consumer name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
 }
 
 #[derive(Args, Debug)]
@@ -65,6 +84,10 @@ pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
             delete(&client, &args, consumer, args.scope.json).await
         }
         Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer, false).await,
+        Some(ConsumerCommand::Skip { consumer, message_id }) => skip(&client, &args, consumer, *message_id).await,
+        Some(ConsumerCommand::DeadLetters(command)) => {
+            command.run(&client, &consumer_path(&client, &args, command.owner()).await?, args.scope.json).await
+        }
     }
 }
 
@@ -74,8 +97,50 @@ async fn list(client: &GatewayClient, args: &ConsumerArgs, term: QueueTerm) -> a
 }
 
 async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerName) -> anyhow::Result<()> {
-    let name = &selected.name;
-    let persistence = Persistence::from_flag(selected.non_persistent);
+    let (queue, consumer) = find(client, args, &selected.name, selected.non_persistent).await?;
+    if args.scope.json {
+        return print(&[consumer]);
+    }
+    print(&labelled_lines(headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?))))
+}
+
+async fn skip(
+    client: &GatewayClient,
+    args: &ConsumerArgs,
+    consumer: &PersistentConsumer,
+    message_id: Option<u64>,
+) -> anyhow::Result<()> {
+    let query = message_id.map(|id| format!("?messageId={id}")).unwrap_or_default();
+    let path = format!("{}/skip{query}", consumer_path(client, args, consumer).await?);
+    let skipped: Value = client.send_unlimited(Method::POST, &path, Bytes::new()).await?;
+    print_response(args.scope.json, &skipped, dead_letter_lines)
+}
+
+async fn consumer_path(
+    client: &GatewayClient,
+    args: &ConsumerArgs,
+    consumer: &PersistentConsumer,
+) -> anyhow::Result<String> {
+    ensure!(
+        args.scope.tenant.is_none(),
+        "--tenant cannot be used here: only a tenant's own users can read its messages"
+    );
+    let queue = match &args.queue {
+        Some(queue) => queue.clone(),
+        None => find(client, args, &consumer.name, false).await?.0.name,
+    };
+    let [queue, name] = [&queue, &consumer.name].map(|name| encode_path_segment(name));
+    Ok(format!("{TOPICS_PATH}/persistent/{queue}/consumers/{name}"))
+}
+
+/// Returns the only consumer of this name, with its queue.
+async fn find(
+    client: &GatewayClient,
+    args: &ConsumerArgs,
+    name: &str,
+    non_persistent: bool,
+) -> anyhow::Result<(Topic, Value)> {
+    let persistence = Persistence::from_flag(non_persistent);
     let mut found = Vec::new();
     for response in fetch_consumed_queues(client, args, QueueTerm::Queue).await? {
         let queue: Topic = decode(&response)?;
@@ -88,13 +153,9 @@ async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerNa
     }
     let queues: Vec<_> = found.iter().map(|(queue, _)| queue.name.as_str()).collect();
     ensure!(queues.len() <= 1, "several queues have a consumer {name}: add --queue with one of {}", queues.join(", "));
-    let (queue, consumer) = found.pop().with_context(|| {
+    found.pop().with_context(|| {
         format!("found no consumer {name} of a {persistence} queue; `tidegate consumer list` lists them")
-    })?;
-    if args.scope.json {
-        return print(&[consumer]);
-    }
-    print(&labelled_lines(headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?))))
+    })
 }
 
 /// Unsubscribing an output would also delete its settings and dead letters.
@@ -180,6 +241,9 @@ fn state_cell(consumer: &TopicConsumer) -> String {
     }
     if let Some(bytes) = consumer.refused_bytes {
         states.push(format!("refuses {bytes} bytes"));
+    }
+    if let Some(count) = consumer.dead_letters {
+        states.push(format!("{count} dead letter{}", if count == 1 { "" } else { "s" }));
     }
     if states.is_empty() { "-".to_owned() } else { states.join(",") }
 }

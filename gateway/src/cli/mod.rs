@@ -13,6 +13,7 @@ mod compact;
 mod consumer;
 mod context_commands;
 mod csv_options;
+mod dead_letters;
 mod demo;
 mod destination_commands;
 mod device;
@@ -36,6 +37,7 @@ mod retention;
 mod rule;
 mod save_mode;
 mod secrets;
+mod selection;
 mod serve;
 mod session_commands;
 mod site_file;
@@ -129,7 +131,7 @@ enum Command {
     Plugin(PluginArgs),
     /// Upload CSV or JSON tables, in which plugins look up rows
     Table(TableArgs),
-    /// Inspect and delete subscriptions, which select and filter data for a queue
+    /// Manage subscriptions, which select and filter data for a queue
     #[command(alias = "subscriptions")]
     Subscription(SubscriptionArgs),
     /// Inspect the queues of subscriptions and outputs, and change their limits

@@ -106,19 +106,17 @@ async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
 async fn guide_consumer_receives_over_websocket_mqtt_and_http() {
     let mut endpoint = MockEndpoint::start().await;
     let page = CONSUMERS_PAGE.replace("127.0.0.1:9000", &endpoint.addr.to_string());
-    let [subscribe, publish, listen, request_token, receive_mqtt, create_output, clean_up] = blocks(&page, "sh");
+    let [subscribe, publish, listen, receive_mqtt, create_output, clean_up] = blocks(&page, "sh");
     let [create_input] = blocks(section(TUTORIAL, "3. Create an input"), "sh");
     let terminal = Terminal::open().await;
     terminal.paste(&[create_input, subscribe].concat());
 
     let printed = terminal.paste(&[publish, listen].concat());
     assert!(printed.contains(r#""value":21.5"#), "{printed}");
-    let response: Value = serde_json::from_str(&terminal.paste(request_token)).unwrap();
-    assert!(response["token"].is_string(), "{response}");
 
     // Each transport gets another value, so that a redelivered message cannot pass for a new one.
     terminal.paste(&publish.replace("21.5", "22.5"));
-    terminal.paste_until(receive_mqtt, r#""value":22.5"#).await;
+    terminal.paste_until(receive_mqtt, r#""values":{"temperature":22.5}"#).await;
 
     terminal.paste(&[publish.replace("21.5", "23.5").as_str(), create_output].concat());
     while endpoint.next().await.json()["temperature"]["temperature"]["value"] != 23.5 {}

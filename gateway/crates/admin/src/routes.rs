@@ -96,7 +96,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::mqtt::bridges::routes(),
         api::mqtt::broker::routes(),
         api::mqtt::permissions::routes(),
-        api::outputs::dead_letters::routes(),
+        api::dead_letters::routes(),
         api::outputs::handlers::routes(),
         api::overview::routes(),
         api::plugins::canary::routes(),

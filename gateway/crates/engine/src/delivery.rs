@@ -128,6 +128,16 @@ pub enum ParsedAck {
     Malformed,
 }
 
+/// A message that is in flight on a connection.
+pub struct ClaimedMessage {
+    /// The id of a gap message is flagged; see [`backlog::message_id`].
+    pub id: u64,
+    /// The stored frame.
+    pub stored: Bytes,
+    /// 1 for the first delivery since the gateway started.
+    pub delivery_count: u32,
+}
+
 /// Delivers a consumer's messages to one connection.
 pub struct Delivery {
     /// The connection's membership in its consumer.
@@ -169,6 +179,19 @@ impl Delivery {
         let bodies =
             messages.iter().filter(|(id, _)| backlog::message_id(*id) == *id).map(|(_, stored)| json_body(stored));
         Ok((messages.iter().map(|(id, _)| *id).collect(), bodies.collect()))
+    }
+
+    /// Returns the next messages as they are stored, with their delivery counts.
+    pub async fn next_claimed(&mut self) -> Result<Vec<ClaimedMessage>, StoreError> {
+        let messages = self.claim_stored().await?;
+        let counts = self.connection.delivery_counts(messages.iter().map(|(id, _)| *id));
+        let to_message = |((id, stored), delivery_count)| ClaimedMessage { id, stored, delivery_count };
+        Ok(messages.into_iter().zip(counts).map(to_message).collect())
+    }
+
+    /// Reads a message that is in flight. Returns `None` if its topic has dropped it.
+    pub(crate) async fn read_again(&self, id: u64) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.connection.read(&[id], &self.bodies).await?.pop().map(|(_, stored)| stored))
     }
 
     async fn claim(&mut self, render: impl Fn(u64, &str) -> String) -> Result<Vec<(u64, String)>, StoreError> {

@@ -8,6 +8,7 @@
 //!
 //! - [`pipeline`] and [`writer`]: from a request to its commit.
 //! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
+//! - [`plain_message`], [`failed_deliveries`] and [`dead_letters`]: messages as JSON, and those that a receiver refuses.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
 //! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
@@ -19,13 +20,16 @@ pub mod audit;
 pub mod backlog;
 pub mod canary;
 pub mod consumer;
+pub mod dead_letters;
 pub mod decoder_keys;
 pub mod delivery;
+pub mod failed_deliveries;
 pub mod held_retries;
 mod id_map;
 pub mod object_ids;
 pub mod output;
 pub mod pipeline;
+pub mod plain_message;
 pub mod plugin_registry;
 pub mod plugin_state;
 pub mod quarantine_storage;

@@ -24,6 +24,15 @@ pub struct SubscriptionExtension {
     /// Whether a tenant-wide subscription also forwards updates and deletions of managed objects (`inventoryUpdates`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inventory_updates: Option<bool>,
+    /// Whether on/off values and texts are forwarded when they change (`includeStates`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub include_states: Option<bool>,
+    /// The address of the only device whose messages are forwarded (`onlyDevice`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only_device: Option<String>,
+    /// The type of that external id (`onlyDeviceIdType`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only_device_id_type: Option<String>,
     /// Whether a state message is queued as a part of the measurement that came with it. Only outputs set this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub joins_states: bool,
@@ -241,11 +250,25 @@ impl SubscriptionExtension {
 
     fn parse(raw: &str) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
-        fields.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages", "inventoryUpdates"])?;
+        fields.reject_unknown(&[
+            "filters",
+            "transforms",
+            "metadata",
+            "onFault",
+            "gapMessages",
+            "inventoryUpdates",
+            "includeStates",
+            "onlyDevice",
+            "onlyDeviceIdType",
+        ])?;
+        let name = |field| fields.get(field).map(|raw| parse_name(raw, field)).transpose();
         let boolean = |name| fields.get(name).map(|raw| json::boolean(raw, name)).transpose();
         Ok(Self {
             gap_messages: boolean("gapMessages")?,
             inventory_updates: boolean("inventoryUpdates")?,
+            include_states: boolean("includeStates")?,
+            only_device: name("onlyDevice")?,
+            only_device_id_type: name("onlyDeviceIdType")?,
             filters: parse_plugin_list(&fields, "filters")?,
             transforms: parse_plugin_list(&fields, "transforms")?,
             metadata: fields
@@ -329,6 +352,9 @@ impl SubscriptionExtension {
             on_fault: *on_fault,
             gap_messages: *gap_messages,
             inventory_updates: *inventory_updates,
+            include_states: self.include_states,
+            only_device: self.only_device.as_deref(),
+            only_device_id_type: self.only_device_id_type.as_deref(),
         };
         Some(rendered).filter(ExtensionJson::has_content)
     }
@@ -350,6 +376,12 @@ struct ExtensionJson<'a> {
     gap_messages: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     inventory_updates: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    include_states: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only_device: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only_device_id_type: Option<&'a str>,
 }
 
 impl ExtensionJson<'_> {
@@ -360,7 +392,17 @@ impl ExtensionJson<'_> {
             || self.on_fault.is_some()
             || self.gap_messages.is_some()
             || self.inventory_updates.is_some()
+            || self.include_states.is_some()
+            || self.only_device.is_some()
     }
+}
+
+fn parse_name(raw: &str, field: &str) -> Result<String, InvalidInput> {
+    let name = json::string(raw, field)?;
+    if !(1..=json::MAX_NAME_CHARS).contains(&name.chars().count()) {
+        return Err(InvalidInput::new(field, format!("must have 1 to {} characters", json::MAX_NAME_CHARS)));
+    }
+    Ok(name.into_owned())
 }
 
 impl PluginRef {

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 55] = files![
+const FILES: [(&str, &str); 56] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -70,6 +70,7 @@ const FILES: [(&str, &str); 55] = files![
     "0054_value_origins",
     "0055_lookup_tables",
     "0056_filter_state",
+    "0057_consumer_dead_letters",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -105,7 +106,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 55] = [
+    const RELEASED: [(i64, &str); 56] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -161,5 +162,6 @@ mod tests {
         (54, "ed3466ee641f"),
         (55, "487654b18c21"),
         (56, "45d3c2ddb1f6"),
+        (57, "39e5933c2dc3"),
     ];
 }

@@ -2,7 +2,7 @@
 //!
 //! `--set` reaches every field of every kind, so a new field or kind needs no option here.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use clap::{ArgGroup, Args};
@@ -13,7 +13,8 @@ use tidegate_plugin::World;
 use tidegate_server::access::generate_password;
 
 use crate::cli::field_assignments::FieldAssignments;
-use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
+use crate::cli::plugin::arguments::parse_raw_json;
+use crate::cli::plugin::choice::{PluginChoice, parse_plugin_choice};
 use crate::cli::secrets::read_secret;
 
 /// The value of an option that resets its field.
@@ -31,11 +32,11 @@ pub(super) struct InputOptions {
     #[arg(long, value_name = "FILTER")]
     topic: Option<String>,
     /// Plugin name for its latest version, NAME@VERSION, or a .js or .wasm file to upload first
-    #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder)]
-    decoder: Option<DecoderChoice>,
+    #[arg(long, value_name = "PLUGIN", value_parser = parse_plugin_choice)]
+    decoder: Option<PluginChoice>,
     /// Like --decoder, for an input with --connect: modbus, opcua, sunspec, p1 or your own
-    #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder, conflicts_with = "decoder")]
-    driver: Option<DecoderChoice>,
+    #[arg(long, value_name = "PLUGIN", value_parser = parse_plugin_choice, conflicts_with = "decoder")]
+    driver: Option<PluginChoice>,
     /// Read a register map from a CSV file into the driver's setting maps.NAME; can be repeated
     #[arg(long = "map", value_name = "NAME=FILE", value_parser = parse_map)]
     pub(super) maps: Vec<(String, PathBuf)>,
@@ -111,14 +112,6 @@ pub(super) struct InputOptions {
     seconds: Option<u32>,
 }
 
-/// The value of `--decoder` or `--driver`.
-#[derive(Clone, Debug)]
-pub(super) enum DecoderChoice {
-    /// A plugin of the gateway. Without a version, it is the latest.
-    Named(String, Option<u32>),
-    File(PathBuf),
-}
-
 impl InputOptions {
     /// Applies all options but those of the decoder. Returns the webhook's secret if it generated one.
     pub(super) fn apply(&self, fields: &mut Value) -> anyhow::Result<Option<String>> {
@@ -154,7 +147,7 @@ impl InputOptions {
     }
 
     /// The plugin that the options choose, for an input that needs one of this world.
-    pub(super) fn plugin(&self, world: World) -> anyhow::Result<Option<&DecoderChoice>> {
+    pub(super) fn plugin(&self, world: World) -> anyhow::Result<Option<&PluginChoice>> {
         if world == World::Driver {
             ensure!(self.decoder.is_none(), "an input with --connect takes --driver instead of --decoder");
             return Ok(self.driver.as_ref());
@@ -225,17 +218,6 @@ impl InputOptions {
             fields["webhook"]["secret"] = secret.into();
         }
         Ok(generated)
-    }
-}
-
-fn parse_decoder(text: &str) -> Result<DecoderChoice, &'static str> {
-    // Plugin names have no dots.
-    let extension = Path::new(text).extension().map(|extension| extension.to_string_lossy().to_lowercase());
-    match (extension.as_deref(), text.split_once('@')) {
-        (Some("js" | "mjs" | "cjs" | "ts" | "wasm"), _) => Ok(DecoderChoice::File(text.into())),
-        (_, Some((name, version))) => Ok(DecoderChoice::Named(name.to_owned(), parse_version(version)?.parse().ok())),
-        (Some(_), None) => Err("the name of a decoder's file must end in .js or .wasm"),
-        (None, None) => Ok(DecoderChoice::Named(text.to_owned(), None)),
     }
 }
 

@@ -3,22 +3,17 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use tidegate_admin::api::plugins::plugin_json::VersionSummary;
 use tidegate_base::json::{JsonFields, JsonLimits, is_null, write_field};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
-use tidegate_engine::plugin_registry::PluginLanguage;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 use tidegate_input::{InputSpec, sources};
 use tidegate_plugin::World;
 
-use super::options::{DecoderChoice, InputOptions};
-use crate::cli::client::{GatewayClient, decode};
-use crate::cli::plugin::arguments::detect_language;
-use crate::cli::plugin::upload;
+use super::options::InputOptions;
+use crate::cli::client::GatewayClient;
+use crate::cli::plugin::choice::resolve_choice;
 use crate::cli::secrets::read_secret_file;
-use crate::cli::terminal::eprint;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.
 pub(super) async fn resolve_plugin(
@@ -50,7 +45,9 @@ pub(super) async fn resolve_plugin(
         named.settings = add_map(&named.settings, name, file)?;
     }
     if let Some(choice) = choice {
-        (named.plugin, named.version) = resolve_choice(client, choice, world, &named.settings).await?;
+        // An upload has the settings to try in its URL, where the maps of a driver would not fit.
+        let settings = (world != World::Driver).then_some(&named.settings);
+        (named.plugin, named.version) = resolve_choice(client, choice, world, settings).await?;
     }
     Ok(named)
 }
@@ -77,26 +74,6 @@ fn merge_settings(before: &PluginSettings, changes: &str) -> anyhow::Result<Plug
         write_field(&field.name, field.raw, &mut merged);
     }
     Ok(PluginSettings::new(&format!("{{{}}}", String::from_utf8(merged)?))?)
-}
-
-/// Returns the plugin's name and version. A file is uploaded first.
-async fn resolve_choice(
-    client: &GatewayClient,
-    choice: &DecoderChoice,
-    world: World,
-    settings: &PluginSettings,
-) -> anyhow::Result<(String, Option<u32>)> {
-    let file = match choice {
-        DecoderChoice::Named(name, version) => return Ok((name.clone(), *version)),
-        DecoderChoice::File(file) => file,
-    };
-    // An upload has the settings to try in its URL, where the maps of a driver would not fit.
-    let settings = (world != World::Driver).then(|| RawValue::from_string(settings.as_str().to_owned())).transpose()?;
-    let world = (detect_language(file) == PluginLanguage::JavaScript).then_some(world);
-    let uploaded = upload(client, file, None, world, settings).await?;
-    let VersionSummary { name, version, .. } = decode(&uploaded)?;
-    eprint(&format!("uploaded {} as {name} {version}", file.display()));
-    Ok((name, Some(version)))
 }
 
 #[cfg(test)]

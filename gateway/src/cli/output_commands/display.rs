@@ -1,13 +1,12 @@
-//! Formats outputs and their dead letters for a terminal.
+//! Formats outputs for a terminal.
 
 use serde_json::Value;
 use tidegate_admin::api::outputs::bodies::OutputResponse;
-use tidegate_admin::api::outputs::dead_letters::StoredMessage;
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_admin::api::outputs::skips::SkippedMessages;
 
 use super::FetchedOutput;
-use crate::cli::terminal::payload_display::{escape_lines, payload_line};
+use crate::cli::terminal::payload_display::escape_lines;
 use crate::cli::terminal::{cell, optional_cell, table};
 
 pub(super) fn output_table(outputs: &[FetchedOutput]) -> Vec<String> {
@@ -97,19 +96,4 @@ fn push_field_lines(name: &str, value: &Value, lines: &mut Vec<String>) {
         }
         value => lines.push(format!("{name}: {}", cell(value))),
     }
-}
-
-/// A heading for a dead letter or a held message, its error if it has one, and its body.
-pub(super) fn message_lines(
-    message: &StoredMessage,
-    time: &str,
-    device: Option<&str>,
-    error: Option<&str>,
-) -> Vec<String> {
-    let StoredMessage { message_id, action, notification, body, body_base64, .. } = message;
-    let mut lines = vec![format!("message {message_id}: {time} {action} {notification}")];
-    lines.extend(device.map(|device| format!("  device: {device}")));
-    lines.extend(error.map(|error| format!("  error: {error}")));
-    lines.push(format!("  {}", payload_line("body", body.as_deref(), body_base64.as_deref())));
-    escape_lines(&lines)
 }

@@ -5,8 +5,9 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use tidegate_admin::api::held_messages::{HeldDiscard, HeldMessage, HeldMessages, HeldRelease};
 
-use super::display::message_lines;
 use crate::cli::client::{GatewayClient, decode};
+use crate::cli::plugin::arguments::subscription_path;
+use crate::cli::terminal::payload_display::message_lines;
 use crate::cli::terminal::{eprint, print_response, print_result};
 
 // `Owner` has the argument that names the output or the subscription.
@@ -41,9 +42,9 @@ impl<Owner: Args> HeldCommand<Owner> {
         owner
     }
 
-    /// Runs the command for the output or subscription with this id.
-    pub(in crate::cli) async fn run(&self, client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {
-        let path = format!("/tidegate/v1/subscriptions/{id}");
+    /// Runs the command for the output or subscription with this id or name.
+    pub(in crate::cli) async fn run(&self, client: &GatewayClient, id: &str, json: bool) -> anyhow::Result<()> {
+        let path = subscription_path(id);
         match self {
             Self::Held { limit, .. } => list(client, &format!("{path}/held?limit={limit}"), json).await,
             Self::Release { .. } => release(client, &format!("{path}/release"), json).await,

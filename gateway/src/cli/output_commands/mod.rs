@@ -3,35 +3,31 @@
 mod display;
 pub(super) mod held;
 mod options;
-mod queue_options;
 
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
-use clap::{Args, Subcommand, value_parser};
-use hyper::{Method, StatusCode};
+use clap::{Args, Subcommand};
+use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::DEVICES_PATH;
 use tidegate_admin::api::outputs::OUTPUTS_PATH;
 use tidegate_admin::api::outputs::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
-use tidegate_admin::api::outputs::dead_letters::{DeadLetter, DeletedDeadLetters};
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicWithConsumers};
 use tidegate_base::telemetry::escape_controls;
-use tidegate_core::paging::MAX_PAGE_SIZE;
-use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
-use tidegate_core::subscriptions::subscription::check_output_name;
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::output::formats;
 use tidegate_server::http::request::encode_path_segment;
 
-use self::display::{message_lines, output_lines, output_table, skip_lines};
+use self::display::{output_lines, output_table, skip_lines};
 use self::held::HeldCommand;
 use self::options::OutputOptions;
-use self::queue_options::QueueOptions;
-use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::dead_letters::DeadLetterCommand;
+use super::selection::{SELECTION_HEADING, Selection, SelectionOptions, explain_discard_state};
 use super::terminal::{eprint, print, print_response, print_result};
 
 /// `tidegate output`
@@ -69,19 +65,8 @@ enum OutputCommand {
     Enable(OutputName),
     /// Send a test message; exits with 1 if the endpoint does not accept it
     Test(OutputName),
-    /// Print the oldest messages that the endpoint refused for good, with its reasons
-    DeadLetters {
-        #[command(flatten)]
-        output: OutputName,
-        /// How many dead letters to print, up to 2000
-        #[arg(long, value_name = "N", default_value_t = 100)]
-        #[arg(value_parser = value_parser!(u32).range(1..=i64::from(MAX_PAGE_SIZE)))]
-        limit: u32,
-    },
-    /// Send dead letters again; exits with 1 if one is not delivered
-    Retry(DeadLetterIds),
-    /// Delete dead letters
-    Discard(DeadLetterIds),
+    #[command(flatten)]
+    DeadLetters(DeadLetterCommand<OutputName>),
     #[command(flatten)]
     Held(HeldCommand<OutputName>),
 }
@@ -126,14 +111,32 @@ struct UpdateArgs {
     queue: QueueOptions,
 }
 
+/// What an output sends, and the limits of its own queue.
+#[derive(Args, Debug, Default, PartialEq)]
+struct QueueOptions {
+    #[command(flatten)]
+    selection: SelectionOptions,
+    /// Size of the output's queue; a full queue drops its oldest messages
+    #[arg(long, help_heading = SELECTION_HEADING, value_name = "BYTES")]
+    quota_bytes: Option<u64>,
+    /// How long a message may wait in the queue
+    #[arg(long, help_heading = SELECTION_HEADING, value_name = "SECONDS")]
+    ttl_seconds: Option<u64>,
+}
+
 /// The body of a POST or PUT: a [`NewOutput`] or an [`OutputUpdate`], and the fields of the queue. It is not a tree, so
 /// that the numbers in a plugin's settings keep their digits.
 #[derive(Serialize)]
-struct OutputRequest<'a> {
+#[serde(rename_all = "camelCase")]
+struct OutputRequest {
     #[serde(flatten)]
     fields: Value,
     #[serde(flatten)]
-    queue: &'a QueueOptions,
+    selection: Selection,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_seconds: Option<u64>,
 }
 
 /// An output as the gateway has returned it.
@@ -143,15 +146,6 @@ struct FetchedOutput {
     response: Value,
     /// The size of its backlog, if that has been read.
     waiting_messages: Option<u64>,
-}
-
-#[derive(Args, Debug)]
-struct DeadLetterIds {
-    #[command(flatten)]
-    output: OutputName,
-    /// The message ids of the dead letters (default: all)
-    #[arg(value_name = "MESSAGE_ID")]
-    message_ids: Vec<u64>,
 }
 
 /// Runs `tidegate output`.
@@ -176,9 +170,7 @@ pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: Out
         OutputCommand::Disable(output) => outputs.set_paused(&output, true).await,
         OutputCommand::Enable(output) => outputs.set_paused(&output, false).await,
         OutputCommand::Test(output) => outputs.test(&output).await,
-        OutputCommand::DeadLetters { output, limit } => outputs.print_dead_letters(&output, limit).await,
-        OutputCommand::Retry(letters) => outputs.retry(&letters).await,
-        OutputCommand::Discard(letters) => outputs.discard(&letters).await,
+        OutputCommand::DeadLetters(command) => outputs.run_dead_letters(&command).await,
         OutputCommand::Held(command) => outputs.run_held(&command).await,
         OutputCommand::Delete(output) => outputs.delete(&output).await,
     }
@@ -234,7 +226,7 @@ impl OutputCommands {
             self.subscription.is_some() || push.get("format").is_some() || *queue != QueueOptions::default(),
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"
         );
-        check_output_name("the output's name", name)?;
+        check_extended_name("the output's name", name)?;
         let is_same = |output: &OutputResponse| output.subscriber == *name && output.non_persistent == *non_persistent;
         let exists = self.fetch_all().await?.iter().any(|fetched| is_same(&fetched.output));
         ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
@@ -245,7 +237,7 @@ impl OutputCommands {
             paused: Some(*paused),
             push,
         });
-        let created = self.save(Method::POST, OUTPUTS_PATH, &OutputRequest { fields, queue }).await?;
+        let created = self.save(Method::POST, OUTPUTS_PATH, fields, queue).await?;
         // The gateway accepts any topic name, so a misspelled one would go unnoticed.
         if let Some(topic) = &self.subscription
             && self
@@ -271,24 +263,17 @@ impl OutputCommands {
             fields[name] = Value::Null;
         }
         let path = path(&output, if *discard_state { "?discardState=true" } else { "" });
-        match self.save(Method::PUT, &path, &OutputRequest { fields, queue }).await {
-            Err(error) if error.to_string().contains(DISCARD_STATE_HINT) => {
-                bail!(error.to_string().replace(DISCARD_STATE_HINT, "--discard-state"))
-            }
-            updated => self.print_change("updated", &updated?),
-        }
+        let updated = self.save(Method::PUT, &path, fields, queue).await.map_err(explain_discard_state)?;
+        self.print_change("updated", &updated)
     }
 
     /// The request has no timeout, because the gateway may have to compile a plugin first.
-    async fn save(&self, method: Method, path: &str, request: &OutputRequest<'_>) -> anyhow::Result<Value> {
-        let saved: Value = self.client.send_unlimited(method, path, serde_json::to_vec(request)?.into()).await?;
-        // The gateway accepts a device that does not exist yet, so a misspelled one would go unnoticed.
-        if let Some(device) = &request.queue.device
-            && let Err(error) = self.client.get(&format!("{DEVICES_PATH}/{}", encode_path_segment(device))).await
-            && error.status() == Some(StatusCode::NOT_FOUND)
-        {
-            eprint(&format!("there is no device {device} yet; `tidegate device list` lists them"));
-        }
+    async fn save(&self, method: Method, path: &str, fields: Value, queue: &QueueOptions) -> anyhow::Result<Value> {
+        let selection = queue.selection.upload_files(&self.client).await?;
+        let request =
+            OutputRequest { fields, selection, quota_bytes: queue.quota_bytes, ttl_seconds: queue.ttl_seconds };
+        let saved: Value = self.client.send_unlimited(method, path, serde_json::to_vec(&request)?.into()).await?;
+        request.selection.warn_of_unknown_device(&self.client).await;
         Ok(saved)
     }
 
@@ -305,7 +290,9 @@ impl OutputCommands {
     }
 
     async fn test(&self, output: &OutputName) -> anyhow::Result<()> {
-        let result = self.deliver(&path(&self.find(output).await?, "/test")).await?;
+        // The request waits for the endpoint, which may take longer than other requests are allowed to.
+        let path = path(&self.find(output).await?, "/test");
+        let result: Value = self.client.send_unlimited(Method::POST, &path, Bytes::new()).await?;
         if self.json {
             print(&[&result])?;
         }
@@ -314,86 +301,15 @@ impl OutputCommands {
         if self.json { Ok(()) } else { print(&["the test message was delivered"]) }
     }
 
-    async fn print_dead_letters(&self, output: &OutputName, limit: u32) -> anyhow::Result<()> {
-        let output = self.find(output).await?;
-        let response = self.client.get_unlimited(&path(&output, &format!("/dead-letters?pageSize={limit}"))).await?;
-        let letters: Vec<DeadLetter> = if self.json { Vec::new() } else { decode(&response["deadLetters"])? };
-        let to_lines = |letter: &DeadLetter| message_lines(&letter.message, &letter.time, None, Some(&letter.error));
-        let lines: Vec<_> = letters.iter().flat_map(to_lines).collect();
-        print_result(self.json, response, &lines, "there are no dead letters")?;
-        let count = output.dead_letters.count;
-        if count > u64::from(limit) {
-            eprint(&format!("these are the oldest {limit} of {count} dead letters; --limit N prints more"));
-        }
-        Ok(())
-    }
-
-    /// Continues after a refusal, because one message that is refused again says nothing about the next.
-    async fn retry(&self, DeadLetterIds { output, message_ids }: &DeadLetterIds) -> anyhow::Result<()> {
-        let letters_path = path(&self.find(output).await?, "/dead-letters");
-        let ids: Vec<String> = if message_ids.is_empty() {
-            let letters = self.client.get_all_pages(&letters_path, "deadLetters").await?;
-            decode_all::<DeadLetter>(&letters)?.into_iter().map(|letter| letter.message.message_id).collect()
-        } else {
-            message_ids.iter().map(u64::to_string).collect()
-        };
-        let mut results = Vec::new();
-        let mut delivered = 0;
-        for (number, id) in (1..).zip(&ids) {
-            let mut result = match self.deliver(&format!("{letters_path}/{id}/retry")).await {
-                // A full list may have dropped the dead letter since it was listed.
-                Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {
-                    let error = Some("there is no such dead letter".to_owned());
-                    json!(OutputAttempt { delivered: false, error, temporary: false })
-                }
-                result => result?,
-            };
-            let attempt: OutputAttempt = decode(&result)?;
-            delivered += usize::from(attempt.delivered);
-            if !self.json {
-                let outcome =
-                    if attempt.delivered { "delivered" } else { attempt.error.as_deref().unwrap_or_default() };
-                print(&[format!("[{number}/{}] message {id}: {}", ids.len(), escape_controls(outcome))])?;
-            }
-            result["messageId"] = id.as_str().into();
-            results.push(result);
-            if attempt.temporary {
-                break;
-            }
-        }
-        let failed = ids.len() - delivered;
-        let summary = format!("dead letters: {delivered} delivered, {failed} not delivered");
-        if self.json {
-            print(&[json!({"results": results})])?;
-        }
-        ensure!(failed == 0, "{summary}");
-        if self.json { Ok(()) } else { print(&[summary]) }
-    }
-
-    async fn discard(&self, DeadLetterIds { output, message_ids }: &DeadLetterIds) -> anyhow::Result<()> {
-        let letters_path = path(&self.find(output).await?, "/dead-letters");
-        let response: Value = if message_ids.is_empty() {
-            self.client.send_unlimited(Method::DELETE, &letters_path, Bytes::new()).await?
-        } else {
-            for id in message_ids {
-                self.client.delete(&format!("{letters_path}/{id}")).await?;
-            }
-            json!(DeletedDeadLetters { deleted: message_ids.len() })
-        };
-        print_response(self.json, &response, |DeletedDeadLetters { deleted }: &DeletedDeadLetters| {
-            vec![format!("dead letters: {deleted} discarded")]
-        })
+    async fn run_dead_letters(&self, command: &DeadLetterCommand<OutputName>) -> anyhow::Result<()> {
+        let output = self.find(command.owner()).await?;
+        command.run(&self.client, &path(&output, ""), self.json).await
     }
 
     async fn run_held(&self, command: &HeldCommand<OutputName>) -> anyhow::Result<()> {
         let output = self.find(command.owner()).await?;
         ensure!(output.owns_queue, "this output's plugins belong to a subscription; use `tidegate subscription held`");
-        command.run(&self.client, output.id.parse()?, self.json).await
-    }
-
-    /// Sends a request that waits for the endpoint, which may take longer than other requests are allowed to.
-    async fn deliver(&self, path: &str) -> anyhow::Result<Value> {
-        self.client.send_unlimited(Method::POST, path, Bytes::new()).await
+        command.run(&self.client, &output.id, self.json).await
     }
 
     async fn fetch_all(&self) -> anyhow::Result<Vec<FetchedOutput>> {

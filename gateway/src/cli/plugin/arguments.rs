@@ -51,6 +51,11 @@ pub(crate) fn versioned_name(name: &str, version: Option<u32>) -> String {
     version.map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
 }
 
+/// The REST path of the subscription with this id or name.
+pub(crate) fn subscription_path(id_or_name: &str) -> String {
+    format!("/tidegate/v1/subscriptions/{}", encode_path_segment(id_or_name))
+}
+
 /// The REST path of an input.
 pub(super) fn input_path(name: &str) -> String {
     format!("{INPUTS_PATH}/{}", encode_path_segment(name))

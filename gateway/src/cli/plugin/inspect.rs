@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
@@ -29,8 +30,8 @@ use super::sample_devices::SampleDevices;
 use super::sample_input::InputSample;
 use super::{explain_input, explain_subscription, sample_input};
 use crate::cli::client::{self, ClientArgs, GatewayClient, decode, decode_all};
-use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path, versioned_name};
-use crate::cli::terminal::{eprint, parse_subscription_id, print, table, text};
+use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path, subscription_path, versioned_name};
+use crate::cli::terminal::{eprint, print, table, text};
 
 /// Runs `tidegate plugin try` for a plugin of the gateway. Prints one JSON line per message and timer, and a summary
 /// on standard error. A built-in plugin runs in this process if there is no gateway.
@@ -83,7 +84,6 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
         None if world == World::Decoder => Some(raw_samples::read_stdin()?),
         None => Some(read_trial_samples()?),
     };
-    let subscription = subscription.map(|id| id.to_string());
     let trial = NewTrial { settings, messages, subscription, last, input, topic: filter, with_bodies: None };
     let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
     let response = post_for_text(&client, &path, &trial).await?;
@@ -162,9 +162,9 @@ fn read_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
 /// Selects the subscriptions or the input to explain a message for.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ExplainTarget {
-    /// Subscription id (default: all subscriptions)
-    #[arg(value_parser = parse_subscription_id)]
-    subscription: Option<u64>,
+    /// Name or id of a subscription or an output (default: all)
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    subscription: Option<String>,
     /// Only the subscriptions that feed this queue
     #[arg(long, value_name = "NAME", conflicts_with_all = ["subscription", "input", "topic"])]
     queue: Option<String>,
@@ -202,8 +202,8 @@ impl ExplainTarget {
 
     /// Returns the id of each selected subscription, with an optional heading to print.
     async fn resolve(&self, client: &GatewayClient) -> anyhow::Result<Vec<(String, Option<String>)>> {
-        if let Some(id) = self.subscription {
-            return Ok(vec![(id.to_string(), None)]);
+        if let Some(id) = &self.subscription {
+            return Ok(vec![(id.clone(), None)]);
         }
         // In version 0.4, --topic also named the queue.
         let queue = self.queue.as_ref().or(self.topic.as_ref());
@@ -257,7 +257,7 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
     let mut is_first = true;
     for message in &messages {
         for (id, heading) in &subscriptions {
-            let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/{route}"), message).await?;
+            let response = post_for_text(client, &format!("{}/{route}", subscription_path(id)), message).await?;
             if json {
                 print(&[response])?;
                 continue;
@@ -274,8 +274,8 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
 ///
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: u64) -> anyhow::Result<Value> {
-    Ok(client.get(&format!("/tidegate/v1/subscriptions/{subscription}/usage")).await?)
+pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: &str) -> anyhow::Result<Value> {
+    Ok(client.get(&format!("{}/usage", subscription_path(subscription))).await?)
 }
 
 /// One line per plugin in evaluation order, then notes on late messages and state, and the number of held messages.

@@ -4,6 +4,7 @@
 //! [`test_run`] work without a gateway.
 
 pub(super) mod arguments;
+pub(super) mod choice;
 mod compile;
 mod download;
 mod expectation;
@@ -24,9 +25,10 @@ mod simulated_input;
 mod state;
 mod test_run;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -42,12 +44,9 @@ use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use self::state::StateArgs;
 use self::test_run::TestArgs;
-use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{eprint, optional_cell, parse_subscription_id, print, print_pages, print_response, table};
-use crate::cli::plugin::arguments::{
-    LATEST, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, read_plugin_file,
-    wait_until_loaded,
-};
+use super::client::ClientArgs;
+use super::terminal::{eprint, optional_cell, print, print_pages, print_response, table};
+use crate::cli::plugin::arguments::{LATEST, field_lines, parse_raw_json, parse_version, plugin_path};
 
 /// `tidegate plugin`
 #[derive(Args, Debug)]
@@ -124,9 +123,9 @@ enum PluginCommand {
     Explain(ExplainTarget),
     /// Show message counts and CPU time for the plugins of a subscription
     Usage {
-        /// Subscription id
-        #[arg(value_parser = parse_subscription_id)]
-        subscription: u64,
+        /// Name or id of a subscription or an output
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        subscription: String,
     },
     /// Show or reset the stored state of the plugins of a subscription, an output or an input
     State(StateArgs),
@@ -191,7 +190,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             show(version, rows)
         }
         PluginCommand::Upload { file, name, world, settings } => {
-            let version = upload(&client()?, &file, name, world, settings).await?;
+            let version = choice::upload(&client()?, &file, name, world, settings).await?;
             let needs_settings = version.get("configure").is_some();
             let rows = field_lines(&version);
             show(version, rows)?;
@@ -219,7 +218,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::Test(args) => test_run::run(args, json).await,
         PluginCommand::Explain(target) => inspect::explain(&client()?, &target, json).await,
         PluginCommand::Usage { subscription } => {
-            let usage = inspect::fetch_usage(&client()?, subscription).await?;
+            let usage = inspect::fetch_usage(&client()?, &subscription).await?;
             print_response(json, &usage, inspect::usage_table)
         }
         PluginCommand::State(args) => state::run(&client()?, &args, json).await,
@@ -238,25 +237,6 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             None => Ok(()),
         },
     }
-}
-
-pub(super) async fn upload(
-    client: &GatewayClient,
-    file: &Path,
-    name: Option<String>,
-    world: Option<World>,
-    settings: Option<Box<RawValue>>,
-) -> anyhow::Result<Value> {
-    let body = read_plugin_file(file)?;
-    let stem = || file.file_stem().unwrap_or_default().to_string_lossy().replace('_', "-");
-    let world = world.map(|world| world.name().to_owned());
-    let settings = settings.map(|settings| settings.get().to_owned());
-    let query = [("name", Some(name.unwrap_or_else(stem))), ("world", world), ("settings", settings)];
-    let query = query.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
-    let path = format!("{PLUGINS_PATH}?{query}");
-    Ok(wait_until_loaded(detect_language(file), client.upload(&path, detect_language(file).media_type(), body.into()))
-        .await?)
 }
 
 /// One row per version, or a single row for a built-in plugin, which has no versions.
@@ -364,7 +344,7 @@ mod tests {
             ("b.wasm", PluginLanguage::Wasm),
             ("b", PluginLanguage::Wasm),
         ] {
-            assert_eq!(super::detect_language(Path::new(file)), language, "{file}");
+            assert_eq!(super::arguments::detect_language(std::path::Path::new(file)), language, "{file}");
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{env, fs, iter};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -40,7 +41,7 @@ use crate::cli::client::ClientArgs;
 use crate::cli::plugin::arguments::{
     detect_language, parse_raw_json, parse_table_file, parse_version, read_plugin_file, wait_until_loaded,
 };
-use crate::cli::terminal::{eprint, parse_subscription_id, print};
+use crate::cli::terminal::{eprint, print};
 
 /// `tidegate plugin try`
 #[derive(Args, Debug)]
@@ -51,8 +52,8 @@ pub(super) struct TryArgs {
     #[arg(long, value_name = "N", value_parser = parse_version)]
     pub(crate) version: Option<String>,
     /// For a gateway's plugin: use stored messages that this subscription selects, instead of standard input
-    #[arg(long, value_name = "ID", value_parser = parse_subscription_id)]
-    pub(crate) subscription: Option<u64>,
+    #[arg(long, value_name = "NAME|ID", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) subscription: Option<String>,
     /// With --subscription: number of most recent messages to use (default: 100)
     #[arg(long, value_name = "N", requires = "subscription")]
     pub(crate) last: Option<u32>,

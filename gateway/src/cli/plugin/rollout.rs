@@ -6,6 +6,7 @@ use std::fmt;
 
 use anyhow::ensure;
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
@@ -16,8 +17,9 @@ use tidegate_admin::api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use crate::cli::client::{GatewayClient, decode};
-use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version, versioned_name};
-use crate::cli::terminal::parse_subscription_id;
+use crate::cli::plugin::arguments::{
+    field_lines, input_path, parse_raw_json, parse_version, subscription_path, versioned_name,
+};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
@@ -48,9 +50,9 @@ pub(crate) enum RolloutCommand {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(crate) struct TargetArgs {
-    /// Subscription id
-    #[arg(value_parser = parse_subscription_id)]
-    subscription: Option<u64>,
+    /// Name or id of a subscription or an output
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    subscription: Option<String>,
     /// Name of an input, instead of a subscription
     #[arg(long, value_name = "NAME")]
     input: Option<String>,
@@ -66,8 +68,8 @@ impl TargetArgs {
 // Only the last positional argument can be optional, so with `--input` the plugin and the version come one earlier.
 #[derive(Args, Debug)]
 pub(crate) struct RollSelection {
-    /// Subscription id; omit it with --input
-    #[arg(value_name = "SUBSCRIPTION")]
+    /// Name or id of a subscription or an output; omit it with --input
+    #[arg(value_name = "SUBSCRIPTION", value_parser = NonEmptyStringValueParser::new())]
     first: String,
     /// Plugin name
     #[arg(value_name = "PLUGIN")]
@@ -89,10 +91,7 @@ impl RollSelection {
         let Self { first, second, third, input } = self;
         let (target, plugin, version) = match input {
             Some(name) => (Target::Input(name), first, second),
-            None => {
-                let id = parse_subscription_id(&first).map_err(|reason| invalid(&first, "SUBSCRIPTION", reason))?;
-                (Target::Subscription(id), second, third.unwrap_or_default())
-            }
+            None => (Target::Subscription(first), second, third.unwrap_or_default()),
         };
         Ok((target, plugin, parse_version(&version).map_err(|reason| invalid(&version, "VERSION", reason))?))
     }
@@ -100,21 +99,21 @@ impl RollSelection {
 
 /// What a plugin is rolled out to.
 enum Target {
-    Subscription(u64),
+    Subscription(String),
     Input(String),
 }
 
 impl Target {
     fn canary_path(&self) -> String {
         match self {
-            Self::Subscription(id) => canary_path(*id),
+            Self::Subscription(id) => canary_path(id),
             Self::Input(name) => format!("{}/canary", input_path(name)),
         }
     }
 
     fn rollback_path(&self) -> String {
         match self {
-            Self::Subscription(id) => format!("/tidegate/v1/subscriptions/{id}/rollback"),
+            Self::Subscription(id) => format!("{}/rollback", subscription_path(id)),
             Self::Input(name) => format!("{}/rollback", input_path(name)),
         }
     }
@@ -233,8 +232,8 @@ impl<'a> DriverInput<'a> {
     }
 }
 
-pub(crate) fn canary_path(subscription: u64) -> String {
-    format!("/tidegate/v1/subscriptions/{subscription}/canary")
+pub(crate) fn canary_path(subscription: &str) -> String {
+    format!("{}/canary", subscription_path(subscription))
 }
 
 async fn promote(client: &GatewayClient, target: &Target) -> anyhow::Result<()> {

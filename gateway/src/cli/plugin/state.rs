@@ -8,9 +8,8 @@ use serde_json::value::RawValue;
 use tidegate_admin::api::plugins::state_json::{PluginState, PluginStates, StateEntry};
 use tidegate_base::text::shorten;
 use tidegate_base::time::duration;
-use tidegate_server::http::request::encode_path_segment;
 
-use super::arguments::{input_path, versioned_name};
+use super::arguments::{input_path, subscription_path, versioned_name};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{eprint, print};
 
@@ -20,7 +19,7 @@ const MAX_VALUE_CHARS: usize = 200;
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("owner").required(true).args(["subscription", "input"])))]
 pub(super) struct StateArgs {
-    /// Subscription id, or the name of an output
+    /// Name or id of a subscription or an output
     #[arg(value_name = "SUBSCRIPTION|OUTPUT")]
     subscription: Option<String>,
     /// Name of an input, instead of a subscription
@@ -47,10 +46,7 @@ impl StateArgs {
     fn path(&self) -> String {
         let owner = match &self.input {
             Some(name) => input_path(name),
-            None => {
-                let name = encode_path_segment(self.subscription.as_deref().unwrap_or_default());
-                format!("/tidegate/v1/subscriptions/{name}")
-            }
+            None => subscription_path(self.subscription.as_deref().unwrap_or_default()),
         };
         let limit = (!self.reset).then(|| self.limit.to_string());
         let mut query = form_urlencoded::Serializer::new(String::new());

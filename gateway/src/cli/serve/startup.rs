@@ -48,6 +48,7 @@ use tidegate_dsh::streams::StreamRegistry;
 use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_engine::backlog::{BacklogLimits, Ledger};
 use tidegate_engine::consumer::GroupLimits;
+use tidegate_engine::dead_letters::ConsumerDeadLetters;
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::held_retries::HeldRetrier;
 use tidegate_engine::object_ids::ObjectIds;
@@ -216,6 +217,15 @@ pub(super) async fn start_components(
     tokio::spawn(supervised("tenant removal", tenant_cleanup.run(stopping.clone())));
     let binaries = Arc::new(BlobStore::new(readers.clone(), writer.clone()));
     tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
+    let dead_letters = ConsumerDeadLetters::load(
+        &config,
+        readers.clone(),
+        writer.clone(),
+        clock.clone(),
+        topics.clone(),
+        bodies.clone(),
+    )
+    .await?;
     let outputs = OutputManager::new(
         &config,
         readers.clone(),
@@ -267,6 +277,7 @@ pub(super) async fn start_components(
         writer,
         bodies,
         epochs: ConnectionEpochs::new(),
+        dead_letters,
         outputs,
         stopping,
         tasks,

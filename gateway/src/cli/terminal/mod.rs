@@ -12,7 +12,6 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::text::shorten;
-use tidegate_core::fields::parse_id;
 
 use super::client::{decode, decode_all};
 
@@ -50,10 +49,6 @@ pub(crate) fn escape_line(line: &str) -> String {
     let is_indented_json = line.contains(['\n', '\r']) && serde_json::from_str::<IgnoredAny>(line).is_ok();
     let line = if is_indented_json { line.replace(['\n', '\r'], " ") } else { line.to_owned() };
     line.split('\t').map(escape_controls).collect::<Vec<_>>().join("\t")
-}
-
-pub(crate) fn parse_subscription_id(text: &str) -> Result<u64, &'static str> {
-    parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscription list` lists them")
 }
 
 /// Formats a plugin's name, followed by its version if it has one.

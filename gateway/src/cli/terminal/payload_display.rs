@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use tidegate_admin::api::dead_letters::StoredMessage;
 use tidegate_base::telemetry::escape_controls;
 
 /// Enough for a LoRaWAN uplink with its metadata.
@@ -26,6 +27,21 @@ pub(crate) fn payload_line(field: &str, text: Option<&str>, base64: Option<&str>
 /// Devices, plugins and endpoints choose these texts, so they must not be able to control the terminal.
 pub(crate) fn escape_lines(lines: &[String]) -> Vec<String> {
     lines.iter().map(|line| escape_controls(line).into_owned()).collect()
+}
+
+/// A heading for a dead letter or a held message, its error if it has one, and its body.
+pub(crate) fn message_lines(
+    message: &StoredMessage,
+    time: &str,
+    device: Option<&str>,
+    error: Option<&str>,
+) -> Vec<String> {
+    let StoredMessage { message_id, action, notification, body, body_base64, .. } = message;
+    let mut lines = vec![format!("message {message_id}: {time} {action} {notification}")];
+    lines.extend(device.map(|device| format!("  device: {device}")));
+    lines.extend(error.map(|error| format!("  error: {error}")));
+    lines.push(format!("  {}", payload_line("body", body.as_deref(), body_base64.as_deref())));
+    escape_lines(&lines)
 }
 
 #[cfg(test)]

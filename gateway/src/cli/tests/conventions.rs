@@ -22,8 +22,6 @@ fn omitted_verbs(noun: &str) -> &'static [&'static str] {
         "consumer" => &["create", "update"],
         // A queue exists as long as it is used.
         "queue" => &["create", "delete"],
-        // Subscriptions are defined through the API, the console or the site file.
-        "subscription" => &["create", "update"],
         // Versions are uploaded, and never change.
         "plugin" => &["create", "update"],
         // An upload creates or replaces a table.

@@ -15,17 +15,6 @@ fn assert_usage_error(arguments: &[&str], reason: &str) {
 }
 
 #[test]
-fn name_instead_of_an_id_error_says_where_to_find_ids() {
-    let hint = "`tidegate subscription list` lists them";
-    for command in ["canary", "promote", "rollback", "usage", "explain"] {
-        assert_usage_error(&["plugin", command, "jumps"], hint);
-    }
-    assert_usage_error(&["explain", "jumps"], hint);
-    let listen = ["listen", "--subscription", "s", "--subscriber", "a", "--subscribe", "--source", "pump"];
-    assert_usage_error(&listen, "GET /inventory/managedObjects lists them");
-}
-
-#[test]
 fn plugin_settings_must_be_json() {
     for arguments in [
         &["plugin", "check", "mine.wasm", "--settings", "{"][..],
@@ -38,7 +27,7 @@ fn plugin_settings_must_be_json() {
 
 #[test]
 fn last_messages_require_a_subscription() {
-    assert_usage_error(&["plugin", "try", "mine", "--last", "7"], "--subscription <ID>");
+    assert_usage_error(&["plugin", "try", "mine", "--last", "7"], "--subscription <NAME|ID>");
 }
 
 #[test]

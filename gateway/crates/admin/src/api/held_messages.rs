@@ -10,9 +10,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_audit::check_output_access;
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_engine::delivery::decode_held;
 use tidegate_engine::held_retries::drop_held;
@@ -21,11 +21,11 @@ use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
-use super::outputs::dead_letters::StoredMessage;
+use super::dead_letters::StoredMessage;
 use super::plugins::TAG;
 use super::support::discard::{all_parameter, parse_all};
 use super::support::pagination::{limit_parameter, parse_limit};
@@ -84,11 +84,11 @@ pub struct HeldDiscard {
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/held")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .get(list, describe_list)
             .delete(discard, describe_discard),
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/release")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .post(release, describe_release),
     ]
 }
@@ -191,7 +191,7 @@ async fn discard(
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    check_output_access(app, &caller.principal, parse_id(id).unwrap_or_default())?;
-    let route = parse_id(id).and_then(|id| app.routes.get(tenant, id));
-    route.filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)
+    let route = lookup::find_route(app, tenant, id)?;
+    check_output_access(app, &caller.principal, route.id)?;
+    Some(route).filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)
 }

@@ -1,6 +1,7 @@
 //! The handlers of `/tidegate/v1`, by subject.
 
 pub(crate) mod ca_certificate;
+pub mod dead_letters;
 pub mod destinations;
 pub mod devices;
 pub mod held_messages;

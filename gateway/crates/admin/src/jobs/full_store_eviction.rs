@@ -201,6 +201,7 @@ impl Eviction {
         self.app.topics.disk_bytes()
             + self.app.broker.queued_disk_bytes()
             + self.app.outputs.dead_letter_disk_bytes()
+            + self.app.dead_letters.disk_bytes()
             + inputs.sum::<u64>()
     }
 }

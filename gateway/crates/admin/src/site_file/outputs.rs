@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription::{check_name, check_output_name};
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
@@ -49,7 +49,7 @@ pub(super) async fn plan(
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
     let (mut count, mut seen) = (existing.len(), BTreeSet::new());
     for SiteFileItem { name, path, mut fields } in items {
-        planner.errors.check_name(&path, check_output_name("", &name));
+        planner.errors.check_name(&path, check_extended_name("", &name));
         let paused = planner.errors.take_flag(&path, &mut fields, "paused");
         let topic = take_topic(planner, &path, &name, &mut fields);
         let queue_fields = output_queues::take_fields(&mut fields);
@@ -141,7 +141,7 @@ fn take_topic(
         planner.errors.add(&path.join(name), NOT_WITH_SUBSCRIPTION);
     }
     let name = planner.errors.take_string(path, fields, "subscription")?;
-    check_name("subscription", &name).map_err(|error| planner.errors.add_invalid(path, error)).ok()?;
+    check_extended_name("subscription", &name).map_err(|error| planner.errors.add_invalid(path, error)).ok()?;
     Some(planner.topic_key(&name, non_persistent))
 }
 

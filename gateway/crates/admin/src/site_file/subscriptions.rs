@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription::{Subscription, check_name};
+use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_plugins::build_route;
 use tidegate_engine::pipeline::RouteChangeError;
@@ -42,7 +42,7 @@ pub(super) async fn plan(
         .collect();
     let mut seen = BTreeSet::new();
     for SiteFileItem { name, path, mut fields } in items {
-        planner.errors.check_name(&path, check_name("", &name));
+        planner.errors.check_name(&path, check_extended_name("", &name));
         let non_persistent = planner.errors.take_flag(&path, &mut fields, "nonPersistent");
         let topic = planner.topic_key(&name, non_persistent);
         planner.subscription_topics.insert(topic.clone());

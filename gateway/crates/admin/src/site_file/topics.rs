@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_server::http::request::json_limits;
 
@@ -29,7 +29,7 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>
 
     let mut described = BTreeSet::new();
     for SiteFileItem { name, path, fields } in items {
-        planner.errors.check_name(&path, check_name("", &name));
+        planner.errors.check_name(&path, check_extended_name("", &name));
         let key = planner.topic_key(&name, false);
         described.insert(key.clone());
         let defaults = site_file_defaults(app, tenant, with_output.contains(&key));

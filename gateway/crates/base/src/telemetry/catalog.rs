@@ -147,7 +147,8 @@ const MESSAGES: &[Metric] = &[
             (`expired`), evicted from a full topic (`evicted`), skipped because the consumer was too far behind \
             (`parked`), not added to a full topic (`full`), evicted from a full non-persistent topic (`lag`), a plugin \
             failed (`plugin_fault`), held for a subscription that was then deleted (`subscription_deleted`), held and \
-            then deleted by a user (`discarded`), held and then unreadable on disk (`corrupt`), larger than \
+            then deleted by a user (`discarded`), rejected by the consumer of a non-persistent topic (`rejected`), \
+            held and then unreadable on disk (`corrupt`), larger than \
             `limits.frame_bytes` or than an MQTT 5 client's maximum packet size (`too_large`). Reasons for stream \
             messages and dashboards: QoS 0 and the MQTT client reads too slowly (`slow_client`), still queued when a \
             client that had stopped reading was disconnected (`stalled_client`).",

@@ -15,7 +15,7 @@ use super::refused_publications::RefusalReason;
 const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
 /// The reason for dropping a stored message that cannot be read.
 pub const CORRUPT_REASON: &str = "corrupt";
-const DROP_REASONS: [&str; 12] = [
+const DROP_REASONS: [&str; 13] = [
     "expired",
     "evicted",
     "parked",
@@ -24,6 +24,7 @@ const DROP_REASONS: [&str; 12] = [
     "plugin_fault",
     "subscription_deleted",
     "discarded",
+    "rejected",
     CORRUPT_REASON,
     "slow_client",
     "stalled_client",

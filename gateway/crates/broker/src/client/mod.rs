@@ -310,6 +310,10 @@ impl Session for BrokerSession {
         self.reserved.acknowledge(tags)
     }
 
+    fn refuse(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+        self.reserved.refuse(tags)
+    }
+
     fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
         let now = Instant::now();
         let mut confirmations = Confirmations::default();

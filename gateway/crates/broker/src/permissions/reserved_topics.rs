@@ -6,9 +6,11 @@ use tidegate_server::mqtt::topics::{SYS_PREFIX, check_name};
 /// Error messages shorten longer topics.
 pub(crate) const MAX_QUOTED_TOPIC_CHARS: usize = 100;
 pub(crate) const SHARE_PREFIX: &str = "$share/";
+/// The topics of the consumers of subscriptions.
+pub(crate) const CONSUMER_PREFIX: &str = "notification2/";
 /// Where Mosquitto's bridges publish their states by default.
 pub(crate) const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
-const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", SYS_PREFIX, SHARE_PREFIX];
+const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", CONSUMER_PREFIX, "/tt/", SYS_PREFIX, SHARE_PREFIX];
 const TOPICS: [&str; 3] = ["error", "devicecontrol/notifications", "notification/operations"];
 /// Cumulocity's JSON topics, which may follow a slash and a processing mode.
 const JSON_PREFIXES: [&str; 4] =

@@ -8,7 +8,7 @@ use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions};
 use tidegate_server::mqtt::topics::check_filter;
 
 use super::filter_tree::FilterTree;
-use crate::permissions::reserved_topics::{SHARE_PREFIX, is_reserved, is_reserved_for_reading};
+use crate::permissions::reserved_topics::{CONSUMER_PREFIX, SHARE_PREFIX, is_reserved, is_reserved_for_reading};
 
 /// The memory of a subscription without its text: two nodes of the tree, and its entries there and in the session.
 const SUBSCRIPTION_BYTES: usize = 640;
@@ -51,7 +51,8 @@ impl<'a> FilterKind<'a> {
         };
         check_filter(name)?;
         match shared.split_once('/') {
-            Some((_, filter)) if is_reserved(filter) => Err("only ordinary topics can be shared"),
+            Some((_, filter)) if filter.starts_with(CONSUMER_PREFIX) => Ok(Self::Reserved),
+            Some((_, filter)) if is_reserved(filter) => Err("only ordinary topics and notification2/ can be shared"),
             Some((group, filter)) if !matches!(group, "" | "+") && !filter.is_empty() => {
                 Ok(Self::Ordinary { group: Some(group), filter })
             }

@@ -1,10 +1,13 @@
 //! Selects a device by its address, whichever object has that address when a message arrives.
 //!
-//! A subscription with a `source` is deleted with that object. An output must instead continue when its device is
+//! A subscription with a `source` is deleted with that object. An output or a subscription with `onlyDevice`
+//! must instead continue when its device is
 //! deleted and an input creates it again, and users can create it before the device has sent anything.
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
 use tidegate_base::message::{Message, Tenant};
+use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_plugin::SourceDirectory as _;
 
 use crate::devices::external_id_index::SERIAL_TYPE;
@@ -21,6 +24,16 @@ pub struct DeviceSelector {
 }
 
 impl DeviceSelector {
+    /// The selector in a subscription's fields `onlyDevice` and `onlyDeviceIdType`.
+    pub(super) fn from_extension(extension: &SubscriptionExtension) -> Result<Option<Self>, InvalidInput> {
+        let id_type = extension.only_device_id_type.clone();
+        match &extension.only_device {
+            Some(address) => Ok(Some(Self { address: address.clone(), id_type })),
+            None if id_type.is_some() => Err(InvalidInput::new("tidegate.onlyDeviceIdType", "needs 'onlyDevice'")),
+            None => Ok(None),
+        }
+    }
+
     /// Whether the message is from this device.
     pub fn selects(&self, inventory: &InventoryIndex, message: &Message) -> bool {
         let source = message.source.as_str();

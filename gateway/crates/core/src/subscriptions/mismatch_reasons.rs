@@ -24,7 +24,7 @@ impl Subscription {
         }
         let name = api.as_str();
         Some(match (self.context, api, action, api.name_with_children()) {
-            (_, Api::States, ..) => "states go only to outputs that have includeStates".to_owned(),
+            (_, Api::States, ..) => "states go only to outputs and subscriptions that have includeStates".to_owned(),
             _ if self.belongs_to_output() => format!("the output's apis do not include '{name}'"),
             _ if !is_own_source && !is_descendant => {
                 let id = self.source.unwrap_or_default();

@@ -2,6 +2,7 @@
 
 pub mod device_selector;
 pub mod errors;
+pub mod lookup;
 mod mismatch_reasons;
 pub(crate) mod sent_values;
 pub mod startup;

@@ -41,7 +41,7 @@ pub struct Subscription {
     pub context: SubscriptionContext,
     /// Id of the managed object; set if and only if the context is `mo`.
     pub source: Option<u64>,
-    /// Restricts the tenant-wide subscription of an output to one device.
+    /// Restricts a tenant-wide subscription to one device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<DeviceSelector>,
     /// Name of the topic.
@@ -59,7 +59,13 @@ pub struct Subscription {
     /// A copy of [`SubscriptionExtension::inventory_updates`] for matching. The extension writes it to the row.
     #[serde(default, skip_serializing)]
     pub inventory_updates: bool,
+    /// Likewise a copy of [`SubscriptionExtension::include_states`].
+    #[serde(default, skip_serializing)]
+    pub include_states: bool,
 }
+
+/// Checks the name in the field with the given name.
+pub type NameCheck = fn(&str, &str) -> Result<(), InvalidInput>;
 
 impl Subscription {
     /// Parses a create request. The id is set to 0.
@@ -68,7 +74,12 @@ impl Subscription {
     /// and `filter` with `type` as in Cumulocity's older examples. Fields that the server sets are ignored, and unknown
     /// fields are rejected by name.
     pub fn parse(body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
-        Self::from_fields(parse_object(body)?, body)
+        Self::parse_with(body, check_name)
+    }
+
+    /// Like [`Subscription::parse`], with other rules for the name.
+    pub fn parse_with(body: &[u8], check_name: NameCheck) -> Result<(Self, SubscriptionExtension), InvalidInput> {
+        Self::from_fields(parse_object(body)?, body, check_name)
     }
 
     /// Parses a request to update this subscription, which belongs to `tenant`. The fields that cannot change may be
@@ -87,12 +98,16 @@ impl Subscription {
         } else if object.get("source").is_some_and(|source| source["id"] == tenant) {
             object.remove("source");
         }
-        let (subscription, extension) = Self::from_fields(object, body)?;
+        let (subscription, extension) = Self::from_fields(object, body, check_extended_name)?;
         Ok((Self { id: self.id, ..subscription }, extension))
     }
 
     /// `object` has the fields of `body`, from which the extension is read as text.
-    fn from_fields(mut object: Map<String, Value>, body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
+    fn from_fields(
+        mut object: Map<String, Value>,
+        body: &[u8],
+        check_name: NameCheck,
+    ) -> Result<(Self, SubscriptionExtension), InvalidInput> {
         for set_by_server in ["id", "self"] {
             object.remove(set_by_server);
         }
@@ -126,14 +141,22 @@ impl Subscription {
             id: 0,
             context,
             source,
-            device: None,
+            device: DeviceSelector::from_extension(&extension)?,
             subscription,
             non_persistent,
             apis,
             type_filter,
             fragments_to_copy,
             inventory_updates,
+            include_states: extension.include_states == Some(true),
         };
+        let tenant_wide_fields = [
+            ("tidegate.includeStates", subscription.include_states),
+            ("tidegate.onlyDevice", subscription.device.is_some()),
+        ];
+        if let Some((field, _)) = tenant_wide_fields.iter().find(|(_, is_set)| *is_set && source.is_some()) {
+            return Err(InvalidInput::new(field, "is only for subscriptions of the whole tenant"));
+        }
         if inventory_updates && context == SubscriptionContext::Mo {
             let text = "is only for the context 'tenant'; the context 'mo' always forwards updates";
             return Err(InvalidInput::new("tidegate.inventoryUpdates", text));
@@ -169,6 +192,7 @@ impl Subscription {
     pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
         let includes_all = self.includes_all_apis();
         let is_forwardable = match (self.context, api, action) {
+            (_, Api::States, _) if self.include_states => true,
             (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create) => false,
             (SubscriptionContext::Tenant, Api::ManagedObjects, action) => {
                 action == Action::Create || self.inventory_updates
@@ -185,7 +209,9 @@ impl Subscription {
     /// Whether the filter includes this type (line 2 of a frame).
     #[must_use]
     pub(crate) fn includes_type(&self, kind: &str) -> bool {
-        self.includes_all_apis() || self.apis.iter().flatten().any(|name| name == kind)
+        self.includes_all_apis()
+            || self.apis.iter().flatten().any(|name| name == kind)
+            || (self.include_states && kind == Api::States.as_str())
     }
 
     fn includes_all_apis(&self) -> bool {
@@ -291,7 +317,7 @@ struct SubscriptionJson<T> {
     tidegate: Option<T>,
 }
 
-/// Checks a topic or consumer name. Only ASCII letters and digits are allowed, so that tokens work with every base64
+/// Checks a topic or consumer name in Cumulocity's API. Only ASCII letters and digits are allowed, so that tokens work with every base64
 /// decoder.
 pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     check_name_length(field, name)?;
@@ -301,8 +327,9 @@ pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     Ok(())
 }
 
-/// Checks the name of an output. It never appears in a token, so it can also have hyphens and underscores.
-pub fn check_output_name(field: &str, name: &str) -> Result<(), InvalidInput> {
+/// Checks the name of an output or a subscription outside of Cumulocity's API, where it can also have hyphens and
+/// underscores.
+pub fn check_extended_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     check_name_length(field, name)?;
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
         return Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z, digits, '-' and '_'"));

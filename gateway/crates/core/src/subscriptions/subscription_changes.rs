@@ -109,7 +109,11 @@ pub fn create<'a>(
         subscription.audit_change(None, Some(subscription.audit_view(&route.extension)));
         app.writer.commit_rows(vec![statement]).await?;
         let created = (subscription.clone(), route.extension.clone());
+        let includes_states = subscription.include_states;
         app.activate_subscription(subscription, route);
+        if includes_states {
+            app.subscription_index.resend_states(tenant);
+        }
         Ok(created)
     })
 }
@@ -135,7 +139,13 @@ pub fn update<'a>(
         let statements = vec![update_statement(tenant, &subscription, &extension)];
         subscription.audit_change(active_view(app, tenant, id), Some(subscription.audit_view(&extension)));
         let (index, owner) = (app.subscription_index.clone(), tenant.clone());
-        let update_selector = Box::new(move || index.replace(&owner, subscription));
+        let adds_states = subscription.include_states && active.extension.include_states != Some(true);
+        let update_selector = Box::new(move || {
+            index.replace(&owner, subscription);
+            if adds_states {
+                index.resend_states(&owner);
+            }
+        });
         app.pipeline.change_route(RouteChange { route, statements, orphaned_state, update_selector }).await?;
         let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
         tokio::spawn(async move { pipeline.release(&tenant, [id]).await });

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, pending, select_all};
+use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
 use tidegate_broker::is_reserved;
 use tidegate_core::App;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_engine::consumer::ConsumerKind;
 use tidegate_server::access::{ConsumerClaims, Principal, Role};
@@ -21,13 +22,14 @@ use tidegate_server::mqtt::session::{
     DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError, login_revoked,
 };
 
+use super::consumer_filter::{ConsumerFilter, NOTIFICATION_TOPIC_PREFIX};
 use super::device_identity::DeviceIdentity;
 use super::device_session::DeviceSession;
 use super::json_readers::{DASHBOARD_TOPIC_SUFFIX, JsonReaders};
 use super::limits::MAX_PAYLOAD_BYTES;
 use super::rest_client::RestClient;
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
-use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
+use super::topic_consumer::TopicConsumer;
 use super::topic_names::topic_hint;
 use crate::notifications::consumer_login::attach_request;
 
@@ -128,8 +130,12 @@ impl ClientSession {
     }
 
     /// Returns the request to attach to a topic, if the client is allowed to consume it.
-    fn consumer_request(&self, name: &str) -> Result<AttachRequest, Reason> {
+    fn consumer_request(&self, filter: &ConsumerFilter<'_>) -> Result<AttachRequest, Reason> {
+        let ConsumerFilter { name, group, .. } = *filter;
         match &self.role {
+            ClientRole::Consumer(claims) if group.is_some_and(|group| !claims.shared || group != claims.subscriber) => {
+                Err(not_authorized("the token decides which consumer is shared; subscribe without $share"))
+            }
             ClientRole::Consumer(claims) if claims.subscription == name => {
                 attach_request(&self.app, claims, self.client_id.clone()).map_err(not_authorized)
             }
@@ -139,15 +145,23 @@ impl ClientSession {
             ))),
             ClientRole::User(rest_client, _) => {
                 let topic = self.user_topic(&authorize_consumer(rest_client)?, name)?;
-                let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
-                Ok(AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member })
+                let (consumer, kind) = match group {
+                    Some(group) => {
+                        let invalid =
+                            |error: InvalidInput| Reason::new(ReasonCode::TopicFilterInvalid, error.to_string());
+                        check_extended_name("the group of $share", group).map_err(invalid)?;
+                        (group.into(), ConsumerKind::Shared)
+                    }
+                    None => (self.consumer_name()?, ConsumerKind::Exclusive),
+                };
+                Ok(AttachRequest { topic, consumer, kind, member: self.client_id.clone(), is_pipelined: true })
             }
         }
     }
 
     /// Returns the topic that a user reads under this subscription name.
     fn user_topic(&self, principal: &Principal, name: &str) -> Result<Arc<TopicKey>, Reason> {
-        check_name("subscription", name)
+        check_extended_name("subscription", name)
             .map_err(|error| Reason::new(ReasonCode::TopicFilterInvalid, error.to_string()))?;
         let topic = |non_persistent| TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent };
         // A persistent and a non-persistent topic can share this name, and only a token can choose between them.
@@ -175,7 +189,7 @@ impl ClientSession {
         }
         self.check_topic_limit()?;
         let (consumer, member) = (temporary_name(&self.client_id), self.client_id.clone());
-        let request = AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member };
+        let request = AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member, is_pipelined: true };
         let readers = self.json_readers.get_or_insert_with(|| JsonReaders::new(&self.app));
         let subscribed = readers.subscribe(&self.app, filter, id, request).await;
         self.json_readers.take_if(|readers| readers.len() == 0);
@@ -214,6 +228,10 @@ fn authorize_json_reader(rest_client: &RestClient) -> Result<Principal, Reason> 
         principal.require(Role::TidegateNotificationRead).map_err(not_authorized)?;
     }
     Ok(principal)
+}
+
+fn ids_of(consumer: &TopicConsumer, tags: &[DeliveryTag]) -> Vec<u64> {
+    tags.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id).collect()
 }
 
 fn not_authorized(explanation: impl std::fmt::Display) -> Reason {
@@ -286,7 +304,7 @@ impl Session for ClientSession {
             {
                 return Ok(options.qos);
             }
-            let Some(name) = filter.strip_prefix(NOTIFICATION_TOPIC_PREFIX) else {
+            let Some(parts) = ConsumerFilter::parse(filter) else {
                 let device_topics = "s/ds, s/e, error or another topic for devices";
                 let explanation = format!(
                     "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {device_topics}, without wildcards.{}",
@@ -294,24 +312,28 @@ impl Session for ClientSession {
                 );
                 return Err(Reason::new(ReasonCode::TopicFilterInvalid, explanation).into());
             };
-            if let Some(name) = name.strip_suffix(DASHBOARD_TOPIC_SUFFIX) {
+            if let Some(name) = parts.name.strip_suffix(DASHBOARD_TOPIC_SUFFIX) {
+                if parts.group.is_some() {
+                    let explanation = format!("a dashboard topic cannot be shared; use {name}/message or {name}/body");
+                    return Err(Reason::new(ReasonCode::TopicFilterInvalid, explanation).into());
+                }
                 self.subscribe_to_json(name, request).await?;
                 // Nothing is redelivered to a JSON reader, so acknowledgements would have no effect.
                 return Ok(0);
             }
-            let index = self.consumers.iter().position(|consumer| &*consumer.topic == filter);
+            let index = self.consumers.iter().position(|consumer| consumer.is_for(&parts));
             let consumer = match index {
                 Some(index) => &mut self.consumers[index],
                 None => {
                     self.check_topic_limit()?;
-                    let request = self.consumer_request(name)?;
+                    let request = self.consumer_request(&parts)?;
                     if is_temporary(&request.consumer) {
                         self.discard_durable_consumer(&request.topic).await?;
                     }
                     self.attach(request).await?
                 }
             };
-            consumer.subscription = Some(options);
+            consumer.subscribe(filter, &parts, options);
             Ok(options.qos)
         }
         .boxed()
@@ -323,7 +345,7 @@ impl Session for ClientSession {
             return true;
         }
         // A durable consumer is kept. Unacknowledged messages are redelivered when the client resubscribes.
-        let consumer = self.consumers.extract_if(.., |consumer| &*consumer.topic == filter).next();
+        let consumer = self.consumers.extract_if(.., |consumer| &*consumer.filter == filter).next();
         match &mut self.role {
             ClientRole::User(_, Some(device)) if consumer.is_none() => device.unsubscribe(filter),
             _ => consumer.is_some_and(|consumer| consumer.subscription.is_some()),
@@ -333,11 +355,20 @@ impl Session for ClientSession {
     fn acknowledge(&mut self, delivery_tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
-                let ids = delivery_tags.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
-                let ids: Vec<u64> = ids.collect();
+                let ids = ids_of(consumer, &delivery_tags);
                 if !ids.is_empty() {
                     consumer.acknowledge(&self.app, ids).await;
                 }
+            }
+        }
+        .boxed()
+    }
+
+    fn refuse(&mut self, delivery_tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+        async move {
+            for consumer in &mut self.consumers {
+                let ids = ids_of(consumer, &delivery_tags);
+                consumer.refuse(&self.app, ids).await;
             }
         }
         .boxed()
@@ -372,7 +403,7 @@ impl Session for ClientSession {
             let mut close_reason = unsubscribed.map(|consumer| consumer.unsubscribed_reason());
             for consumer in &mut self.consumers {
                 // Boxed, so that clients without consumers do not allocate this large future.
-                match Box::pin(consumer.take_messages(send_quota)).await {
+                match Box::pin(consumer.take_messages(&self.app, send_quota)).await {
                     Ok(messages) => events.extend(messages.into_iter().map(SessionEvent::Message)),
                     Err(reason) => close_reason = Some(reason),
                 }

@@ -139,7 +139,14 @@ impl DeviceSession {
 
 fn message_event(topic: Arc<str>, payload: Vec<u8>, options: SubscriptionOptions) -> SessionEvent {
     let (needs_ack, subscription_id) = (options.qos > 0, options.identifier);
-    SessionEvent::Message(OutgoingPublication { topic, payload, tag: UNTRACKED, needs_ack, subscription_id })
+    SessionEvent::Message(OutgoingPublication {
+        topic,
+        payload,
+        properties: Vec::new(),
+        tag: UNTRACKED,
+        needs_ack,
+        subscription_id,
+    })
 }
 
 fn log_read_failure(device: &DeviceIdentity, failure: &RequestFailure) {

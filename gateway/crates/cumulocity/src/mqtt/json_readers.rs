@@ -118,6 +118,7 @@ impl JsonReaders {
             // Comparing pointers also skips the messages of an earlier subscription to the same topic.
             if let Some(reader) = self.readers.iter().find(|reader| Arc::ptr_eq(&reader.topic, &topic)) {
                 events.push(SessionEvent::Message(OutgoingPublication {
+                    properties: Vec::new(),
                     topic,
                     payload: payload.into(),
                     tag: UNTRACKED,

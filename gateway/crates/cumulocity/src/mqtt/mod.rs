@@ -1,5 +1,6 @@
 //! Cumulocity's clients over MQTT: devices, and consumers of Notifications 2.0.
 
+mod consumer_filter;
 mod consumer_session;
 mod device_identity;
 mod device_session;

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidegate_core::App;
 use tidegate_engine::backlog::AttachRequest;
-use tidegate_engine::delivery::Delivery;
+use tidegate_engine::delivery::{ClaimedMessage, Delivery};
+use tidegate_engine::failed_deliveries::FailurePolicy;
+use tidegate_engine::plain_message::PlainMessage;
 use tidegate_engine::writer::AttachError;
-use tidegate_server::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
+use tidegate_server::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions, encode_properties};
 use tidegate_server::mqtt::session::{DeliveryTag, OutgoingPublication};
 use tidegate_store::StoreError;
 
+use super::consumer_filter::{ConsumerFilter, NOTIFICATION_TOPIC_PREFIX, PayloadFormat};
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 
-/// The MQTT topic of a subscription is this prefix followed by the subscription's name.
-pub(super) const NOTIFICATION_TOPIC_PREFIX: &str = "notification2/";
 /// The tag of messages whose acknowledgement is not tracked. Consumers are numbered from 1.
 pub(super) const UNTRACKED: DeliveryTag = (0, 0);
 
@@ -22,8 +23,13 @@ pub(super) const UNTRACKED: DeliveryTag = (0, 0);
 pub(super) struct TopicConsumer {
     /// Identifies the consumer within its session.
     pub(super) number: u32,
+    /// The filter that the client has subscribed with.
+    pub(super) filter: Arc<str>,
     /// The MQTT topic name.
-    pub(super) topic: Arc<str>,
+    topic: Arc<str>,
+    format: PayloadFormat,
+    /// Set if a refused message could not be stored as a dead letter. Only a new connection gets it again.
+    has_stuck_message: bool,
     /// `None` until the client sends SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
     pub(super) subscription: Option<SubscriptionOptions>,
     delivery: Delivery,
@@ -34,14 +40,42 @@ pub(super) struct TopicConsumer {
 
 impl TopicConsumer {
     pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, Reason> {
-        let topic = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
+        let topic: Arc<str> = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
         let connection = app.writer.attach(request).await.map_err(|error| attach_refusal(&error))?;
         let (key, name) = (connection.topic().key(), connection.consumer_name());
         // The consumers of a non-persistent topic end with their connections anyway.
         let temporary =
             (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
         let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
-        Ok(Self { number, topic, subscription: None, delivery, may_have_messages: true, _temporary: temporary })
+        Ok(Self {
+            number,
+            filter: topic.clone(),
+            topic,
+            format: PayloadFormat::Frame,
+            has_stuck_message: false,
+            subscription: None,
+            delivery,
+            may_have_messages: true,
+            _temporary: temporary,
+        })
+    }
+
+    /// Whether this is the consumer that a filter refers to. A client that is no member of a group has one per topic.
+    pub(super) fn is_for(&self, filter: &ConsumerFilter<'_>) -> bool {
+        let connection = &self.delivery.connection;
+        let is_own_group = match filter.group {
+            Some(group) => group == connection.consumer_name(),
+            None => self.filter == self.topic,
+        };
+        is_own_group && *connection.topic().key().name == *filter.name
+    }
+
+    /// Starts the delivery, or changes its options and its format.
+    pub(super) fn subscribe(&mut self, filter: &str, parts: &ConsumerFilter<'_>, options: SubscriptionOptions) {
+        self.filter = filter.into();
+        self.topic = parts.topic.into();
+        self.format = parts.format;
+        self.subscription = Some(options);
     }
 
     /// Whether the consumer was unsubscribed, which deletes it.
@@ -62,7 +96,7 @@ impl TopicConsumer {
     /// Waits until there may be messages to take. Cancel-safe.
     pub(super) async fn ready(&mut self, send_quota: usize) {
         let can_send = self.open_subscription(send_quota).is_some();
-        if self.may_have_messages && can_send {
+        if self.has_stuck_message || (self.may_have_messages && can_send) {
             return;
         }
         let unsubscribed = self.delivery.connection.unsubscribed().clone();
@@ -83,20 +117,56 @@ impl TopicConsumer {
     }
 
     /// Returns the next messages, if the client accepts them.
-    pub(super) async fn take_messages(&mut self, send_quota: usize) -> Result<Vec<OutgoingPublication>, Reason> {
+    pub(super) async fn take_messages(
+        &mut self,
+        app: &App,
+        send_quota: usize,
+    ) -> Result<Vec<OutgoingPublication>, Reason> {
+        if self.has_stuck_message {
+            return Err("the refused message cannot be stored as a dead letter; see the gateway's log".into());
+        }
         let Some(options) = self.open_subscription(send_quota).filter(|_| self.may_have_messages) else {
             return Ok(Vec::new());
         };
-        let messages = self.delivery.next_messages().await.map_err(|error| read_failure(&error))?;
-        self.may_have_messages = !messages.is_empty();
-        let message = |(id, payload): (u64, String)| OutgoingPublication {
+        let publication = |id: u64, payload: Vec<u8>, properties: Vec<u8>| OutgoingPublication {
             topic: self.topic.clone(),
-            payload: payload.into_bytes(),
+            payload,
+            properties,
             tag: (self.number, id),
             needs_ack: options.qos > 0,
             subscription_id: options.identifier,
         };
-        Ok(messages.into_iter().map(message).collect())
+        let publications: Vec<_> = if self.format == PayloadFormat::Frame {
+            let frames = self.delivery.next_messages().await.map_err(|error| read_failure(&error))?;
+            frames.into_iter().map(|(id, frame)| publication(id, frame.into_bytes(), Vec::new())).collect()
+        } else {
+            let messages = self.delivery.next_claimed().await.map_err(|error| read_failure(&error))?;
+            let tenant = &self.delivery.connection.topic().key().tenant;
+            let render = |message: &ClaimedMessage| {
+                let plain = PlainMessage::new(message, tenant, &*app.inventory);
+                if self.format == PayloadFormat::Body {
+                    let properties = encode_properties(plain.media_type(), &plain.properties());
+                    return publication(message.id, plain.body().to_vec(), properties);
+                }
+                publication(message.id, plain.to_json().into_bytes(), encode_properties("application/json", &[]))
+            };
+            messages.iter().map(render).collect()
+        };
+        self.may_have_messages = !publications.is_empty();
+        Ok(publications)
+    }
+
+    /// Handles the messages whose PUBACK has an error code. With frames, that is an acknowledgement, as released.
+    pub(super) async fn refuse(&mut self, app: &App, ids: Vec<u64>) {
+        if self.format == PayloadFormat::Frame {
+            return self.acknowledge(app, ids).await;
+        }
+        let policy = FailurePolicy { dead_letters: app.dead_letters.clone(), max_deliveries: None };
+        for id in ids {
+            let rejected = policy.reject(&self.delivery, id, "the client's PUBACK had an error code").await;
+            self.has_stuck_message |= rejected.is_err();
+            self.may_have_messages = true;
+        }
     }
 
     /// Waits for the next messages, acknowledges them, and returns their bodies as JSON.

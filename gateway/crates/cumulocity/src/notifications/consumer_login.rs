@@ -19,6 +19,7 @@ pub(crate) fn attach_request(
         consumer: claims.subscriber.as_str().into(),
         kind: if claims.shared { ConsumerKind::Shared } else { ConsumerKind::Exclusive },
         member: member_name,
+        is_pipelined: true,
     };
     if !app.auth.has_tenant(&claims.tenant) && !consumer_exists(app, &request) {
         return Err("The token's tenant was removed; only existing consumers may connect.");

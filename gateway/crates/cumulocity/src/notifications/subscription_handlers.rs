@@ -1,4 +1,5 @@
-//! `/notification2/subscriptions`, and the update of a subscription, which Cumulocity does not have.
+//! `/notification2/subscriptions`, and `/tidegate/v1/subscriptions` for what Cumulocity does not have: names with
+//! hyphens, the lookup by name, and updates.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,8 +18,10 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
-use tidegate_core::subscriptions::subscription::{ROLE, Subscription, SubscriptionContext};
-use tidegate_core::subscriptions::subscription_changes;
+use tidegate_core::subscriptions::subscription::{
+    NameCheck, ROLE, Subscription, SubscriptionContext, check_extended_name, check_name,
+};
+use tidegate_core::subscriptions::{lookup, subscription_changes};
 use tidegate_core::{App, AppState};
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
@@ -59,14 +62,44 @@ struct SubscriptionUpdate {
     tidegate: Option<Value>,
 }
 
+/// A new subscription. The fields mean the same as in Cumulocity's API.
+// Only describes the request, like `SubscriptionUpdate`.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ExtendedSubscription {
+    /// The name.
+    #[schemars(regex(pattern = "^[a-zA-Z0-9][a-zA-Z0-9_-]{0,254}$"))]
+    subscription: String,
+    #[schemars(extend("enum" = ["mo", "tenant"]))]
+    context: String,
+    /// Ignored, so that a response can be sent back.
+    id: Option<Value>,
+    /// Ignored, like `id`.
+    #[serde(rename = "self")]
+    link: Option<Value>,
+    /// The managed object of the context `mo`.
+    source: Option<Map<String, Value>>,
+    non_persistent: Option<bool>,
+    #[schemars(extend("anyOf" = optional_filter_schemas()))]
+    subscription_filter: Option<Value>,
+    /// An alias for `subscriptionFilter`.
+    #[schemars(extend("anyOf" = optional_filter_schemas()))]
+    filter: Option<Value>,
+    fragments_to_copy: Option<Vec<String>>,
+    #[schemars(extend("$ref" = "#/components/schemas/NewSubscriptionExtension"))]
+    tidegate: Option<Value>,
+}
+
 fn optional_filter_schemas() -> Value {
     json!([component("NewSubscriptionFilter"), {"type": "null"}])
 }
 
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<App>>> {
     vec![
+        HttpRoute::new("/tidegate/v1/subscriptions").post(create_with_extended_name, describe_create),
         HttpRoute::new("/tidegate/v1/subscriptions/{id}")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
+            .get(get_by_name, describe_get)
             .put(update, describe_update),
     ]
 }
@@ -87,17 +120,62 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
 
 /// POST: creates a subscription.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    create_named(&app, &caller, request, check_name).await
+}
+
+fn describe_create() -> Operation {
+    Operation::new("Notifications 2.0", "Create a subscription")
+        .description("Like `POST /notification2/subscriptions`, but the name can also have hyphens and underscores.")
+        .role(ROLE)
+        .body(schema::<ExtendedSubscription>())
+        .response(201, "The resource was created.", component("Subscription"))
+        .vendor_type("subscription")
+        .errors(&[404, 409, 507])
+}
+
+async fn create_with_extended_name(
+    State(app): AppState,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
+    create_named(&app, &caller, request, check_extended_name).await
+}
+
+async fn create_named(
+    app: &App,
+    caller: &Caller,
+    request: Request,
+    check_name: NameCheck,
+) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_body(app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
-    let (subscription, extension) = Subscription::parse(&body)?;
+    let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
     let (subscription, extension) =
-        subscription_changes::create(&app, &caller.principal.tenant, subscription, extension).await?;
+        subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
     let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
     let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
-    Ok(response.respond(&headers, || render(&app, &caller, &subscription, &extension).into_bytes()))
+    Ok(response.respond(&headers, || render(app, caller, &subscription, &extension).into_bytes()))
+}
+
+fn describe_get() -> Operation {
+    Operation::new("Notifications 2.0", "Get a subscription by its id or name")
+        .role(ROLE)
+        .response(200, "The subscription.", component("Subscription"))
+        .vendor_type("subscription")
+        .errors(&[404, 409])
+}
+
+async fn get_by_name(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let subscription = find_by_name(&app, &caller.require(ROLE)?.tenant, &id)?;
+    Ok(read_response(&headers, "subscription", render_active(&app, &caller, &subscription).into_bytes()))
 }
 
 fn describe_update() -> Operation {
@@ -130,7 +208,7 @@ async fn update(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let old = find(&app, tenant, parse_id(&id))?;
+    let old = find_by_name(&app, tenant, &id)?;
     let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
@@ -224,6 +302,10 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
 fn find(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<Arc<Subscription>, ApiError> {
     let subscription = id.and_then(|id| app.subscription_index.get(tenant, id));
     subscription.filter(|subscription| !subscription.belongs_to_output()).ok_or_else(not_found)
+}
+
+fn find_by_name(app: &App, tenant: &Tenant, id_or_name: &str) -> Result<Arc<Subscription>, ApiError> {
+    find(app, tenant, Some(lookup::find_subscription_route(app, tenant, id_or_name)?.id))
 }
 
 fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {

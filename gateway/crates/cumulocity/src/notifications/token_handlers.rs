@@ -10,9 +10,10 @@ use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_core::{App, AppState};
 use tidegate_engine::audit;
+use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
 use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{json_limits, parameter, query, read_body};
@@ -27,7 +28,8 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let (claims, lifetime_minutes) = parse_request(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
+    let (claims, lifetime_minutes) = parse_request(&fields, tenant, |name| has_queue(&app, tenant, name))?;
     let token = app.tokens.mint(&claims, lifetime_minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)
@@ -36,8 +38,18 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
+fn has_queue(app: &App, tenant: &Tenant, name: &str) -> bool {
+    let key = |non_persistent| TopicKey { tenant: tenant.clone(), name: name.into(), non_persistent };
+    [false, true].map(key).iter().any(|key| app.routes.has_route_to(key) || app.topics.get(key).is_some())
+}
+
 /// Parses a token request. JSON null counts as absent. `signed` is accepted but ignored, because every token is signed.
-fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), InvalidInput> {
+/// A name that Cumulocity's API refuses is valid if its queue exists.
+fn parse_request(
+    fields: &JsonFields<'_>,
+    tenant: &Tenant,
+    has_queue: impl Fn(&str) -> bool,
+) -> Result<(ConsumerClaims, u64), InvalidInput> {
     const KNOWN_FIELDS: [&str; 7] =
         ["subscriber", "subscription", "expiresInMinutes", "shared", "nonPersistent", "signed", "type"];
     if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
@@ -46,7 +58,8 @@ fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerCl
     let name = |field: &str| {
         let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
         let name = json::string(fields.get(field).ok_or_else(missing)?, field)?;
-        check_name(field, &name).map(|()| name.into_owned())
+        let check = if field == "subscription" && has_queue(&name) { check_extended_name } else { check_name };
+        check(field, &name).map(|()| name.into_owned())
     };
     let flag = |field: &str| fields.get(field).map_or(Ok(false), |raw| json::boolean(raw, field));
     let claims = ConsumerClaims {
@@ -164,7 +177,7 @@ mod tests {
         ] {
             let body = request.to_string();
             let fields = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
-            let error = parse_request(&fields, &tenant).err().unwrap();
+            let error = parse_request(&fields, &tenant, |_| false).err().unwrap();
             assert!(!error.is_unreadable && error.to_string().contains(field), "{request}: {error}");
         }
     }

@@ -12,6 +12,7 @@ use tidegate_base::telemetry::ConnectionGuard;
 use tidegate_core::AppState;
 use tidegate_core::error::ApiError;
 use tidegate_engine::delivery::Delivery;
+use tidegate_engine::plain_message::MAX_JSON_GROWTH;
 use tidegate_server::http::caller::client_connection;
 use tidegate_server::http::consumer_websocket::WebSocketOptions;
 use tidegate_server::http::problem::Problem;
@@ -19,7 +20,7 @@ use tidegate_server::http::request::query;
 use tidegate_server::http::{consumer_websocket, websocket_upgrade};
 
 use super::consumer_login::attach_request;
-use super::token_handlers as tokens;
+use super::{json_options, token_handlers as tokens};
 
 /// Maximum length of the `consumer` parameter.
 const MAX_MEMBER_NAME_CHARS: usize = 255;
@@ -37,13 +38,16 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         return Err(Problem::unavailable("The gateway has reached limits.connections.").into());
     }
     let unauthorized = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
-    let request_to_attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
+    let mut request_to_attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
+    let json = json_options::parse(&app, request.uri())?;
+    request_to_attach.is_pipelined = json.as_ref().is_none_or(|json| json.is_pipelined);
     let response = websocket_upgrade::handshake_response(&request, None)?;
     let connection = app.writer.attach(request_to_attach).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
     // Queued messages may exceed the current limit.
     let max_frame_bytes =
         app.config.limits.frame_bytes.max(connection.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
+    let max_frame_bytes = max_frame_bytes * if json.is_some() { MAX_JSON_GROWTH } else { 1 };
     let options = WebSocketOptions { peer, max_frame_bytes, idle_timeout, stopping: app.stopping.clone() };
     let writer = app.writer.clone();
     let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
@@ -52,7 +56,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
         let _connection_guard = ConnectionGuard::new("websocket");
-        consumer_websocket::serve(TokioIo::new(upgraded), delivery, writer, options).await;
+        consumer_websocket::serve(TokioIo::new(upgraded), delivery, json, writer, options).await;
     });
     Ok(response)
 }

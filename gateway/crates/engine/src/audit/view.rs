@@ -76,6 +76,7 @@ impl View {
             .with_public("onFault", json!(extension.on_fault))
             .with_public("gapMessages", extension.gap_messages)
             .with_public("inventoryUpdates", extension.inventory_updates)
+            .with_public("includeStates", extension.include_states)
     }
 
     /// Adds the fields of another view at the top level.

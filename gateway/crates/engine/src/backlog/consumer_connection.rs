@@ -5,7 +5,7 @@
 //! is refused. Otherwise it switches the mode and keeps the cursor, so scaling a consumer out loses no messages.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidegate_base::telemetry::counters;
@@ -32,6 +32,8 @@ pub struct AttachRequest {
     pub kind: ConsumerKind,
     /// The name of the connection. It must be unique within the consumer.
     pub member: Box<str>,
+    /// Whether several messages of a source may be in flight. Only without that can a message be retried in order.
+    pub is_pipelined: bool,
 }
 
 /// A connection's membership in a consumer. Dropping it returns its unacknowledged messages to the group.
@@ -55,12 +57,17 @@ impl ConsumerConnection {
     ) -> Option<Result<Self, JoinError>> {
         let mut log = topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
-        let ConsumerState { cursor, gaps, connected, .. } = consumers.get_mut(&request.consumer)?;
+        let ConsumerState { cursor, gaps, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
             let holes =
                 cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
+            let mut group = ConsumerGroup::new(request.kind, limits, cursor.hi, holes);
+            if !request.is_pipelined {
+                group.disable_pipelining(stats.redeliveries.delayed());
+            }
             ConnectedGroup {
-                group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
+                group,
+                resent: None,
                 demand: Demand::Prompt,
                 deferred_since: None,
                 pending_gaps: gaps.newest_first().collect(),
@@ -68,6 +75,9 @@ impl ConsumerConnection {
                 group_changed: watch::Sender::new(()),
             }
         });
+        if request.kind == ConsumerKind::Shared && connected.group.is_pipelined() != request.is_pipelined {
+            return Some(Err(JoinError::PipeliningMismatch));
+        }
         Some(connected.group.join(request.kind, &request.member).map(|member| {
             connected.group_changed.send_replace(());
             Self {
@@ -125,8 +135,12 @@ impl ConsumerConnection {
             let start = entries.partition_point(|entry| entry.id < next);
             entries.range(start..).map(TopicEntry::message_ref)
         };
+        while let Some(id) = stats.redeliveries.pop_due() {
+            connected.group.resume(id);
+            connected.group_changed.send_replace(());
+        }
         let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
-        let redelivered = claimed.iter().filter(|id| stats.returned.remove(id)).count() as u64;
+        let redelivered = claimed.iter().filter(|id| stats.redeliveries.earlier_deliveries(**id) > 0).count() as u64;
         stats.delivered += claimed.len() as u64;
         stats.redelivered += redelivered;
         delivered.add(claimed.len() as u64, Instant::now());
@@ -154,17 +168,29 @@ impl ConsumerConnection {
         if ids.iter().any(|id| is_gap(*id)) {
             return self.read_with_gaps(ids, bodies).await;
         }
-        let found =
+        let mut found =
             if self.topic.key.non_persistent { self.read_non_persistent(ids) } else { bodies.read(ids).await? };
         if found.len() < ids.len() {
+            self.add_resent(ids, &mut found);
             let deleted = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
-            let lost = self.remove_in_flight(deleted.copied().collect(), |_, _| ()).len() as u64;
+            let lost = self.remove_in_flight(deleted.copied().collect(), |_, _, _| ()).len() as u64;
             // For a persistent topic, the commit that deleted the messages has counted the loss.
             if self.topic.key.non_persistent {
                 count_lost(lost);
             }
         }
         Ok(found)
+    }
+
+    /// Adds the dead letter that is being sent again, whose message the topic may no longer have.
+    fn add_resent(&self, ids: &[u64], found: &mut Vec<(u64, Bytes)>) {
+        if let Some((ConnectedGroup { resent: Some(resent), .. }, ..)) =
+            self.connected_state(&mut self.topic.log().consumers)
+            && ids.contains(&resent.id)
+            && let Err(index) = found.binary_search_by_key(&resent.id, |(id, _)| *id)
+        {
+            found.insert(index, (resent.id, resent.frame.clone()));
+        }
     }
 
     pub(super) async fn read_with_gaps(
@@ -189,7 +215,7 @@ impl ConsumerConnection {
 
     /// Whether message `id` is in flight on this connection. False once the topic has dropped the message.
     #[must_use]
-    pub(crate) fn is_in_flight(&self, id: u64) -> bool {
+    pub fn is_in_flight(&self, id: u64) -> bool {
         let mut log = self.topic.log();
         self.connected_state(&mut log.consumers).is_some_and(|(connected, _, gaps)| {
             gaps.contains(message_id(id)) == is_gap(id) && connected.group.is_in_flight(self.member, message_id(id))
@@ -204,12 +230,62 @@ impl ConsumerConnection {
 
     /// Acknowledges messages in memory. Returns those that were in flight on this connection.
     pub(crate) fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
-        self.remove_in_flight(ids, |stats, acknowledged| {
-            stats.acknowledged.add(acknowledged, Instant::now());
-            counters().messages_acknowledged.increment(acknowledged);
+        self.remove_in_flight(ids, |connected, stats, ids| {
+            if let Some(resent) = connected.resent.take_if(|resent| ids.contains(&resent.id)) {
+                let _ = resent.reply.send(Ok(()));
+            }
+            stats.newest_acknowledged = ids.iter().map(|id| message_id(*id)).fold(stats.newest_acknowledged, u64::max);
+            stats.acknowledged.add(ids.len() as u64, Instant::now());
+            counters().messages_acknowledged.increment(ids.len() as u64);
             stats.last_ack_ms = Some(self.topics.wall_ms());
             stats.oversized_bytes = None;
         })
+    }
+
+    /// Removes a message that has become a dead letter.
+    pub(crate) fn give_up(&self, id: u64) {
+        self.remove_in_flight(vec![id], |_, _, _| ());
+    }
+
+    /// If `id` is the dead letter that is being sent again, ends that attempt with `reason`, and returns true.
+    pub(crate) fn refuse_resent(&self, id: u64, reason: &str) -> bool {
+        let mut log = self.topic.log();
+        let Some((connected, ..)) = self.connected_state(&mut log.consumers) else { return false };
+        let Some(resent) = connected.resent.take_if(|resent| resent.id == id) else { return false };
+        connected.group.remove(id);
+        connected.group_changed.send_replace(());
+        let _ = resent.reply.send(Err(reason.to_owned()));
+        true
+    }
+
+    /// Counts a failed delivery, and sends the message again after `delay`. Does nothing on a pipelined connection.
+    pub(crate) fn retry_later(&self, id: u64, delay: Duration) {
+        if let Some((connected, stats, _)) = self.connected_state(&mut self.topic.log().consumers)
+            && connected.group.delay(self.member, message_id(id))
+        {
+            stats.redeliveries.record_failure(message_id(id), tokio::time::Instant::now() + delay);
+            // The other members must learn the time, because this one may leave before it.
+            connected.group_changed.send_replace(());
+        }
+    }
+
+    /// When the next delayed message of the consumer is due.
+    pub fn next_retry(&self) -> Option<tokio::time::Instant> {
+        self.connected_state(&mut self.topic.log().consumers)?.1.redeliveries.next_due()
+    }
+
+    /// How often the clients have failed to process this message.
+    pub(crate) fn failures(&self, id: u64) -> u32 {
+        let mut log = self.topic.log();
+        self.connected_state(&mut log.consumers).map_or(0, |(_, stats, _)| stats.redeliveries.failures(message_id(id)))
+    }
+
+    /// How often each of these claimed messages has been delivered, including this time.
+    pub(crate) fn delivery_counts(&self, ids: impl Iterator<Item = u64>) -> Vec<u32> {
+        let mut log = self.topic.log();
+        let redeliveries = self.connected_state(&mut log.consumers).map(|(_, stats, _)| &stats.redeliveries);
+        let earlier = |id| redeliveries.map_or(0, |redeliveries| redeliveries.earlier_deliveries(message_id(id)));
+        ids.map(|id| earlier(id).saturating_add(1)).collect()
     }
 
     /// Records that the client closed the connection because a message was too large. `bytes` is the size of the
@@ -223,7 +299,7 @@ impl ConsumerConnection {
     pub(super) fn remove_in_flight(
         &self,
         mut ids: Vec<u64>,
-        update_stats: impl FnOnce(&mut DeliveryStats, u64),
+        on_removed: impl FnOnce(&mut ConnectedGroup, &mut DeliveryStats, &[u64]),
     ) -> Vec<u64> {
         let mut log = self.topic.log();
         let Some((connected, stats, gaps)) = self.connected_state(&mut log.consumers) else { return Vec::new() };
@@ -236,6 +312,7 @@ impl ConsumerConnection {
                 AckOutcome::Unknown => false,
                 AckOutcome::Done { wake_others } => {
                     group_changed |= wake_others;
+                    stats.redeliveries.remove(message_id(*id));
                     true
                 }
             }
@@ -244,7 +321,7 @@ impl ConsumerConnection {
             connected.group_changed.send_replace(());
         }
         if !ids.is_empty() {
-            update_stats(stats, ids.len() as u64);
+            on_removed(connected, stats, &ids);
         }
         ids
     }
@@ -277,8 +354,8 @@ impl Drop for ConsumerConnection {
         }
         let Some(consumer) = log.consumers.get_mut(&self.consumer) else { return };
         let Some(connected) = &mut consumer.connected else { return };
-        consumer.stats.returned.extend(connected.group.leave(self.member));
-        consumer.stats.returned.retain(|id| consumer.cursor.needs(*id));
+        consumer.stats.redeliveries.record_returned(connected.group.leave(self.member));
+        consumer.stats.redeliveries.retain(|id| consumer.cursor.needs(id));
         if !connected.group.is_empty() {
             connected.group_changed.send_replace(());
             return;

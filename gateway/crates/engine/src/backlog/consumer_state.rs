@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gap_messages::{self, Gaps};
+use super::redeliveries::{Redeliveries, ResentMessage};
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 
@@ -52,8 +53,9 @@ pub(super) struct DeliveryStats {
     /// If a client closed its connection because a message was too large, the size of the largest message sent on that
     /// connection. The next acknowledgement clears it.
     pub(super) oversized_bytes: Option<u64>,
-    /// Messages that were still unacknowledged when their connection ended. Used to count redeliveries.
-    pub(super) returned: BTreeSet<u64>,
+    /// The id of the newest message that a client has acknowledged since the gateway started.
+    pub(super) newest_acknowledged: u64,
+    pub(super) redeliveries: Redeliveries,
 }
 
 pub(super) struct ConnectedGroup {
@@ -67,6 +69,7 @@ pub(super) struct ConnectedGroup {
     /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
     /// is not sent ahead of older messages.
     pub(super) pending_gaps: BTreeSet<u64>,
+    pub(super) resent: Option<ResentMessage>,
 }
 
 impl ConnectedGroup {
@@ -113,7 +116,8 @@ impl ConsumerState {
             acknowledged: RateMeter::new(Instant::now()),
             last_ack_ms: None,
             oversized_bytes: None,
-            returned: BTreeSet::new(),
+            newest_acknowledged: 0,
+            redeliveries: Redeliveries::default(),
         };
         let gaps = Gaps::default();
         Self { id, cursor, cursor_row_due_ms: i64::MIN, gaps, done_bytes, parked: false, stats, connected: None }
@@ -130,6 +134,7 @@ impl ConsumerState {
 
     /// Makes the connections drop all messages below `below`, including those in flight. Gaps are kept.
     pub(super) fn skip_below(&mut self, below: u64) {
+        self.stats.redeliveries.retain(|id| id >= below);
         let Some(connected) = &mut self.connected else { return };
         connected.group.discard_below(below, |id| self.gaps.contains(id));
         connected.group_changed.send_replace(());

@@ -33,7 +33,7 @@ pub fn message_id(id: u64) -> u64 {
 }
 
 /// Whether a claimed id refers to a gap.
-pub(super) fn is_gap(id: u64) -> bool {
+pub(crate) fn is_gap(id: u64) -> bool {
     id & GAP_FLAG != 0
 }
 

@@ -15,7 +15,6 @@ use tidegate_store::Statement;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::dead_letters::DeadLetters;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, Rendered, test_frame};
@@ -24,6 +23,7 @@ use super::status::OutputStatus;
 use super::target_options::OutputTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, OutputNotifier, Transport};
 use crate::backlog::{Demand, TopicKey, message_id};
+use crate::dead_letters::DeadLetters;
 
 /// What a user can change about an output.
 pub struct OutputSettings {

@@ -27,13 +27,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::attempt_size::AttemptSize;
 use super::blame::{BlameTracker, FAILURES_BEFORE_PROBE, Verdict};
-use super::dead_letters::{DeadLetters, SetAsideError};
 use super::status::OutputStatus;
 use super::transport::{
     BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, OutputNotifier, OutputTransport, RefusalPolicy,
     Transport,
 };
 use crate::backlog::{BodyCache, ConsumerConnection, Demand, TopicKey, message_id};
+use crate::dead_letters::{DeadLetters, SetAsideError};
 use crate::writer::Writer;
 
 /// How long a request in flight may still take when the gateway stops, or when the consumer is edited or paused.

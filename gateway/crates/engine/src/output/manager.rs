@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::consumer::{ActiveSettings, Output, OutputSettings};
-use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{OutputExit, OutputSender};
 use super::formats::TransportFactory;
 use super::formats::cumulocity::UplinkSpec;
@@ -46,6 +45,7 @@ use super::transport::{DeliveryOptions, OutputNotifier, OutputTransport, Refusal
 use crate::audit;
 use crate::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use crate::consumer::ConsumerKind;
+use crate::dead_letters::{DeadLetterStore, DeadLetters, OwnerKind};
 use crate::writer::{AttachError, WriteError, Writer};
 
 /// Why an output could not be created or edited.
@@ -118,13 +118,7 @@ impl OutputManager {
                 links: OnceLock::new(),
             },
             sources,
-            dead_letters: DeadLetterStore {
-                readers,
-                writer: writer.clone(),
-                clock: clock.clone(),
-                max_count: config.push.dead_letters,
-                max_bytes: config.push.dead_letter_bytes,
-            },
+            dead_letters: DeadLetterStore::new(OwnerKind::Output, config, readers, writer.clone(), clock.clone()),
             loops: Arc::new(LoopDetector::new()),
             gateway_ids: Arc::default(),
             changed: Notify::new(),
@@ -299,7 +293,13 @@ impl OutputManager {
         let (topic, consumer) = (topic.clone(), consumer.into());
         self.0
             .writer
-            .attach(AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member: "push".into() })
+            .attach(AttachRequest {
+                topic,
+                consumer,
+                kind: ConsumerKind::Exclusive,
+                member: "push".into(),
+                is_pipelined: true,
+            })
             .await
     }
 
@@ -379,10 +379,10 @@ impl OutputManager {
         }
         self.consumers().remove(&output.id);
         self.0.changed.notify_one();
-        // The trigger on `push` misses a dead letter that was committed after the consumer was unsubscribed.
-        let statements = ["DELETE FROM push WHERE id = ?", "DELETE FROM dead_letter WHERE push = ?"];
-        let statements = statements.map(|sql| Statement { sql, values: vec![Value::Int(output.id.cast_signed())] });
-        if let Err(error) = self.0.writer.delete_rows(statements.into()).await {
+        let values = vec![Value::Int(output.id.cast_signed())];
+        if let Err(error) =
+            self.0.writer.delete_rows(vec![Statement { sql: "DELETE FROM push WHERE id = ?", values }]).await
+        {
             tracing::warn!(%error, consumer = output.consumer, "cannot delete an unsubscribed push consumer");
         }
     }
@@ -448,7 +448,13 @@ impl OutputManager {
     pub fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn OutputTransport> {
         let options = RequestOptions { timeout, ..RequestOptions::default() };
         let client = self.http_client(RemoteEndpoint::from_uri(&uri), options);
-        Arc::new(HttpTransport { client, uri, gzip: false, accepts_redirects: false, blames_message_for_client_errors: true })
+        Arc::new(HttpTransport {
+            client,
+            uri,
+            gzip: false,
+            accepts_redirects: false,
+            blames_message_for_client_errors: true,
+        })
     }
 
     /// Creates a transport to a topic on an MQTT broker.

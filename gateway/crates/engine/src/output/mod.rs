@@ -9,7 +9,6 @@
 mod attempt_size;
 mod blame;
 mod consumer;
-pub mod dead_letters;
 mod delivery_attempts;
 pub mod formats;
 pub mod kinds;

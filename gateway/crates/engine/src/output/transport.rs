@@ -15,10 +15,10 @@ use tidegate_client::failure::ClientFailure;
 use tidegate_store::Statement;
 use tokio_util::sync::CancellationToken;
 
-use super::dead_letters::DeadLetters;
 use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
 use crate::backlog::Demand;
+use crate::dead_letters::DeadLetters;
 
 /// The header that holds a [`NotificationPath`].
 pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";
@@ -90,7 +90,7 @@ pub struct NotificationPath<'a> {
 }
 
 impl<'a> NotificationPath<'a> {
-    pub(super) fn parse(path: &'a str) -> Self {
+    pub(crate) fn parse(path: &'a str) -> Self {
         let mut parts = path.splitn(4, '/').skip(2);
         Self { api: parts.next().unwrap_or_default(), source: parts.next().unwrap_or_default() }
     }

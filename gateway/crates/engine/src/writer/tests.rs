@@ -60,7 +60,15 @@ impl TestWriter {
         consumer: &str,
     ) -> Result<ConsumerConnection, AttachError> {
         let (topic, consumer) = (topic.clone(), consumer.into());
-        self.writer.attach(AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member: "".into() }).await
+        self.writer
+            .attach(AttachRequest {
+                topic,
+                consumer,
+                kind: ConsumerKind::Exclusive,
+                member: "".into(),
+                is_pipelined: true,
+            })
+            .await
     }
 
     pub(super) async fn count(&self, sql: &'static str) -> i64 {

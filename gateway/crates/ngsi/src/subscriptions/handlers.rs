@@ -320,8 +320,14 @@ pub(super) async fn build_route(
     subscription: &NgsiSubscription,
     mut extension: SubscriptionExtension,
 ) -> Result<SubscriptionRoute, PluginLoadError> {
-    if extension.inventory_updates.is_some() {
-        return Err(InvalidInput::new("tidegate.inventoryUpdates", "is for Cumulocity subscriptions").into());
+    let cumulocity_fields = [
+        ("tidegate.inventoryUpdates", extension.inventory_updates.is_some()),
+        ("tidegate.includeStates", extension.include_states.is_some()),
+        ("tidegate.onlyDevice", extension.only_device.is_some()),
+        ("tidegate.onlyDeviceIdType", extension.only_device_id_type.is_some()),
+    ];
+    if let Some((field, _)) = cumulocity_fields.into_iter().find(|(_, is_set)| *is_set) {
+        return Err(InvalidInput::new(field, "is for Cumulocity subscriptions").into());
     }
     let row_id = subscription.row_id;
     let filters = loader.load_list(World::Filter, &mut extension.filters, row_id, "tidegate.filters").await?;

@@ -166,13 +166,10 @@ impl ConsumerTokens {
 impl ConsumerClaims {
     /// Whether the names keep the topic unambiguous and the base64 payload free of `-` and `_`.
     fn are_valid(&self) -> bool {
-        let is_alphanumeric = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        let tenant = self.tenant.as_str();
-        let is_tenant_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        is_alphanumeric(&self.subscriber)
-            && is_alphanumeric(&self.subscription)
-            && !tenant.is_empty()
-            && tenant.bytes().all(is_tenant_byte)
+        let is_valid = |name: &str, punctuation: &[u8]| {
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+        };
+        is_valid(&self.subscriber, b"") && is_valid(&self.subscription, b"-_") && is_valid(self.tenant.as_str(), b"-_.")
     }
 }
 
@@ -339,7 +336,7 @@ mod tests {
     fn encoded_payload_is_alphanumeric() {
         let tokens = tokens();
         let name = "[A-Za-z0-9]{1,24}";
-        let strategy = (name, name, name, any::<bool>(), any::<bool>(), 1..=MAX_TOKEN_MINUTES);
+        let strategy = (name, name, "[A-Za-z0-9_-]{1,24}", any::<bool>(), any::<bool>(), 1..=MAX_TOKEN_MINUTES);
         let mut runner = TestRunner::new(Config { cases: 10_000, failure_persistence: None, ..Config::default() });
         runner
             .run(&strategy, |(tenant, subscriber, subscription, shared, non_persistent, minutes)| {
@@ -357,7 +354,7 @@ mod tests {
     #[test]
     fn invalid_names_are_not_minted() {
         let tokens = tokens();
-        for bad in ["", "a b", "a/b", "a-b", "a~b", "a?b", "größe", "a>b", "a\nb"] {
+        for bad in ["", "a b", "a/b", "a.b", "a~b", "a?b", "größe", "a>b", "a\nb"] {
             let subscriber = ConsumerClaims { subscriber: bad.into(), ..claims() };
             let subscription = ConsumerClaims { subscription: bad.into(), ..claims() };
             for claims in [subscriber, subscription] {

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::delivery::{Delivery, ParsedAck};
 use tidegate_engine::writer::Writer;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
@@ -24,6 +24,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
+use super::json_consumer::{Failure, JsonConsumer, JsonOptions, Reply};
 use super::metered_socket::{MeteredSocket, UnparsedBytes};
 use crate::access::ClientConnection;
 use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
@@ -119,6 +120,8 @@ struct SocketReader<S> {
     unparsed: UnparsedBytes,
     /// Whether the last message was a ping.
     follows_ping: bool,
+    /// Present if the client has chosen the JSON protocol.
+    json: Option<JsonConsumer>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
@@ -135,18 +138,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
         }
         next
     }
+
+    /// Parses a text message. Returns `None` for one that Cumulocity's protocol ignores. The error is the reason for
+    /// closing the connection.
+    fn read_reply(&mut self, text: &str, delivery: &Delivery) -> Result<Option<Reply>, &'static str> {
+        if let Some(json) = &mut self.json {
+            return json.read_reply(text).map(Some);
+        }
+        match delivery.parse_ack(text) {
+            ParsedAck::ThisConnection(id) => return Ok(Some(Reply::Ack(id))),
+            ParsedAck::OtherConnection => acknowledgements_ignored("unknown").increment(1),
+            ParsedAck::Malformed => acknowledgements_ignored("garbage").increment(1),
+        }
+        Ok(None)
+    }
 }
 
 /// Delivers messages over an upgraded connection until either side closes it. Detaches from the consumer on return.
-pub async fn serve<S>(socket: S, mut delivery: Delivery, writer: Writer, options: WebSocketOptions)
-where
+pub async fn serve<S>(
+    socket: S,
+    mut delivery: Delivery,
+    json: Option<JsonOptions>,
+    writer: Writer,
+    options: WebSocketOptions,
+) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let unparsed = UnparsedBytes::default();
     let socket = MeteredSocket::new(socket, unparsed.clone(), options.peer.empty_buffer_charge());
     let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config(options.max_frame_bytes))).await;
     let (sink, stream) = socket.split();
-    let mut incoming = SocketReader { stream, unparsed, follows_ping: false };
+    let mut incoming = SocketReader { stream, unparsed, follows_ping: false, json: json.map(JsonConsumer::new) };
     let mut outgoing = SocketWriter {
         sink,
         outbox: VecDeque::new(),
@@ -220,7 +242,11 @@ where
     let mut may_have_more = true;
     loop {
         if may_have_more && outgoing.outbox.is_empty() {
-            match delivery.next_frames().await {
+            let frames = match &mut incoming.json {
+                Some(json) => json.next_frames(delivery).await,
+                None => delivery.next_frames().await,
+            };
+            match frames {
                 Ok(frames) => {
                     may_have_more = !frames.is_empty();
                     if may_have_more {
@@ -239,6 +265,7 @@ where
         if outgoing.outbox.is_empty() {
             incoming.follows_ping = false;
         }
+        let json_timer = incoming.json.as_ref().and_then(|json| json.next_timer(delivery, !may_have_more));
         tokio::select! {
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
@@ -256,12 +283,15 @@ where
                     Some(Err(error)) => return WebSocketCloseReason::ConnectionLost(error),
                     None => return WebSocketCloseReason::ClosedByPeer(None),
                 };
-                let received = read_available(incoming, first, delivery);
+                let mut received = read_available(incoming, first, delivery);
                 if received.has_activity {
                     last_received = Instant::now();
                 }
                 may_have_more |= !received.acknowledged.is_empty() || incoming.follows_ping;
-                acknowledge(writer, delivery, received.acknowledged).await;
+                may_have_more |= !received.failures.is_empty() || !received.pongs.is_empty();
+                if let Err(reason) = apply_replies(incoming, delivery, writer, &mut received).await {
+                    return WebSocketCloseReason::CloseWith(CloseCode::Policy, reason);
+                }
                 if received.unsubscribe {
                     return WebSocketCloseReason::Unsubscribe;
                 }
@@ -279,6 +309,11 @@ where
                 }
             }
             changed = delivery.connection.changed(), if !may_have_more => may_have_more = changed,
+            () = sleep_until_some(json_timer) => {
+                may_have_more = true;
+                let ping = incoming.json.as_mut().and_then(|json| json.take_ping(delivery));
+                outgoing.outbox.extend(ping.map(Message::Ping));
+            }
             () = &mut idle_check => {
                 let (last_activity, now) = (last_received.max(outgoing.last_sent), Instant::now());
                 let (mut next_ping, deadline) = (last_activity + ping_interval, last_activity + options.idle_timeout);
@@ -298,6 +333,32 @@ where
     }
 }
 
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+}
+
+/// Stores the acknowledgements, and handles the failures. The error is the reason for closing the connection.
+async fn apply_replies<S>(
+    incoming: &mut SocketReader<S>,
+    delivery: &Delivery,
+    writer: &Writer,
+    received: &mut ReceivedBatch,
+) -> Result<(), &'static str> {
+    acknowledge(writer, delivery, std::mem::take(&mut received.acknowledged)).await;
+    if let Some(json) = &mut incoming.json {
+        for failure in received.failures.drain(..) {
+            json.handle_failure(delivery, failure).await?;
+        }
+        for pong in &received.pongs {
+            json.handle_pong(delivery, pong).await?;
+        }
+    }
+    received.protocol_error.map_or(Ok(()), Err)
+}
+
 /// Reads what the peer sent before a write failed. If a client closes and disconnects at once, the writer sees an error
 /// while the close frame is still waiting to be read.
 async fn read_remaining<S>(
@@ -309,8 +370,8 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     while let Ok(Some(Ok(message))) = timeout(CLOSE_TIMEOUT, incoming.next()).await {
-        let received = read_available(incoming, message, delivery);
-        acknowledge(writer, delivery, received.acknowledged).await;
+        let mut received = read_available(incoming, message, delivery);
+        apply_replies(incoming, delivery, writer, &mut received).await.ok()?;
         if received.unsubscribe {
             return Some(WebSocketCloseReason::Unsubscribe);
         }
@@ -332,6 +393,10 @@ async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {
 #[derive(Default)]
 struct ReceivedBatch {
     acknowledged: Vec<u64>,
+    /// These three fields are only for the JSON protocol.
+    failures: Vec<Failure>,
+    pongs: Vec<Bytes>,
+    protocol_error: Option<&'static str>,
     has_activity: bool,
     unsubscribe: bool,
     /// Set if the peer sent a close frame, with its code if it had one.
@@ -356,11 +421,23 @@ where
                     received.unsubscribe = true;
                     break;
                 }
-                match delivery.parse_ack(text) {
-                    ParsedAck::ThisConnection(id) => ack_ids.push(id),
-                    ParsedAck::OtherConnection => acknowledgements_ignored("unknown").increment(1),
-                    ParsedAck::Malformed => acknowledgements_ignored("garbage").increment(1),
+                match incoming.read_reply(text, delivery) {
+                    Ok(Some(Reply::Ack(id))) => ack_ids.push(id),
+                    Ok(Some(Reply::Failure(failure))) => received.failures.push(failure),
+                    Ok(None) => {}
+                    Err(reason) => {
+                        received.protocol_error = Some(reason);
+                        break;
+                    }
                 }
+            }
+            Message::Pong(payload) if incoming.json.is_some() => {
+                received.has_activity = true;
+                received.pongs.push(payload);
+            }
+            Message::Binary(_) if incoming.json.is_some() => {
+                received.protocol_error = Some("send replies as text messages");
+                break;
             }
             // Tungstenite replies to pings by itself, without waiting for the outbox to empty.
             Message::Ping(_) | Message::Pong(_) => received.has_activity = true,
@@ -371,7 +448,8 @@ where
                 break;
             }
         }
-        if ack_ids.len() < MAX_ACKS_PER_READ && !incoming.follows_ping {
+        let reply_count = ack_ids.len() + received.failures.len() + received.pongs.len();
+        if reply_count < MAX_ACKS_PER_READ && !incoming.follows_ping {
             next = match incoming.next().now_or_never() {
                 Some(Some(Ok(message))) => Some(message),
                 // The next read reports the broken connection again, after these acknowledgements are processed.
@@ -423,7 +501,7 @@ async fn close<S: AsyncRead + AsyncWrite + Unpin>(
         outgoing.sink.send(Message::Close(Some(frame))).await?;
         while let Some(message) = incoming.next().await {
             if let Message::Text(text) = message?
-                && let ParsedAck::ThisConnection(id) = delivery.parse_ack(text.trim_end_matches(['\r', '\n']))
+                && let Ok(Some(Reply::Ack(id))) = incoming.read_reply(text.trim_end_matches(['\r', '\n']), delivery)
             {
                 ack_ids.push(id);
             }

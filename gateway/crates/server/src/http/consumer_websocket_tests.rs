@@ -65,6 +65,7 @@ impl TestBacklog {
             consumer: "c".into(),
             kind: ConsumerKind::Exclusive,
             member: "".into(),
+            is_pipelined: true,
         };
         let delivery = Delivery::new(writer.attach(request).await.unwrap(), bodies, &ConnectionEpochs::new());
         (Self { writer, writer_task, topic, _directory: directory }, delivery)
@@ -90,7 +91,7 @@ async fn connect(delivery: Delivery, writer: Writer) -> Client {
         idle_timeout: IDLE_TIMEOUT,
         stopping: CancellationToken::new(),
     };
-    tokio::spawn(serve(server, delivery, writer, options));
+    tokio::spawn(serve(server, delivery, None, writer, options));
     WebSocketStream::from_raw_socket(client, Role::Client, None).await
 }
 

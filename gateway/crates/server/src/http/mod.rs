@@ -2,6 +2,7 @@
 //! error format.
 
 pub mod accept;
+mod ack_timer;
 pub mod body_budget;
 pub mod caller;
 pub mod compressed_body;
@@ -10,6 +11,7 @@ pub mod consumer_websocket;
 mod consumer_websocket_tests;
 pub mod cors;
 pub(crate) mod dead_and_slow_peers;
+pub mod json_consumer;
 pub mod json_response;
 pub mod keep_alive;
 pub mod listener;

@@ -8,6 +8,7 @@ use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_engine::backlog::{BodyCache, TopicRegistry};
+use tidegate_engine::dead_letters::ConsumerDeadLetters;
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::object_ids::ObjectIds;
 use tidegate_engine::output::OutputManager;
@@ -64,6 +65,8 @@ pub struct SharedState {
     pub bodies: BodyCache,
     /// Issues the epochs that distinguish consumer connections.
     pub epochs: ConnectionEpochs,
+    /// The dead letters of consumers.
+    pub dead_letters: ConsumerDeadLetters,
     /// The outputs.
     pub outputs: OutputManager,
     /// Cancelled when consumers must close for shutdown.

@@ -106,6 +106,8 @@ pub struct OutgoingPublication {
     pub topic: Arc<str>,
     /// The payload.
     pub payload: Vec<u8>,
+    /// MQTT 5 properties; see [`super::codec::encode_properties`].
+    pub properties: Vec<u8>,
     /// Passed to [`Session::acknowledge`] once the client has acknowledged the message or, with QoS 0, once it is sent.
     pub tag: DeliveryTag,
     /// Whether to send the message with QoS 1 instead of QoS 0.
@@ -270,6 +272,11 @@ pub trait Session: Send {
 
     /// Reports that these [`SessionEvent::Message`]s were delivered.
     fn acknowledge(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()>;
+
+    /// Reports that the client has answered these [`SessionEvent::Message`]s with an error, which ends their delivery.
+    fn refuse(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+        self.acknowledge(tags)
+    }
 
     /// Applies the client's acknowledgements of [`SessionEvent::Delivery`]s. Returns the packet ids of the PUBRECs that
     /// matched no delivery.

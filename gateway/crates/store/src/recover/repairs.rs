@@ -139,6 +139,7 @@ const REPAIRS: &[Repair] = &[
     ),
     repair(1, "", "DELETE FROM cursor WHERE consumer NOT IN (SELECT id FROM consumer)"),
     repair(6, "", "DELETE FROM gap WHERE consumer NOT IN (SELECT id FROM consumer)"),
+    repair(57, "", "DELETE FROM consumer_dead_letter WHERE consumer NOT IN (SELECT id FROM consumer)"),
     repair(
         7,
         "consumers created again for their push endpoints",

@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 79] = [
+pub(super) const TABLES: [TableSpec; 80] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -188,6 +188,7 @@ pub(super) const TABLES: [TableSpec; 79] = [
         ..table("allowed_destination", "allowed destinations", ANY)
     },
     TableSpec { is_binary: true, ..table("dead_letter", "dead letters", ANY) },
+    TableSpec { is_binary: true, ..table("consumer_dead_letter", "dead letters of consumers", ANY) },
     TableSpec {
         advice: "Unfinished operations from the cloud may run again, and updated events may be stored there twice.",
         ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")

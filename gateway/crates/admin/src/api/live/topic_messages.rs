@@ -13,7 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_core::subscriptions::subscription::{check_name, check_output_name};
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, Principal, Role};
@@ -86,10 +86,7 @@ pub(super) fn authorize(user: &Principal) -> Result<(), AuthError> {
 /// messages of all tenants.
 pub(super) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = topic_key(&user.tenant, persistence, name)?;
-    match key.owning_output() {
-        Some(output) => check_output_name("topic", output)?,
-        None => check_name("topic", name)?,
-    }
+    check_extended_name("topic", key.owning_output().unwrap_or(name))?;
     Ok(key)
 }
 

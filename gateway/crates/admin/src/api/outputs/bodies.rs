@@ -164,7 +164,7 @@ pub struct OutputAttempt {
 }
 
 impl OutputAttempt {
-    pub(super) fn new(result: Result<(), ClientFailure>) -> Self {
+    pub(crate) fn new(result: Result<(), ClientFailure>) -> Self {
         match result {
             Ok(()) => Self { delivered: true, error: None, temporary: false },
             Err(failure) => {

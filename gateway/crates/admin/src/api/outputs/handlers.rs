@@ -17,7 +17,7 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::errors::parse_discard_state;
-use tidegate_core::subscriptions::subscription::{check_name, check_output_name};
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
@@ -40,7 +40,7 @@ use crate::api::support::read_only::visible_json;
 use crate::site_file::queue_policy::protect_backlog;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
-pub(super) const TAG: &str = "Notifications 2.0";
+pub(crate) const TAG: &str = "Notifications 2.0";
 /// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.
 const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
@@ -71,7 +71,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 /// The route of one output, or of the path `rest` below it.
-pub(super) fn output_route(rest: &str) -> AdminRoute {
+pub(crate) fn output_route(rest: &str) -> AdminRoute {
     HttpRoute::new(format!("{OUTPUTS_PATH}/{{id}}{rest}")).parameter(|| Parameter::shared("id"))
 }
 
@@ -339,18 +339,21 @@ impl ValidatedOutput {
             fields.get("nonPersistent").map_or(Ok(false), |raw| json::boolean(raw, "nonPersistent"))?;
         let (topic, queue) = if fields.get("subscription").is_some() {
             reject_queue_fields(&fields)?;
-            (TopicKey { tenant: tenant.clone(), name: name("subscription", check_name)?, non_persistent }, None)
+            (
+                TopicKey { tenant: tenant.clone(), name: name("subscription", check_extended_name)?, non_persistent },
+                None,
+            )
         } else {
             check_own_queue_is_meant(&fields, limits)?;
             if non_persistent {
                 return Err(InvalidInput::new("nonPersistent", ALWAYS_PERSISTENT));
             }
             let spec = OutputQueueSpec::default().with_changes(&fields)?;
-            (TopicKey::for_output(tenant, &name("subscriber", check_output_name)?), Some(spec))
+            (TopicKey::for_output(tenant, &name("subscriber", check_extended_name)?), Some(spec))
         };
         Ok(Self {
             topic: Arc::new(topic),
-            consumer: name("subscriber", check_output_name)?,
+            consumer: name("subscriber", check_extended_name)?,
             target: OutputTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
             paused: fields.get("paused").map_or(Ok(false), |raw| json::boolean(raw, "paused"))?,
             queue,

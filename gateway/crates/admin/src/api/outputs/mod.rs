@@ -1,7 +1,6 @@
 //! `/tidegate/v1/consumers`: outputs, their queues and their dead letters.
 
 pub mod bodies;
-pub mod dead_letters;
 pub(crate) mod handlers;
 pub mod queues;
 pub mod skips;
@@ -10,4 +9,4 @@ use tidegate_server::access::Role;
 
 /// The path of the list of outputs.
 pub const OUTPUTS_PATH: &str = "/tidegate/v1/consumers";
-const ROLE: Role = Role::Notification2Admin;
+pub(crate) const ROLE: Role = Role::Notification2Admin;

@@ -18,8 +18,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::canaries_rolled_back;
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
 use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_core::subscriptions::subscription_changes::{active_view, update_statement};
 use tidegate_engine::audit::Actor;
@@ -30,7 +30,7 @@ use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLo
 use tidegate_plugin::World;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 use tokio::task::JoinHandle;
@@ -46,15 +46,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .get(get, describe_get)
             .put(update, describe_update)
             .delete(delete, describe_delete),
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary/promote")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .post(promote, describe_promote),
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/rollback")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .post(undo_promotion, describe_undo_promotion),
     ]
 }
@@ -280,8 +280,9 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    check_output_access(app, &caller.principal, parse_id(id).unwrap_or_default())?;
-    parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
+    let route = lookup::find_route(app, tenant, id)?;
+    check_output_access(app, &caller.principal, route.id)?;
+    Ok(route)
 }
 
 /// The caller must hold the subscription lock.

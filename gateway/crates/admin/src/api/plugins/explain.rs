@@ -20,8 +20,8 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_typed_message};
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
 use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription_index::source_ancestors;
 use tidegate_engine::consumer::slot_of;
 use tidegate_engine::routing_table::SubscriptionRoute;
@@ -32,7 +32,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
-use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
@@ -145,7 +145,7 @@ pub struct FramePreview {
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/explain")
-            .parameter(|| Parameter::shared("id"))
+            .parameter(lookup::id_parameter)
             .post(explain, describe_explain)
             .stateless(),
     ]
@@ -173,7 +173,7 @@ async fn explain(
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
+    let route = lookup::find_route(&app, tenant, &id)?;
     let _permit = acquire_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
     let sample = JsonFields::parse(&body, &limits)?;

@@ -11,8 +11,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::{SourceId, Tenant};
 use tidegate_core::devices::address::{ambiguous_address, candidates};
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
 use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_engine::audit;
 use tidegate_engine::plugin_state::StateTable;
@@ -55,8 +55,8 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 fn subscription_parameter() -> Parameter {
-    let description = "The id of a subscription or an NGSI-LD subscription, or the id or name of an output with its \
-                       own queue.";
+    let description = "The id or name of a subscription or of an output with its own queue, or the id of an NGSI-LD \
+                       subscription.";
     Parameter::path("id", description)
 }
 
@@ -156,17 +156,8 @@ fn select_plugins<'a>(route: &'a SubscriptionRoute, place: Option<&str>) -> Resu
 
 fn find_route(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    let by_name = || {
-        let ngsi = app.ngsi.subscriptions.list(tenant).into_iter().find(|subscription| &*subscription.id == name);
-        app.routes.list(tenant).into_iter().find(|route| {
-            route.topic.owning_output() == Some(name) || ngsi.as_ref().is_some_and(|ngsi| ngsi.topic == route.topic)
-        })
-    };
-    let Some(route) = parse_id(name).and_then(|id| app.routes.get(tenant, id)).or_else(by_name) else {
-        let message = "There is no such subscription, and no such output with its own queue. \
-                       `tidegate subscription list` and `tidegate output list` list them.";
-        return Err(ApiError::not_found("reliable-notification", message));
-    };
+    let ngsi = app.ngsi.subscriptions.list(tenant).into_iter().find(|subscription| &*subscription.id == name);
+    let route = lookup::find_route(app, tenant, ngsi.as_ref().map_or(name, |ngsi| &ngsi.topic.name))?;
     check_message_access(app, &caller.principal, &route)?;
     Ok(route)
 }

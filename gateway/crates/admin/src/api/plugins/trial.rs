@@ -20,6 +20,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_value;
 use tidegate_core::paging::MAX_PAGE_BYTES;
 use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::lookup;
 use tidegate_cumulocity::notifications::sample_messages::newest_matching;
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use tidegate_plugin::{Plugin, PluginError, World};
@@ -84,7 +85,7 @@ pub struct NewTrial {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "messages_schema")]
     pub messages: Option<Vec<Box<RawValue>>>,
-    /// An alternative to `messages`: the subscription that selects stored objects as input.
+    /// An alternative to `messages`: the id or name of the subscription that selects stored objects as input.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Value>", extend("$ref" = "#/components/schemas/Id"))]
     pub subscription: Option<String>,
@@ -285,7 +286,10 @@ async fn load_messages(
         (None, Some(id)) => {
             // A user who may create subscriptions may also see what they forward.
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
-            let id = parse_id_value(id, "subscription")?;
+            let id = match json::string(id, "subscription") {
+                Ok(id_or_name) => lookup::find_route(app, tenant, &id_or_name)?.id,
+                Err(_) => parse_id_value(id, "subscription")?,
+            };
             let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
             let last = fields.get("last").map_or(Ok(DEFAULT_LAST), parse_last)?;
             Ok(newest_matching(app, caller, &subscription, last).await?.into_iter().map(Sample::Message).collect())

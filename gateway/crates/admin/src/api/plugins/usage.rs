@@ -9,14 +9,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
-use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::lookup;
 use tidegate_plugin::{LastFault, PluginFault, PluginInstance, PluginUsage, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
-use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::PathParams;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -152,11 +151,7 @@ struct CanaryUsage {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![
-        HttpRoute::new("/tidegate/v1/subscriptions/{id}/usage")
-            .parameter(|| Parameter::shared("id"))
-            .get(get, describe_get),
-    ]
+    vec![HttpRoute::new("/tidegate/v1/subscriptions/{id}/usage").parameter(lookup::id_parameter).get(get, describe_get)]
 }
 
 fn describe_get() -> Operation {
@@ -175,7 +170,7 @@ async fn get(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin, Role::TidegateConfigRead])?;
-    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
+    let route = lookup::find_route(&app, tenant, &id)?;
     let type_filter = route.filters[..route.implicit_filters].first();
     let usage_of = |instance: &PluginInstance| {
         let mut usage = instance.subscription_usage();
@@ -194,7 +189,7 @@ async fn get(
     };
     let canary = route.canary.as_ref().zip(route.extension.canary.as_ref());
     Ok(ok(&SubscriptionUsage {
-        link: format!("{}/tidegate/v1/subscriptions/{id}/usage", caller.base_url),
+        link: format!("{}/tidegate/v1/subscriptions/{}/usage", caller.base_url, route.id),
         held_messages: app.topics.held_statistics(&route.topic, route.id).messages,
         plugins: route.filters.iter().chain(&route.transforms).map(usage_of).collect(),
         canary: canary

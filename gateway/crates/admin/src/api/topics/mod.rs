@@ -18,7 +18,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
-use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::{OnFull, TopicKey, TopicSettings, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
@@ -145,7 +145,7 @@ async fn update(
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let has_reserved_name = key.is_subscription_owned() || key.owning_output().is_some();
     if !has_reserved_name || app.topics.get(&key).is_none() {
-        check_name("name", &key.name)?;
+        check_extended_name("name", &key.name)?;
     }
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     if key.non_persistent

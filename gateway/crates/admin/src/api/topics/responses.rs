@@ -170,10 +170,15 @@ pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc
     let is_output = |name: &str| {
         key.is_subscription_owned() || outputs.iter().any(|output| output.topic == *key && *output.consumer == *name)
     };
+    let lists = app.dead_letters.non_empty();
+    let render_consumer = |consumer: &ConsumerStatistics| {
+        let list = lists.iter().find(|list| list.topic.key() == key && list.consumer == consumer.name);
+        TopicConsumer::new(consumer, is_output(&consumer.name), list.map(|list| list.letters.totals().count))
+    };
     TopicWithConsumers {
         topic,
         held: held.iter().map(|(subscription, held)| Held::new(*subscription, held)).collect(),
-        consumers: consumers.iter().map(|consumer| TopicConsumer::new(consumer, is_output(&consumer.name))).collect(),
+        consumers: consumers.iter().map(render_consumer).collect(),
     }
 }
 
@@ -239,10 +244,13 @@ pub struct TopicConsumer {
     pub refused_bytes: Option<u64>,
     /// Whether this is an output. See `/tidegate/v1/consumers`.
     pub push: bool,
+    /// The number of messages that its clients have given up. An output's are not counted here. Absent if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<u64>,
 }
 
 impl TopicConsumer {
-    fn new(consumer: &ConsumerStatistics, is_output: bool) -> Self {
+    fn new(consumer: &ConsumerStatistics, is_output: bool, dead_letters: Option<u64>) -> Self {
         Self {
             name: consumer.name.to_string(),
             clients: consumer.clients,
@@ -258,6 +266,7 @@ impl TopicConsumer {
             parked: consumer.parked,
             refused_bytes: consumer.oversized_bytes,
             push: is_output,
+            dead_letters,
         }
     }
 }

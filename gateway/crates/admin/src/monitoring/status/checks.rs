@@ -27,7 +27,7 @@ use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
-use super::topic_checks::{check_consumers, check_topics};
+use super::topic_checks::{check_consumers, check_dead_letters, check_topics};
 use crate::AdminState;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::quarantined_plugins::QuarantinedPlugins;
@@ -93,7 +93,11 @@ pub(super) fn collect_status(
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
-    sections.push(StatusSection::new("consumers", check_consumers(topic_stats, &stalled, &names)));
+    let (summary, mut problems) = check_consumers(topic_stats, &stalled, &names);
+    let mut dead_letters = app.dead_letters.non_empty();
+    dead_letters.retain(|list| sees_all_tenants || list.topic.key().tenant == *own_tenant);
+    problems.extend(dead_letters.iter().filter_map(|list| check_dead_letters(list, &names)));
+    sections.push(StatusSection::new("consumers", (summary, problems)));
     sections.push(StatusSection::new("endpoints", check_endpoints(endpoints, principal, &names)));
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_engine::dead_letters::DeadLetterTotals;
 use tidegate_engine::output::kinds::home_assistant::PendingWithdrawal;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
 use tidegate_server::access::{Principal, Role};
@@ -70,6 +71,24 @@ pub(super) fn check_withdrawals(
     (format!("still withdrawing devices from Home Assistant, for up to a week, at {brokers}"), Vec::new())
 }
 
+/// The state and the text for a list of dead letters, which `command` prints. Dropped dead letters cannot be recovered,
+/// so they stop being a problem once the list has been dealt with.
+pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(&'static str, String)> {
+    let (state, loss) = match totals {
+        DeadLetterTotals { count: 0, .. } => return None,
+        DeadLetterTotals { dropped: 0, .. } => ("rejected", String::new()),
+        DeadLetterTotals { dropped, .. } => {
+            ("dropped", format!(", and {dropped} older dropped because the list was full"))
+        }
+    };
+    let text = format!(
+        "{} ({}){loss}; see `tidegate {command}`, then `retry` or `discard` them",
+        pluralize(usize::try_from(totals.count).unwrap_or(usize::MAX), "dead letter"),
+        format_bytes(totals.bytes)
+    );
+    Some((state, text))
+}
+
 /// Returns the problems of an output, without its name.
 fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     let OutputHealth { id, dead_letters, .. } = output;
@@ -96,19 +115,7 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
         );
         problems.push(("dropped", text));
     }
-    // Dropped dead letters cannot be recovered, so they stop being a problem once the list has been dealt with.
-    if dead_letters.count > 0 {
-        let (state, loss) = match dead_letters.dropped {
-            0 => ("rejected", String::new()),
-            dropped => ("dropped", format!(", and {dropped} older dropped because the list was full")),
-        };
-        let text = format!(
-            "{} ({}){loss}; see `tidegate output dead-letters {id}`, then `retry` or `discard` them",
-            pluralize(usize::try_from(dead_letters.count).unwrap_or(usize::MAX), "dead letter"),
-            format_bytes(dead_letters.bytes)
-        );
-        problems.push((state, text));
-    }
+    problems.extend(dead_letter_problem(*dead_letters, &format!("output dead-letters {id}")));
     if output.paused {
         let text = format!("messages wait until they expire; continue with `tidegate output enable {id}`");
         problems.push(("paused", text));

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
+use tidegate_engine::dead_letters::ConsumerList;
 
 use super::display_names::{DisplayNames, topic_subject};
+use super::output_checks::dead_letter_problem;
 use super::output_checks::describe_queue_drops;
 use super::{NEARLY_FULL_PERCENT, StatusProblem, format_bytes, percent, pluralize};
 
@@ -114,6 +116,13 @@ pub(super) fn check_consumers(
         names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
     };
     (String::new(), lagging.into_iter().map(to_problem).collect())
+}
+
+pub(super) fn check_dead_letters(list: &ConsumerList, names: &DisplayNames<'_>) -> Option<StatusProblem> {
+    let key = list.topic.key();
+    let command = format!("consumer dead-letters {} --queue {}", list.consumer, key.name);
+    let (state, text) = dead_letter_problem(list.letters.totals(), &command)?;
+    Some(names.consumer_problem(key, &list.consumer, state, &text))
 }
 
 /// The kinds of consumer lag, most urgent first.

@@ -3,6 +3,7 @@
 //! The window is per connection, so a client that stops acknowledging does not stall the other clients of a shared
 //! consumer.
 
+mod slot_queues;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 
 use tidegate_base::fast_hash::FastHashMap;
 
+use self::slot_queues::SlotQueues;
 use super::source_slot::{Slot, hash, mix_bits};
 use crate::id_map::IdMap;
 
@@ -55,6 +57,9 @@ pub enum JoinError {
     /// Shared and exclusive connections cannot be mixed.
     #[error("shared and exclusive clients cannot connect to the same consumer")]
     KindMismatch,
+    /// One member wants one message of each source at a time, and another does not.
+    #[error("all clients of a shared consumer must use the same format and the same value of pipeline")]
+    PipeliningMismatch,
     /// Another member has the same name.
     #[error("a client with this name is already connected")]
     DuplicateName,
@@ -97,6 +102,8 @@ pub(crate) struct ConsumerGroup {
     in_flight_slots: FastHashMap<Slot, InFlightSlot>,
     /// Cached results of the rendezvous hash. Cleared when a member joins or leaves.
     owners: FastHashMap<Slot, MemberId>,
+    /// Present if the group sends one message of each source at a time.
+    slot_queues: Option<SlotQueues>,
 }
 
 #[derive(Clone, Debug)]
@@ -148,7 +155,24 @@ impl ConsumerGroup {
             open,
             in_flight_slots: FastHashMap::default(),
             owners: FastHashMap::default(),
+            slot_queues: None,
         }
+    }
+
+    /// Makes a group without members send one message of each source at a time. The `delayed` messages wait for
+    /// [`ConsumerGroup::resume`].
+    pub(crate) fn disable_pipelining(&mut self, delayed: impl Iterator<Item = u64>) {
+        let mut queues = SlotQueues::default();
+        queues.delayed.extend(delayed);
+        for (id, open) in self.open.iter() {
+            queues.insert(id, open.slot);
+        }
+        self.slot_queues = Some(queues);
+    }
+
+    /// Whether several messages of a source can be in flight.
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.slot_queues.is_none()
     }
 
     /// Whether the group has no members.
@@ -256,11 +280,10 @@ impl ConsumerGroup {
     fn read_ahead(&mut self, member: MemberId, max_messages: usize, mut messages: impl Iterator<Item = MessageRef>) {
         while self.open.len() < self.max_open
             && self.members.get(&member).is_some_and(|member| member.ready.len() < max_messages)
-            && let Some(MessageRef { id, slot, len }) = messages.next()
+            && let Some(message) = messages.next()
         {
-            self.next_id = id + 1;
-            self.open.insert(id, OpenMessage { slot, len, delivered_to: None });
-            self.assign(id, slot);
+            self.next_id = message.id + 1;
+            self.offer(message);
         }
     }
 
@@ -275,7 +298,42 @@ impl ConsumerGroup {
         let was_full = self.open.len() >= self.max_open;
         self.open.remove(id);
         let has_moved = self.finish_delivery(member, slot);
-        AckOutcome::Done { wake_others: was_full || has_moved }
+        let has_successor = self.assign_successor(id, slot);
+        AckOutcome::Done { wake_others: was_full || has_moved || has_successor }
+    }
+
+    /// Takes a message back from `member`. It and the later messages of its source wait for [`ConsumerGroup::resume`].
+    /// Returns false if it is not in flight there, or the group is pipelined.
+    pub(crate) fn delay(&mut self, member: MemberId, id: u64) -> bool {
+        let open = self.open.get_mut(id).filter(|open| open.delivered_to == Some(member));
+        let (Some(open), Some(queues)) = (open, &mut self.slot_queues) else { return false };
+        open.delivered_to = None;
+        queues.delayed.insert(id);
+        let slot = open.slot;
+        self.finish_delivery(member, slot);
+        true
+    }
+
+    /// Lets a delayed message be sent again.
+    pub(crate) fn resume(&mut self, id: u64) {
+        if self.slot_queues.as_mut().is_some_and(|queues| queues.delayed.remove(&id)) {
+            self.assign_unless_delivered(id);
+        }
+    }
+
+    /// Without pipelining, queues the message that has waited for the removed message `id`. Returns whether there is one.
+    fn assign_successor(&mut self, id: u64, slot: Slot) -> bool {
+        let Some(successor) = self.slot_queues.as_mut().and_then(|queues| queues.remove(id, slot)) else {
+            return false;
+        };
+        self.assign_unless_delivered(successor);
+        true
+    }
+
+    fn assign_unless_delivered(&mut self, id: u64) {
+        if let Some(&OpenMessage { slot, delivered_to: None, .. }) = self.open.get(id) {
+            self.assign(id, slot);
+        }
     }
 
     /// Whether message `id` is in flight at `member`.
@@ -306,6 +364,9 @@ impl ConsumerGroup {
     /// Adds a message whose id is below `next`, and assigns it by its slot.
     pub(crate) fn offer(&mut self, MessageRef { id, slot, len }: MessageRef) {
         self.open.insert(id, OpenMessage { slot, len, delivered_to: None });
+        if let Some(queues) = &mut self.slot_queues {
+            queues.insert(id, slot);
+        }
         self.assign(id, slot);
     }
 
@@ -313,18 +374,18 @@ impl ConsumerGroup {
     /// member may be able to claim more.
     pub(crate) fn discard_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
         self.next_id = self.next_id.max(below);
-        let discarded = self
-            .open
-            .iter()
-            .take_while(|(id, _)| *id < below)
-            .filter(|(id, _)| !keep(*id))
-            .map(|(id, open)| (id, open.delivered_to));
-        let discarded: Vec<_> = discarded.collect();
-        for (id, delivered_to) in discarded {
-            match delivered_to {
-                Some(member) => drop(self.acknowledge(member, id)),
-                None => drop(self.discard(id)),
-            }
+        let older = self.open.iter().map(|(id, _)| id).take_while(|id| *id < below);
+        let discarded: Vec<u64> = older.filter(|id| !keep(*id)).collect();
+        for id in discarded {
+            self.remove(id);
+        }
+    }
+
+    /// Discards an open message, even if it is in flight.
+    pub(crate) fn remove(&mut self, id: u64) {
+        match self.open.get(id).and_then(|open| open.delivered_to) {
+            Some(member) => drop(self.acknowledge(member, id)),
+            None => drop(self.discard(id)),
         }
     }
 
@@ -341,6 +402,7 @@ impl ConsumerGroup {
         for member in self.members.values_mut() {
             member.ready.remove(id);
         }
+        self.assign_successor(id, slot);
         true
     }
 
@@ -362,6 +424,9 @@ impl ConsumerGroup {
 
     /// Queues an open message for the owner of its slot.
     fn assign(&mut self, id: u64, slot: Slot) {
+        if self.slot_queues.as_ref().is_some_and(|queues| !queues.may_send(id, slot)) {
+            return;
+        }
         // Without members, the message waits for the first one to join.
         let Some(owner) = self.owner(slot) else { return };
         match self.in_flight_slots.get_mut(&slot) {

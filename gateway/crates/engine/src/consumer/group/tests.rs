@@ -449,3 +449,21 @@ proptest! {
 fn acknowledge_in_cursor(cursor: &Cursor, ids: &[u64], topic: &[u64]) -> Cursor {
     cursor.acknowledge(ids, |from, to| topic.iter().copied().filter(move |id| (from..to).contains(id)))
 }
+
+#[test]
+fn without_pipelining_a_delayed_message_blocks_only_its_source() {
+    let topic = topic(&["1", "1", "2", "2"]);
+    let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, LIMITS, 1, std::iter::empty());
+    group.disable_pipelining(std::iter::empty());
+    let a = group.join(ConsumerKind::Exclusive, "a").unwrap();
+    let claim = |group: &mut ConsumerGroup| group.claim(a, 10, 1000, list_from(&topic));
+    assert_eq!(claim(&mut group), [1, 3]);
+    assert!(group.delay(a, 1));
+    assert_eq!(group.acknowledge(a, 1), AckOutcome::Unknown);
+    group.acknowledge(a, 3);
+    assert_eq!(claim(&mut group), [4]);
+    group.resume(1);
+    assert_eq!(claim(&mut group), [1]);
+    group.remove(1);
+    assert_eq!(claim(&mut group), [2]);
+}

@@ -75,6 +75,12 @@ fn render_body(api: &str, device: &str, tags: Option<&str>, body: &[u8]) -> Opti
     Some(to_object(&fields))
 }
 
+/// Appends the fields `values` and `units`, and `aggregates` if there are any. Only readings and states have values.
+pub(crate) fn write_values(api: &str, body: Option<&JsonFields<'_>>, out: &mut Vec<u8>) {
+    let body = body.filter(|_| matches!(api, "measurements" | STATES));
+    body.and_then(ValueFields::collect).unwrap_or_default().write(out);
+}
+
 /// The fields of `values`, `units` and `aggregates`, as JSON text without braces.
 #[derive(Default)]
 struct ValueFields {

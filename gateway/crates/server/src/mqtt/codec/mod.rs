@@ -21,5 +21,5 @@ pub use self::packets::{
     AckType, IncomingPublication, LastWill, MessageProperties, PacketAck, ProtocolVersion, RetainHandling,
     SubscribeRequest, SubscriptionOptions,
 };
-pub use self::properties::{forwarded_properties, readable_properties};
+pub use self::properties::{encode_properties, forwarded_properties, readable_properties};
 pub use self::reason::{Reason, ReasonCode};

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::fields::{FieldReader, is_forbidden_char};
+use super::fields::{FieldReader, is_forbidden_char, put_text};
 use super::packets::MessageProperties;
 use super::reason::{Reason, ReasonCode};
 
@@ -191,4 +191,20 @@ fn read_forwarded_text<'a>(fields: &mut FieldReader<'a>, field: &str) -> Result<
 
 fn non_zero<T: Default + PartialEq>(value: T, field: &str) -> Result<T, Reason> {
     if value == T::default() { Err(Reason::protocol_error(format_args!("the {field} is 0"))) } else { Ok(value) }
+}
+
+/// Encodes a content type and user properties as in a PUBLISH. A value that MQTT cannot carry is left out, because
+/// clients close the connection on it.
+pub fn encode_properties(content_type: &str, user_properties: &[(&str, String)]) -> Vec<u8> {
+    const MAX_VALUE_BYTES: usize = 2 << 10;
+    let mut out = vec![CONTENT_TYPE];
+    put_text(&mut out, content_type);
+    for (name, value) in user_properties {
+        if value.len() <= MAX_VALUE_BYTES && !value.contains(is_forbidden_char) {
+            out.push(USER_PROPERTY);
+            put_text(&mut out, name);
+            put_text(&mut out, value);
+        }
+    }
+    out
 }

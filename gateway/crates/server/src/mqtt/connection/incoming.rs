@@ -19,6 +19,8 @@ use crate::mqtt::topics::SYS_PREFIX;
 struct AckBatch {
     /// Those for packet ids that the connection assigned.
     tags: Vec<DeliveryTag>,
+    /// Like `tags`, for acknowledgements that report an error.
+    refused_tags: Vec<DeliveryTag>,
     /// Those for packet ids that the session assigned.
     packets: Vec<PacketAck>,
 }
@@ -27,7 +29,8 @@ impl AckBatch {
     #[inline]
     fn add(&mut self, ack: PacketAck, unacknowledged: &mut PacketIds) {
         if ack.kind == AckType::PubAck && ack.packet_id > MAX_SESSION_PACKET_ID {
-            self.tags.extend(unacknowledged.release(ack.packet_id));
+            let tags = if ack.is_error { &mut self.refused_tags } else { &mut self.tags };
+            tags.extend(unacknowledged.release(ack.packet_id));
         } else {
             self.packets.push(ack);
         }
@@ -108,9 +111,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     }
 
     async fn pass_acks(&mut self, acks: &mut AckBatch) -> Result<(), Reason> {
-        let AckBatch { tags, packets } = std::mem::take(acks);
+        let AckBatch { tags, refused_tags, packets } = std::mem::take(acks);
         if !tags.is_empty() {
             self.session.acknowledge(tags).await;
+        }
+        if !refused_tags.is_empty() {
+            self.session.refuse(refused_tags).await;
         }
         if !packets.is_empty() {
             for packet_id in self.session.acknowledge_packets(&packets)? {

@@ -122,6 +122,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 qos: message.needs_ack.into(),
                 packet_id,
                 subscription_ids: message.subscription_id.as_slice(),
+                properties: &message.properties,
                 ..Publish::default()
             };
             let is_discarded = self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err();

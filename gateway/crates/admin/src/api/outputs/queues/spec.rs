@@ -208,6 +208,7 @@ impl OutputQueueSpec {
             type_filter: self.type_filter.clone(),
             fragments_to_copy: None,
             inventory_updates,
+            include_states: false,
         };
         let extension = SubscriptionExtension {
             inventory_updates: inventory_updates.then_some(true),

@@ -1,10 +1,4 @@
-//! The messages that an output's endpoint has refused for good, in the table `dead_letter`.
-//!
-//! A dead letter is committed before its message is acknowledged. After a crash between the two, the message is sent
-//! again, and a second refusal replaces the row.
-//!
-//! A full list drops its oldest entry only if the endpoint has accepted a later message. An endpoint that refuses
-//! everything is misconfigured, and the messages are then safer in the backlog.
+//! The dead letters of one output or consumer.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
+use tidegate_base::config::Config;
 use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
 
 use crate::writer::{WriteError, Writer};
@@ -20,19 +15,72 @@ use crate::writer::{WriteError, Writer};
 /// The size of a typical error text and of the index entry.
 const BYTES_BESIDES_FRAME: u64 = 256;
 
-/// What the lists of all consumers have in common.
-#[derive(Clone)]
-pub(super) struct DeadLetterStore {
-    pub(crate) readers: SqlitePool,
-    pub(crate) writer: Writer,
-    pub(crate) clock: Clock,
-    /// `push.dead_letters`.
-    pub(crate) max_count: usize,
-    /// `push.dead_letter_bytes`.
-    pub(crate) max_bytes: u64,
+/// Whether a list belongs to an output or to a consumer. Each kind has its own table.
+#[derive(Clone, Copy)]
+pub(crate) enum OwnerKind {
+    Output,
+    Consumer,
 }
 
-/// A message that the endpoint has refused.
+struct Queries {
+    sizes: &'static str,
+    read: &'static str,
+    insert: &'static str,
+    update_error: &'static str,
+    delete: &'static str,
+    delete_all: &'static str,
+    update_counters: &'static str,
+    reset_dropped: &'static str,
+}
+
+/// `$owner` names both the owners' table and the column of `$table` that refers to it.
+macro_rules! queries {
+    ($table:literal, $owner:literal) => {
+        Queries {
+            sizes: concat!("SELECT message, length(frame) FROM ", $table, " WHERE ", $owner, " = ?"),
+            read: concat!(
+                "SELECT message, time, error, frame FROM ",
+                $table,
+                " WHERE ",
+                $owner,
+                " = ? AND message >= ? ORDER BY message LIMIT ?"
+            ),
+            // The owner may have been deleted in the meantime.
+            insert: concat!(
+                "INSERT OR REPLACE INTO ",
+                $table,
+                "(",
+                $owner,
+                ", message, time, error, frame) ",
+                "SELECT id, ?2, ?3, ?4, ?5 FROM ",
+                $owner,
+                " WHERE id = ?1"
+            ),
+            update_error: concat!("UPDATE ", $table, " SET time = ?, error = ? WHERE ", $owner, " = ? AND message = ?"),
+            delete: concat!("DELETE FROM ", $table, " WHERE ", $owner, " = ? AND message = ?"),
+            delete_all: concat!("DELETE FROM ", $table, " WHERE ", $owner, " = ?"),
+            update_counters: concat!(
+                "UPDATE ",
+                $owner,
+                " SET last_delivered = ?, dropped_dead_letters = dropped_dead_letters + ? WHERE id = ?"
+            ),
+            reset_dropped: concat!("UPDATE ", $owner, " SET dropped_dead_letters = 0 WHERE id = ?"),
+        }
+    };
+}
+
+/// What the lists of all outputs, or of all consumers, have in common.
+#[derive(Clone)]
+pub(crate) struct DeadLetterStore {
+    pub(crate) readers: SqlitePool,
+    pub(crate) writer: Writer,
+    clock: Clock,
+    queries: &'static Queries,
+    max_count: usize,
+    max_bytes: u64,
+}
+
+/// A message that the receiver has refused.
 pub struct DeadLetter {
     /// Its id in the topic, which also identifies the entry.
     pub message_id: u64,
@@ -44,7 +92,7 @@ pub struct DeadLetter {
     pub frame: Bytes,
 }
 
-/// The size of one consumer's list.
+/// The size of one list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadLetterTotals {
     /// The number of entries.
@@ -57,26 +105,28 @@ pub struct DeadLetterTotals {
 
 /// Why a message could not be set aside.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SetAsideError {
+pub enum SetAsideError {
+    /// The list is full, and must not drop its oldest entry.
     #[error(
-        "the dead letters are full (push.dead_letters, push.dead_letter_bytes), and the endpoint has accepted no \
+        "the dead letters are full (push.dead_letters, push.dead_letter_bytes), and the receiver has accepted no \
          message since the oldest one; fix the cause, or retry or discard them"
     )]
     Full,
+    /// The commit failed.
     #[error("the message cannot be stored as a dead letter: {0}")]
     Write(#[from] WriteError),
 }
 
-/// The dead letters of one output.
+/// The dead letters of one output or consumer.
 pub struct DeadLetters {
     store: DeadLetterStore,
-    output_id: u64,
+    owner_id: u64,
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
     change_lock: tokio::sync::Mutex<()>,
     /// Held during a retry, so that concurrent requests do not send an entry twice.
     pub retry_lock: tokio::sync::Mutex<()>,
-    /// The id of the newest message that the endpoint has accepted.
+    /// The id of the newest message that the receiver has accepted.
     last_delivered: AtomicU64,
 }
 
@@ -88,11 +138,20 @@ struct DeadLetterIndex {
 }
 
 impl DeadLetterStore {
-    /// Creates the empty list of a new consumer.
-    pub(super) fn create(&self, output_id: u64) -> DeadLetters {
+    pub(crate) fn new(kind: OwnerKind, config: &Config, readers: SqlitePool, writer: Writer, clock: Clock) -> Self {
+        let queries = match kind {
+            OwnerKind::Output => &queries!("dead_letter", "push"),
+            OwnerKind::Consumer => &queries!("consumer_dead_letter", "consumer"),
+        };
+        let max_count = config.push.dead_letters;
+        Self { readers, writer, clock, queries, max_count, max_bytes: config.push.dead_letter_bytes }
+    }
+
+    /// Creates the empty list of a new owner.
+    pub(crate) fn create(&self, owner_id: u64) -> DeadLetters {
         DeadLetters {
             store: self.clone(),
-            output_id,
+            owner_id,
             index: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
             retry_lock: tokio::sync::Mutex::default(),
@@ -100,17 +159,17 @@ impl DeadLetterStore {
         }
     }
 
-    /// Loads the list of a stored consumer. The last two arguments are from its row.
-    pub(super) async fn load(
+    /// Loads the list of a stored owner. The last two arguments are from its row.
+    pub(crate) async fn load(
         &self,
-        output_id: u64,
+        owner_id: u64,
         last_delivered: u64,
         dropped: u64,
     ) -> Result<DeadLetters, StoreError> {
-        let query = sqlx::query_as("SELECT message, length(frame) FROM dead_letter WHERE push = ?");
-        let sizes: Vec<(u64, u64)> = query.bind(output_id.cast_signed()).fetch_all(&self.readers).await?;
+        let query = sqlx::query_as(self.queries.sizes);
+        let sizes: Vec<(u64, u64)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
         let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped });
-        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(output_id) })
+        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id) })
     }
 }
 
@@ -121,18 +180,18 @@ impl DeadLetters {
         DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
     }
 
-    pub(super) fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         let DeadLetterTotals { count, bytes, .. } = self.totals();
         estimate_table_bytes(count, bytes + count * BYTES_BESIDES_FRAME)
     }
 
-    /// Records that the endpoint has accepted a message.
-    pub(super) fn record_delivery(&self, message_id: u64) {
+    /// Records that the receiver has accepted a message.
+    pub(crate) fn record_delivery(&self, message_id: u64) {
         self.last_delivered.fetch_max(message_id, Ordering::Relaxed);
     }
 
     /// Stores a refused message.
-    pub(super) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
+    pub(crate) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
         let _guard = self.change_lock.lock().await;
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
         let evicted = self.oldest_to_evict(message_id, frame.len() as u64);
@@ -141,9 +200,9 @@ impl DeadLetters {
         }
         let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
         statements.push(Statement {
-            sql: "INSERT OR REPLACE INTO dead_letter(push, message, time, error, frame) VALUES (?, ?, ?, ?, ?)",
+            sql: self.store.queries.insert,
             values: vec![
-                int(self.output_id),
+                int(self.owner_id),
                 int(message_id),
                 self.now(),
                 Value::Text(error.into()),
@@ -151,8 +210,8 @@ impl DeadLetters {
             ],
         });
         statements.push(Statement {
-            sql: "UPDATE push SET last_delivered = ?, dropped_dead_letters = dropped_dead_letters + ? WHERE id = ?",
-            values: vec![int(last_delivered), int(evicted.len() as u64), int(self.output_id)],
+            sql: self.store.queries.update_counters,
+            values: vec![int(last_delivered), int(evicted.len() as u64), int(self.owner_id)],
         });
         self.store.writer.commit_rows(statements).await?;
         let mut index = self.index.lock();
@@ -196,10 +255,8 @@ impl DeadLetters {
     }
 
     async fn read_from(&self, message_id: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
-        let query = sqlx::query_as(
-            "SELECT message, time, error, frame FROM dead_letter WHERE push = ? AND message >= ? ORDER BY message LIMIT ?",
-        );
-        let query = query.bind(self.output_id.cast_signed()).bind(message_id.cast_signed()).bind(limit);
+        let query = sqlx::query_as(self.store.queries.read);
+        let query = query.bind(self.owner_id.cast_signed()).bind(message_id.cast_signed()).bind(limit);
         let rows: Vec<(u64, i64, String, Vec<u8>)> = query.fetch_all(&self.store.readers).await?;
         let entries = rows.into_iter().map(|(message_id, time_ms, error, frame)| DeadLetter {
             message_id,
@@ -210,11 +267,11 @@ impl DeadLetters {
         Ok(entries.collect())
     }
 
-    /// Records that the endpoint has refused an entry again.
+    /// Records that the receiver has refused an entry again.
     pub async fn update_error(&self, message_id: u64, error: &str) -> Result<(), WriteError> {
         let statement = Statement {
-            sql: "UPDATE dead_letter SET time = ?, error = ? WHERE push = ? AND message = ?",
-            values: vec![self.now(), Value::Text(error.into()), int(self.output_id), int(message_id)],
+            sql: self.store.queries.update_error,
+            values: vec![self.now(), Value::Text(error.into()), int(self.owner_id), int(message_id)],
         };
         self.store.writer.commit_bookkeeping(vec![statement]).await
     }
@@ -229,18 +286,14 @@ impl DeadLetters {
     /// Deletes all entries and resets the count of dropped ones. Returns the number of deleted entries.
     pub async fn clear(&self) -> Result<usize, WriteError> {
         let _guard = self.change_lock.lock().await;
-        let statements =
-            ["DELETE FROM dead_letter WHERE push = ?", "UPDATE push SET dropped_dead_letters = 0 WHERE id = ?"];
-        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.output_id)] });
+        let statements = [self.store.queries.delete_all, self.store.queries.reset_dropped];
+        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.owner_id)] });
         self.store.writer.delete_rows(statements.into()).await?;
         Ok(std::mem::take(&mut *self.index.lock()).sizes.len())
     }
 
     fn delete_statement(&self, message_id: u64) -> Statement {
-        Statement {
-            sql: "DELETE FROM dead_letter WHERE push = ? AND message = ?",
-            values: vec![int(self.output_id), int(message_id)],
-        }
+        Statement { sql: self.store.queries.delete, values: vec![int(self.owner_id), int(message_id)] }
     }
 
     fn now(&self) -> Value {

@@ -1,18 +1,22 @@
-//! `tidegate subscription`: inspect and delete subscriptions on a running gateway, and manage their held messages.
+//! `tidegate subscription`: manage the subscriptions of a running gateway, and their held messages.
+
+mod definition;
 
 use anyhow::ensure;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tidegate_admin::api::plugins::canary_json::Canary;
 use tidegate_server::http::request::encode_path_segment;
 
+use self::definition::{CreateArgs, UpdateArgs};
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::output_commands::held::HeldCommand;
-use super::plugin::arguments::versioned_name;
+use super::plugin::arguments::{subscription_path, versioned_name};
 use super::plugin::rollout;
 use super::queue::QueueTerm;
-use super::terminal::{cell, labelled_lines, parse_subscription_id, plugin_name, print, print_result, table, text};
+use super::terminal::{cell, labelled_lines, plugin_name, print, print_result, table, text};
 
 const SUBSCRIPTIONS_PATH: &str = "/notification2/subscriptions";
 
@@ -34,6 +38,10 @@ enum SubscriptionCommand {
     List,
     /// Show a subscription, with the settings of its plugins
     Show(SubscriptionId),
+    /// Create a subscription, by default for all measurements
+    Create(Box<CreateArgs>),
+    /// Change the given options of a subscription; its consumers and pending messages remain
+    Update(Box<UpdateArgs>),
     /// Delete a subscription, or all that feed a queue; the queue's consumers and pending messages remain
     Delete(SubscriptionSelection),
     /// Like `delete`, but prints what version 0.4 printed
@@ -46,9 +54,9 @@ enum SubscriptionCommand {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct SubscriptionSelection {
-    /// The subscription's id
-    #[arg(value_parser = parse_subscription_id)]
-    id: Option<u64>,
+    /// The subscription's name or id
+    #[arg(value_name = "SUBSCRIPTION", value_parser = NonEmptyStringValueParser::new())]
+    id: Option<String>,
     /// Queue name, which is also the name of its subscriptions
     #[arg(long, alias = "topic", value_name = "NAME")]
     queue: Option<String>,
@@ -56,9 +64,9 @@ struct SubscriptionSelection {
 
 #[derive(Args, Debug)]
 struct SubscriptionId {
-    /// The subscription's id
-    #[arg(value_parser = parse_subscription_id)]
-    id: u64,
+    /// The subscription's name or id
+    #[arg(value_name = "SUBSCRIPTION", value_parser = NonEmptyStringValueParser::new())]
+    id: String,
 }
 
 /// Runs `tidegate subscription`.
@@ -70,10 +78,12 @@ pub(crate) async fn run(SubscriptionArgs { gateway, json, command }: Subscriptio
     match command {
         Some(SubscriptionCommand::List) => list(&client, QueueTerm::Queue, json).await,
         None => list(&client, QueueTerm::Topic, json).await,
-        Some(SubscriptionCommand::Show(SubscriptionId { id })) => show(&client, id, json).await,
+        Some(SubscriptionCommand::Show(SubscriptionId { id })) => show(&client, &id, json).await,
+        Some(SubscriptionCommand::Create(args)) => definition::create(&client, &args, json).await,
+        Some(SubscriptionCommand::Update(args)) => definition::update(&client, &args, json).await,
         Some(SubscriptionCommand::Delete(selection)) => delete(&client, selection, QueueTerm::Queue, json).await,
         Some(SubscriptionCommand::Remove(selection)) => delete(&client, selection, QueueTerm::Topic, false).await,
-        Some(SubscriptionCommand::Held(command)) => command.run(&client, command.owner().id, json).await,
+        Some(SubscriptionCommand::Held(command)) => command.run(&client, &command.owner().id, json).await,
     }
 }
 
@@ -86,8 +96,8 @@ async fn list(client: &GatewayClient, term: QueueTerm, json: bool) -> anyhow::Re
     print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
 }
 
-async fn show(client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {
-    let mut subscription = client.get_unlimited(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
+async fn show(client: &GatewayClient, id: &str, json: bool) -> anyhow::Result<()> {
+    let mut subscription = client.get_unlimited(&subscription_path(id)).await?;
     add_canary(client, &mut subscription).await?;
     if json {
         return print(&[subscription]);
@@ -109,9 +119,11 @@ async fn delete(
     json: bool,
 ) -> anyhow::Result<()> {
     let report = |line: String| if json { Ok(()) } else { print(&[line]) };
-    if let Some(id) = selection.id {
+    if let Some(id_or_name) = selection.id {
+        let subscription = client.get_unlimited(&subscription_path(&id_or_name)).await?;
+        let id = encode_path_segment(text(&subscription["id"]));
         client.delete(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
-        return report(format!("deleted subscription {id}"));
+        return report(format!("deleted subscription {id_or_name}"));
     }
     let queue = selection.queue.unwrap_or_default();
     let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
@@ -128,8 +140,7 @@ async fn add_canary(client: &GatewayClient, subscription: &mut Value) -> anyhow:
     if explicit_plugins(subscription).next().is_none() {
         return Ok(());
     }
-    let id = parse_subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
-    match client.get(&rollout::canary_path(id)).await {
+    match client.get(&rollout::canary_path(text(&subscription["id"]))).await {
         Ok(canary) => subscription["canary"] = canary,
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error.into()),
@@ -152,9 +163,15 @@ fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {
     let plugins = all_plugin_names(entry);
     let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
     let filter = &entry["subscriptionFilter"];
-    let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
+    let mut apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
+    if apis.is_empty() {
+        apis.push("*");
+    }
+    if entry["tidegate"]["includeStates"] == true {
+        apis.push("states");
+    }
     // The source of a tenant subscription is the tenant itself.
-    let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
+    let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &entry["tidegate"]["onlyDevice"] };
     let canary: Option<Canary> = decode(&entry["canary"])?;
     Ok(vec![
         cell(&entry["id"]),
@@ -162,7 +179,7 @@ fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {
         persistence.to_owned(),
         cell(&entry["context"]),
         cell(source),
-        if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
+        apis.join(","),
         cell(&filter["typeFilter"]),
         plugins,
         canary_cell(&canary.unwrap_or_default()),

@@ -1,0 +1,310 @@
+//! The messages that an output's endpoint or a consumer's client has refused. Both kinds of receiver have the same
+//! routes, below `/tidegate/v1/consumers/{id}` and `/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use hyper::{HeaderMap, StatusCode, Uri};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::time::timestamps;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::paging::PageRequest;
+use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_core::response::read_response;
+use tidegate_core::subscriptions::subscription::check_extended_name;
+use tidegate_engine::audit;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::dead_letters::{ConsumerList, DeadLetters, RetryFailure, SetAsideError, SkipError};
+use tidegate_engine::output::Output;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::HttpRoute;
+
+use super::outputs::ROLE;
+use super::outputs::bodies::OutputAttempt;
+use super::outputs::handlers::{TAG, find, output_route};
+use super::support::pagination::page_body;
+use super::topics::TOPICS_PATH;
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+/// The fields that dead letters and held messages share.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct StoredMessage {
+    /// The ID of the message.
+    pub message_id: String,
+    /// The tenant, API and source, such as `/edge/measurements/1001`.
+    pub notification: String,
+    /// Such as `CREATE`.
+    pub action: String,
+    content_type: String,
+    /// The body, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// Any other body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+}
+
+impl StoredMessage {
+    pub(crate) fn new(id: u64, stored: &Bytes) -> Self {
+        let ParsedNotification { description, action, body, media_type, .. } = ParsedNotification::parse(stored);
+        let text = str::from_utf8(&body).ok();
+        Self {
+            message_id: id.to_string(),
+            notification: String::from_utf8_lossy(&description).into_owned(),
+            action: String::from_utf8_lossy(&action).into_owned(),
+            content_type: media_type.into_owned(),
+            body: text.map(str::to_owned),
+            body_base64: text.is_none().then(|| STANDARD.encode(&body)),
+        }
+    }
+}
+
+/// A message that an endpoint or a client has refused for good.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct DeadLetter {
+    /// The message.
+    #[serde(flatten)]
+    pub message: StoredMessage,
+    /// When the message was set aside.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// The endpoint's response, or the client's reason.
+    pub error: String,
+}
+
+/// The result of deleting dead letters.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct DeletedDeadLetters {
+    /// The number of dead letters that were deleted.
+    pub deleted: usize,
+}
+
+/// The path parameters. An output has an `id`, and a consumer a `topic` and a name.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ListPath {
+    id: Option<String>,
+    topic: String,
+    consumer: String,
+    message_id: String,
+}
+
+/// The receiver that a list belongs to.
+enum ListOwner {
+    Output(Arc<Output>),
+    Consumer(ConsumerList),
+}
+
+impl ListOwner {
+    fn find(app: &AdminState, caller: &Caller, path: &ListPath) -> Result<Self, ApiError> {
+        match &path.id {
+            Some(id) => find(app, caller, id).map(Self::Output),
+            None => find_consumer(app, caller, path).map(Self::Consumer),
+        }
+    }
+
+    fn letters(&self) -> &DeadLetters {
+        match self {
+            Self::Output(output) => &output.dead_letters,
+            Self::Consumer(list) => &list.letters,
+        }
+    }
+
+    /// Also returns whether the receiver has refused this very message.
+    async fn resend(&self, message_id: u64, frame: Bytes) -> (OutputAttempt, bool) {
+        let list = match self {
+            Self::Consumer(list) => list,
+            Self::Output(output) => {
+                let result = output.send_now(message_id, &frame).await;
+                let is_refused = result.as_ref().is_err_and(|failure| failure.is_message_specific);
+                return (OutputAttempt::new(result), is_refused);
+            }
+        };
+        let failed = |error, temporary| OutputAttempt { delivered: false, error: Some(error), temporary };
+        match list.resend(message_id, frame).await {
+            Ok(()) => (OutputAttempt::new(Ok(())), false),
+            Err(RetryFailure::Refused(reason)) => (failed(reason, false), true),
+            Err(RetryFailure::Unanswered(reason)) => (failed(reason, true), false),
+        }
+    }
+}
+
+/// Checking the name excludes the queues of outputs and of NGSI-LD, which have other access rules.
+fn find_consumer(app: &AdminState, caller: &Caller, path: &ListPath) -> Result<ConsumerList, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let key = TopicKey { tenant: tenant.clone(), name: path.topic.as_str().into(), non_persistent: false };
+    let is_output = |output: &Arc<Output>| *output.topic == key && *output.consumer == *path.consumer;
+    if key.owning_output().is_some() || app.outputs.list(tenant).iter().any(is_output) {
+        let message = "This is an output; use `tidegate output`, or the routes below /tidegate/v1/consumers.";
+        return Err(ApiError::not_found("reliable-notification", message));
+    }
+    let list = check_extended_name("topic", &path.topic).ok().and_then(|()| app.dead_letters.get(&key, &path.consumer));
+    list.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    let mut routes = vec![consumer_route("/skip").post(skip, describe_skip)];
+    for route in [output_route, consumer_route] {
+        routes.extend([
+            route("/dead-letters").get(list, describe_list).delete(delete_all, describe_delete_all),
+            route("/dead-letters/{messageId}").parameter(message_id_parameter).delete(delete, describe_delete),
+            route("/dead-letters/{messageId}/retry").parameter(message_id_parameter).post(retry, describe_retry),
+        ]);
+    }
+    routes
+}
+
+fn consumer_route(rest: &str) -> AdminRoute {
+    HttpRoute::new(format!("{TOPICS_PATH}/persistent/{{topic}}/consumers/{{consumer}}{rest}"))
+        .parameter(|| Parameter::shared("topic"))
+        .parameter(|| Parameter::path("consumer", "The name of the consumer."))
+}
+
+fn message_id_parameter() -> Parameter {
+    Parameter::path("messageId", "The `messageId` of the dead letter.")
+        .schema(json!({"type": "string", "pattern": "^[0-9]{1,18}$"}))
+}
+
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List dead letters, oldest first")
+        .role(ROLE)
+        .page("One page of results.", "DeadLetterPage", "deadLetters", schema::<DeadLetter>())
+        .vendor_type("deadlettercollection")
+        .errors(&[404])
+}
+
+async fn list(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ListPath>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let owner = ListOwner::find(&app, &caller, &path)?;
+    let query = query(&uri);
+    let page = PageRequest::parse(&query)?;
+    let stored = owner.letters().list(page.offset(), page.size).await?;
+    let items = stored.into_iter().map(|letter| DeadLetter {
+        message: StoredMessage::new(letter.message_id, &letter.frame),
+        time: timestamps::format_ms(letter.time_ms),
+        error: letter.error,
+    });
+    let url = format!("{}{}", caller.base_url, uri.path());
+    let total = owner.letters().totals().count as usize;
+    let body = page_body(&url, &query, "deadLetters", page, total, items);
+    Ok(read_response(&headers, "deadlettercollection", body))
+}
+
+fn describe_delete_all() -> Operation {
+    Operation::new(TAG, "Delete all dead letters")
+        .role(ROLE)
+        .response(200, "The dead letters were deleted.", schema::<DeletedDeadLetters>())
+        .errors(&[404, 507])
+}
+
+async fn delete_all(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ListPath>,
+) -> Result<Response, ApiError> {
+    let owner = ListOwner::find(&app, &caller, &path)?;
+    Ok(ok(&DeletedDeadLetters { deleted: owner.letters().clear().await? }))
+}
+
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a dead letter")
+        .role(ROLE)
+        .empty_response(204, "The dead letter was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ListPath>,
+) -> Result<Response, ApiError> {
+    let owner = ListOwner::find(&app, &caller, &path)?;
+    let existed = owner.letters().delete(parse_id(&path.message_id).ok_or_else(not_found)?).await?;
+    if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(not_found()) }
+}
+
+fn describe_retry() -> Operation {
+    Operation::new(TAG, "Send a dead letter again")
+        .description(
+            "An output uses its current settings, and a consumer needs a connected client. The dead letter is deleted if \
+             the receiver accepts it.",
+        )
+        .role(ROLE)
+        .response(200, "The result of the attempt.", schema::<OutputAttempt>())
+        .errors(&[404, 507])
+}
+
+async fn retry(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ListPath>,
+) -> Result<Response, ApiError> {
+    let owner = ListOwner::find(&app, &caller, &path)?;
+    let message_id = parse_id(&path.message_id).ok_or_else(not_found)?;
+    let letters = owner.letters();
+    let _guard = letters.retry_lock.lock().await;
+    let dead_letter = letters.get(message_id).await?.ok_or_else(not_found)?;
+    let (attempt, is_refused) = owner.resend(message_id, dead_letter.frame).await;
+    match &attempt.error {
+        None => drop(letters.delete(message_id).await?),
+        Some(reason) if is_refused => letters.update_error(message_id, reason).await?,
+        // An outage must not replace the reason for the refusal.
+        Some(_) => {}
+    }
+    Ok(ok(&attempt))
+}
+
+fn describe_skip() -> Operation {
+    let message_id = Parameter::query("messageId", "Refuse the request unless the oldest message has this id.");
+    Operation::new(TAG, "Turn a consumer's oldest unacknowledged message into a dead letter")
+        .role(ROLE)
+        .parameter(message_id.schema(json!({"type": "string", "pattern": "^[0-9]{0,18}$"})))
+        .response(200, "The new dead letter.", schema::<DeadLetter>())
+        .errors(&[404, 409, 422, 507])
+}
+
+async fn skip(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ListPath>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let list = find_consumer(&app, &caller, &path)?;
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["messageId"])?;
+    let parse = |text| parse_id(text).ok_or_else(|| ApiError::unprocessable("messageId: must be the id of a message"));
+    let expected_id = parameter(&query, "messageId").map(parse).transpose()?;
+    let error = format!("skipped by {}", caller.principal.user);
+    audit::action("skip", "consumer", &path.consumer, || json!({"subscription": path.topic}));
+    let conflict = |message| ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message);
+    let (message_id, frame) = list.skip_oldest(expected_id, &error).await.map_err(|error| match error {
+        SkipError::Read(error) => error.into(),
+        SkipError::SetAside(SetAsideError::Write(error)) => error.into(),
+        error => conflict(error.to_string()),
+    })?;
+    let time = timestamps::format_ms(app.clock.now_ms());
+    Ok(ok(&DeadLetter { message: StoredMessage::new(message_id, &frame), time, error }))
+}
+
+fn not_found() -> ApiError {
+    ApiError::not_found("reliable-notification", "There is no such dead letter.")
+}

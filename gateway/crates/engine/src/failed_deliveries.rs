@@ -1,0 +1,86 @@
+//! Decides what happens to a message that a consumer's client cannot process: a retry, or a dead letter.
+//!
+//! Only failures that a client has reported or provably caused count. A lost connection says nothing about a message.
+
+use std::time::Duration;
+
+use tidegate_base::telemetry::messages_dropped;
+use tidegate_base::text::shorten;
+
+use crate::backlog::is_gap;
+use crate::dead_letters::ConsumerDeadLetters;
+use crate::delivery::Delivery;
+
+const MAX_REASON_CHARS: usize = 300;
+/// When a message is sent again that could not become a dead letter.
+const SET_ASIDE_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The delay of a retry doubles with each failure, from one second up to this.
+const MAX_DEFAULT_DELAY: Duration = Duration::from_secs(60);
+
+/// How one connection treats failures.
+#[derive(Clone)]
+pub struct FailurePolicy {
+    /// Where messages go that are given up.
+    pub dead_letters: ConsumerDeadLetters,
+    /// A message is given up after this many failed deliveries.
+    pub max_deliveries: Option<u32>,
+}
+
+/// A message could not be stored as a dead letter, and is still in flight.
+#[derive(Debug)]
+pub struct NotSetAside;
+
+impl FailurePolicy {
+    /// Sends a message again later, unless this was its last delivery. The connection must not be pipelined.
+    pub async fn retry(&self, delivery: &Delivery, id: u64, delay: Option<Duration>, reason: &str) {
+        let connection = &delivery.connection;
+        if !connection.is_in_flight(id) || connection.refuse_resent(id, &shorten(reason, MAX_REASON_CHARS)) {
+            return;
+        }
+        let earlier_failures = connection.failures(id);
+        let failures = earlier_failures.saturating_add(1);
+        if self.max_deliveries.is_some_and(|max| failures >= max) {
+            self.reject_or_retry(delivery, id, &format!("given up at failed delivery {failures}: {reason}")).await;
+            return;
+        }
+        let default_delay = Duration::from_secs(2_u64.saturating_pow(earlier_failures)).min(MAX_DEFAULT_DELAY);
+        connection.retry_later(id, delay.unwrap_or(default_delay));
+    }
+
+    /// Like [`FailurePolicy::reject`], but tries again later if that fails. The connection must not be pipelined.
+    pub async fn reject_or_retry(&self, delivery: &Delivery, id: u64, reason: &str) {
+        if self.reject(delivery, id, reason).await.is_err() {
+            delivery.connection.retry_later(id, SET_ASIDE_RETRY_DELAY);
+        }
+    }
+
+    /// Turns a message into a dead letter. A non-persistent topic drops it instead.
+    ///
+    /// # Errors
+    /// Fails if the list is full or the store fails. The cause is logged.
+    pub async fn reject(&self, delivery: &Delivery, id: u64, reason: &str) -> Result<(), NotSetAside> {
+        let connection = &delivery.connection;
+        let reason = shorten(reason, MAX_REASON_CHARS);
+        if !connection.is_in_flight(id) || connection.refuse_resent(id, &reason) {
+            return Ok(());
+        }
+        let topic = connection.topic().key();
+        let consumer = connection.consumer_name();
+        let log_failure = |error: &dyn std::fmt::Display| {
+            tracing::warn!(tenant = %topic.tenant, topic = topic.name, consumer, %error, "cannot set a message aside");
+            NotSetAside
+        };
+        match self.dead_letters.get(topic, consumer) {
+            // A gap message reports a loss, and has no content to keep.
+            Some(list) if is_gap(id) => list.acknowledge(id).await,
+            Some(list) => {
+                if let Some(frame) = delivery.read_again(id).await.map_err(|error| log_failure(&error))? {
+                    list.set_aside(id, &frame, &reason).await.map_err(|error| log_failure(&error))?;
+                }
+            }
+            None => messages_dropped("rejected").increment(1),
+        }
+        connection.give_up(id);
+        Ok(())
+    }
+}

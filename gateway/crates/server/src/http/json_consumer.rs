@@ -1,0 +1,216 @@
+//! The JSON protocol of a consumer's WebSocket: each message is one object, and so is each reply.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use tidegate_base::telemetry::acknowledgements_ignored;
+use tidegate_base::time::duration;
+use tidegate_engine::backlog::message_id;
+use tidegate_engine::delivery::Delivery;
+use tidegate_engine::failed_deliveries::{FailurePolicy, NotSetAside};
+use tidegate_engine::plain_message::PlainMessage;
+use tidegate_plugin::SourceDirectory;
+use tidegate_store::StoreError;
+use tokio::time::Instant;
+
+use super::ack_timer::{AckTimer, Timeout};
+
+// A close frame has space for a reason of 123 bytes.
+const MALFORMED_REPLY: &str =
+    r#"reply with {"ack":ID}, {"retry":ID} or {"reject":ID}; the other fields are "after" and "reason""#;
+const INVALID_DELAY: &str = r#""after" must be a duration such as "30s", and belongs to "retry""#;
+const RETRY_IN_PIPELINE: &str = "a retry would reorder messages; connect without pipeline=true";
+const NOT_SET_ASIDE: &str = "the rejected message cannot be stored as a dead letter; see the gateway's log";
+const SECOND_TIMEOUT: &str = "another message has exceeded ackTimeout; reconnect";
+
+/// What a client has chosen for its connection.
+pub struct JsonOptions {
+    /// Whether the client gets further messages of a device before it has answered the previous one.
+    pub is_pipelined: bool,
+    /// How long the client may take to answer a message.
+    pub ack_timeout: Option<Duration>,
+    /// What happens to a message that the client cannot process.
+    pub failures: FailurePolicy,
+    /// Names the devices.
+    pub sources: Arc<dyn SourceDirectory>,
+}
+
+/// The state of one connection.
+pub(super) struct JsonConsumer {
+    options: JsonOptions,
+    timer: AckTimer,
+    /// The claimed ids of gap messages, by the id that the client sees.
+    gaps: HashMap<u64, u64>,
+}
+
+/// A client's answer to a message.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Ack(u64),
+    Failure(Failure),
+}
+
+/// The client has not processed a message.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    id: u64,
+    kind: FailureKind,
+    reason: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum FailureKind {
+    Retry(Option<Duration>),
+    Reject,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplyFields {
+    ack: Option<WrittenId>,
+    retry: Option<WrittenId>,
+    reject: Option<WrittenId>,
+    after: Option<String>,
+    reason: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum WrittenId {
+    Text(String),
+    Number(u64),
+}
+
+impl WrittenId {
+    fn parse(self) -> Result<u64, &'static str> {
+        match self {
+            Self::Text(text) => text.parse().map_err(|_| MALFORMED_REPLY),
+            Self::Number(id) => Ok(id),
+        }
+    }
+}
+
+fn parse_reply(text: &str) -> Result<Reply, &'static str> {
+    let ReplyFields { ack, retry, reject, after, reason } = serde_json::from_str(text).map_err(|_| MALFORMED_REPLY)?;
+    let delay = after.map(|after| duration::parse_ms(&after).map_err(|_| INVALID_DELAY)).transpose()?;
+    let delay = delay.map(|ms| Duration::from_millis(ms.unsigned_abs()));
+    let (id, kind) = match (ack, retry, reject) {
+        (None, Some(id), None) => (id, FailureKind::Retry(delay)),
+        _ if delay.is_some() => return Err(INVALID_DELAY),
+        (Some(id), None, None) => return id.parse().map(Reply::Ack),
+        (None, None, Some(id)) => (id, FailureKind::Reject),
+        _ => return Err(MALFORMED_REPLY),
+    };
+    Ok(Reply::Failure(Failure { id: id.parse()?, kind, reason }))
+}
+
+impl JsonConsumer {
+    pub(super) fn new(options: JsonOptions) -> Self {
+        Self { timer: AckTimer::new(options.ack_timeout), options, gaps: HashMap::new() }
+    }
+
+    pub(super) async fn next_frames(&mut self, delivery: &mut Delivery) -> Result<Vec<String>, StoreError> {
+        let messages = delivery.next_claimed().await?;
+        let tenant = &delivery.connection.topic().key().tenant;
+        let mut frames = Vec::with_capacity(messages.len());
+        for message in &messages {
+            if message_id(message.id) != message.id {
+                self.gaps.insert(message_id(message.id), message.id);
+            }
+            self.timer.record_sent(message.id);
+            frames.push(PlainMessage::new(message, tenant, &*self.options.sources).to_json());
+        }
+        Ok(frames)
+    }
+
+    /// Parses a text message. The error is the reason for closing the connection.
+    pub(super) fn read_reply(&mut self, text: &str) -> Result<Reply, &'static str> {
+        let mut reply = parse_reply(text)?;
+        let (Reply::Ack(id) | Reply::Failure(Failure { id, .. })) = &mut reply;
+        *id = self.gaps.remove(id).unwrap_or(*id);
+        self.timer.remove(*id);
+        Ok(reply)
+    }
+
+    /// The error is the reason for closing the connection.
+    pub(super) async fn handle_failure(&self, delivery: &Delivery, failure: Failure) -> Result<(), &'static str> {
+        let Failure { id, kind, reason } = failure;
+        let JsonOptions { failures, is_pipelined, .. } = &self.options;
+        if !delivery.connection.is_in_flight(id) {
+            acknowledgements_ignored("unknown").increment(1);
+            return Ok(());
+        }
+        let reason = reason.as_deref().unwrap_or("the client gave no reason");
+        match (kind, is_pipelined) {
+            (FailureKind::Retry(_), true) => return Err(RETRY_IN_PIPELINE),
+            (FailureKind::Retry(delay), false) => failures.retry(delivery, id, delay, reason).await,
+            (FailureKind::Reject, true) => {
+                failures.reject(delivery, id, reason).await.map_err(|NotSetAside| NOT_SET_ASIDE)?;
+            }
+            (FailureKind::Reject, false) => failures.reject_or_retry(delivery, id, reason).await,
+        }
+        Ok(())
+    }
+
+    /// The error is the reason for closing the connection.
+    pub(super) async fn handle_pong(&mut self, delivery: &Delivery, payload: &[u8]) -> Result<(), &'static str> {
+        self.forget_removed(delivery);
+        match self.timer.record_pong(payload) {
+            Some(Timeout::Message(id)) => {
+                let reason = "the client did not answer within ackTimeout";
+                self.options.failures.retry(delivery, id, Some(Duration::ZERO), reason).await;
+                Ok(())
+            }
+            Some(Timeout::Connection) => Err(SECOND_TIMEOUT),
+            None => Ok(()),
+        }
+    }
+
+    /// When a ping or, if the connection `is_idle`, a delayed message is due.
+    pub(super) fn next_timer(&self, delivery: &Delivery, is_idle: bool) -> Option<Instant> {
+        let next_retry = is_idle.then(|| delivery.connection.next_retry()).flatten();
+        next_retry.into_iter().chain(self.timer.next_ping()).min()
+    }
+
+    /// Returns the payload of a ping, if one is due.
+    pub(super) fn take_ping(&mut self, delivery: &Delivery) -> Option<Bytes> {
+        self.forget_removed(delivery);
+        self.timer.take_ping()
+    }
+
+    /// Stops timing the messages that have expired, were skipped or have become dead letters.
+    fn forget_removed(&mut self, delivery: &Delivery) {
+        while let Some(id) = self.timer.oldest().filter(|id| !delivery.connection.is_in_flight(*id)) {
+            self.timer.remove(id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_has_exactly_one_verb() {
+        assert_eq!(parse_reply(r#"{"ack":"7"}"#), Ok(Reply::Ack(7)));
+        let kind = FailureKind::Retry(Some(Duration::from_secs(90)));
+        let retry = Reply::Failure(Failure { id: 7, kind, reason: Some("busy".to_owned()) });
+        assert_eq!(parse_reply(r#"{"retry":7,"after":"1m30s","reason":"busy"}"#), Ok(retry));
+        for text in ["7", "{}", r#"{"ack":"x"}"#, r#"{"ack":7,"reject":7}"#, r#"{"nack":7}"#, r#"{"ack":-1}"#] {
+            assert_eq!(parse_reply(text), Err(MALFORMED_REPLY), "{text}");
+        }
+        for text in [r#"{"retry":7,"after":"soon"}"#, r#"{"reject":7,"after":"1s"}"#] {
+            assert_eq!(parse_reply(text), Err(INVALID_DELAY), "{text}");
+        }
+    }
+
+    #[test]
+    fn reasons_fit_into_a_close_frame() {
+        for reason in [MALFORMED_REPLY, INVALID_DELAY, RETRY_IN_PIPELINE, NOT_SET_ASIDE, SECOND_TIMEOUT] {
+            assert!(reason.len() <= 123, "{reason}");
+        }
+    }
+}
