@@ -35,9 +35,9 @@ test("subscriptions, outputs and queues", async (t) => {
 
   await t.test("a subscription is created from a draft, and its topic drops the oldest messages", async () => {
     await follow("New subscription");
-    assert.match(await label("Name").getAttribute("title"), /^Only letters and digits/);
+    assert.match(await label("Name").getAttribute("title"), /^Letters, digits, - and _/);
     await label("Name").fill("cloud");
-    await label("Devices").selectOption("One device");
+    await label("Devices").selectOption("One device, from the device list");
     await label("Find a device by name or ID").fill("\\");
     await see("No device matches.");
     await label("Find a device by name or ID").fill(`ump <img src=x onerror=alert(1)> "a" 'b'`);
@@ -138,6 +138,7 @@ test("subscriptions, outputs and queues", async (t) => {
     await page.getByText("More settings").click();
     await label("Password").fill("hunter2");
     await label("User").fill("box");
+    await label("Count redirects as delivered").selectOption("Yes");
     const drafts = await page.evaluate(() => JSON.stringify({ ...sessionStorage }));
     assert.ok(drafts.includes("hook") && !drafts.includes("hunter2"), drafts);
     await label("Address").fill(endpoint.url);
@@ -161,6 +162,7 @@ test("subscriptions, outputs and queues", async (t) => {
     // A site compares the stored secrets.
     const secrets = { user: "box", password: "hunter2", headers: { "X-Key": "hunter2", "X-Other": "1" } };
     const { push } = await gateway.api("GET", `/tidegate/v1/consumers/${outputId}`);
+    assert.equal(push.acceptRedirects, true);
     const site = { outputs: { hook: { subscription: "cloud", ...push, ...secrets } } };
     const { changes } = await gateway.api("PUT", "/tidegate/v1/site?dryRun=true", site);
     assert.deepEqual(changes.filter(({ kind }) => kind === "output"), []);
@@ -329,7 +331,7 @@ test("subscriptions, outputs and queues", async (t) => {
     await reader.getByRole("cell", { name: "hook" }).waitFor();
     assert.deepEqual(await reader.getByRole("main").getByRole("button").allTextContents(), []);
     const pages = await reader.getByRole("navigation").getByRole("link").allTextContents();
-    assert.deepEqual(pages, ["Home", "System", "Queues"]);
+    assert.deepEqual(pages, ["Home", "Queues", "System"]);
   });
 
   await t.test("a user who only manages subscriptions also gets a topic that drops its oldest messages", async (t) => {

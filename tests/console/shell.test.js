@@ -55,7 +55,7 @@ test("the shell", async (t) => {
   await t.test("every page opens, with documented routes only", async () => {
     assert.equal(await pageLinks(page).count(), 21);
     const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
-    assert.deepEqual(folded, ["Subscriptions", "Registrations", "Streams", "NGSI-LD"]);
+    assert.deepEqual(folded, ["Registrations", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
     await visit(page, `#/${encodeURIComponent(AWKWARD_TEXT)}`);
     await checkPage(page, "not-found");
@@ -113,8 +113,8 @@ test("the shell", async (t) => {
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(),
-      ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Sites",
-        "Audit log", "Queues", "Registrations", "NGSI-LD"]);
+      ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Queues", "Bridges", "Plugins", "System",
+        "Sites", "Audit log", "Registrations", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();

@@ -1,7 +1,7 @@
 // Names devices, and finds them by name or ID.
 
 import { get, path } from "./api.js";
-import { fill, h } from "./dom.js";
+import { fill, h, isolate } from "./dom.js";
 import { searchBox } from "./form.js";
 import { link } from "./links.js";
 import { button } from "./ui.js";
@@ -59,8 +59,12 @@ export function searchCondition(text) {
 }
 
 /** @param {any} selector A subscription, or an output with its own queue. */
-export function devicesOf({ context, source, device }) {
-  return context === "mo" ? deviceLink(source) : device ?? "All devices";
+export function devicesOf({ context, source, device, deviceIdType, tidegate }) {
+  if (context === "mo") return deviceLink(source);
+  const address = device ?? tidegate?.onlyDevice;
+  if (!address) return "All devices";
+  const idType = deviceIdType ?? tidegate?.onlyDeviceIdType;
+  return h("span", null, isolate(address), idType && [" (", isolate(idType), ")"]);
 }
 
 /** The kinds of device data that an output or a subscription can select. */
@@ -71,6 +75,9 @@ export const DATA_KINDS = /** @type {Record<string, string>} */ ({
   operations: "Operations",
   managedobjects: "Device changes",
 });
+
+/** The data that `includeStates` adds. */
+export const STATES_LABEL = "On/off values, texts and availability";
 
 /** @type {Record<string, string>} */
 export const OUTPUT_DATA = { ...DATA_KINDS, audit: "Audit log" };

@@ -1,7 +1,7 @@
 // Lists, retries and discards the messages that a fault has stopped: held messages and dead letters.
 
 import { get, path, request } from "./api.js";
-import { fill, h } from "./dom.js";
+import { fill, h, isolate } from "./dom.js";
 import { count, dateTime, number, shorten } from "./format.js";
 import { ownFieldsText, parseExactly } from "./json.js";
 import { payloadButton, payloadPreview, viewsOf } from "./payload.js";
@@ -82,13 +82,14 @@ export function messageTable(showsReasons, read, empty) {
 }
 
 /**
- * @param {() => Promise<{passed: number, left: number}>} retry
+ * @param {() => Promise<{passed: number, left: number, stopReason?: string}>} retry
  * @param {() => unknown} onChange
  */
 function retryAllButton(retry, onChange) {
   return button("Retry all", async () => {
-    const { passed, left } = await retry();
-    toast(`${count(passed, "message")} went through; ${number(left)} left.`, left > 0 ? "warning" : "good");
+    const { passed, left, stopReason } = await retry();
+    const result = `${count(passed, "message")} went through; ${number(left)} left.`;
+    toast(stopReason ? `${result} Stopped: ${stopReason}` : result, left > 0 ? "warning" : "good");
     await onChange();
   }, { small: true });
 }
@@ -161,16 +162,35 @@ export function heldCard(url, signal, onChange) {
 }
 
 /**
- * The dead letters of an output. The card is hidden while there are none.
+ * The dead letters of an output or a consumer. The card is hidden while there are none.
  * @param {string} url
  * @param {AbortSignal} signal
  * @param {() => unknown} onChange
+ * @param {string} [consumerName] Only for a consumer that is not an output.
  */
-export function deadLetterCard(url, signal, onChange) {
+export function deadLetterCard(url, signal, onChange, consumerName) {
   const target = `${url}/dead-letters`;
   const consequence = "Discarded messages can no longer be delivered.";
-  const retry = (/** @type {string} */ id) => request("POST", target + path`/${id}/retry`);
+  /** The IDs of the retries in flight. One can outlast several refreshes of the table, which replace its buttons. */
+  const retrying = new Set();
   let total = 0;
+
+  /** @param {string} id */
+  function retry(id) {
+    retrying.add(id);
+    return request("POST", target + path`/${id}/retry`).finally(() => retrying.delete(id));
+  }
+
+  /** @param {string} id */
+  function retryButton(id) {
+    const element = button("Retry", async () => {
+      const { delivered, error } = await retry(id);
+      toast(delivered ? "Delivered the message." : `Not delivered: ${error}`, delivered ? "good" : "bad");
+      await onChange();
+    }, { small: true, label: `Retry the message ${id}` });
+    if (retrying.has(id)) element.ariaBusy = "true";
+    return element;
+  }
 
   async function retryAll() {
     const initial = total;
@@ -180,7 +200,9 @@ export function deadLetterCard(url, signal, onChange) {
       // Those that failed again are still at the start of the list.
       const { deadLetters: [next] } = await get(target, { pageSize: 1, currentPage: tried - passed + 1 }, signal);
       if (!next) break;
-      const { delivered } = await retry(next.messageId);
+      const { delivered, temporary, error } = await retry(next.messageId);
+      // Each further attempt would wait up to 20 seconds for a client that does not answer.
+      if (consumerName && temporary) return { passed, left: initial - passed, stopReason: error };
       if (delivered) passed++;
       failuresInARow = delivered ? 0 : failuresInARow + 1;
     }
@@ -189,11 +211,7 @@ export function deadLetterCard(url, signal, onChange) {
 
   const list = pagedTable({
     columns: messageColumns(true, ({ messageId: id }) => [
-      button("Retry", async () => {
-        const { delivered, error } = await retry(id);
-        toast(delivered ? "Delivered the message." : `Not delivered: ${error}`, delivered ? "good" : "bad");
-        await onChange();
-      }, { small: true, label: `Retry the message ${id}` }),
+      retryButton(id),
       discardButton("Discard", consequence, target + path`/${id}`, onChange, `Discard the message ${id}`),
     ]),
     async load(page) {
@@ -205,8 +223,11 @@ export function deadLetterCard(url, signal, onChange) {
     empty: () => null,
   });
   const actions = [retryAllButton(retryAll, onChange), discardButton("Discard all", consequence, target, onChange)];
+  const title = consumerName ? ["Dead letters of ", isolate(consumerName)] : "Dead letters";
+  const explanation = consumerName
+    ? "The consumer failed on these messages, or a user skipped them. A retry needs a connected client."
+    : "The destination refused these messages, and later ones continue.";
   /** @type {HTMLElement} */
-  const element = card({ title: "Dead letters", actions, class: "held-messages" },
-    muted("The destination refused these messages, and later ones continue."), list.element);
+  const element = card({ title, actions, class: "held-messages" }, muted(explanation), list.element);
   return { element, refresh: list.refresh };
 }

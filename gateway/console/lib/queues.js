@@ -36,13 +36,24 @@ function messageElement({ path, action, body, truncated }) {
 }
 
 /**
+ * The oldest messages that a consumer has not acknowledged.
+ * @param {any} topic
+ * @param {string} subscriber
+ * @param {number} limit
+ * @param {AbortSignal} signal
+ * @returns {Promise<any[]>}
+ */
+export async function getWaitingMessages(topic, subscriber, limit, signal) {
+  return (await get(`/tidegate/v1${topicPath(topic)}/messages`, { subscriber, limit }, signal)).messages;
+}
+
+/**
  * @param {any} topic
  * @param {any} consumer
  * @param {AbortSignal} signal
  */
 export async function showWaitingMessages(topic, { name }, signal) {
-  const query = { subscriber: name, limit: MAX_MESSAGES };
-  const { messages } = await get(`/tidegate/v1${topicPath(topic)}/messages`, query, signal);
+  const messages = await getWaitingMessages(topic, name, MAX_MESSAGES, signal);
   infoDialog("Waiting messages",
     muted(`The next ${count(messages.length, "message")} for `, isolate(name), ", oldest first."),
     h("div", { class: "queue-messages" }, messages.map(messageElement)));
@@ -87,6 +98,14 @@ export function watchCard({ name, persistence }, signal) {
 }
 
 /**
+ * A processor has no such count, because it emits messages of its own.
+ * @param {any} use
+ */
+function passedCount(use) {
+  return use.world === "processor" ? undefined : Math.max(use.messages - use.dropped - faultCount(use), 0);
+}
+
+/**
  * The cards for the plugins of a subscription or an output, and for the messages that they hold.
  * @param {any} selector
  * @param {AbortSignal} signal
@@ -101,6 +120,7 @@ export async function pluginCards(selector, signal) {
       { title: "Kind", cell: ({ world }) => world },
       { title: "Last fault", cell: ({ lastFault }) => lastFault?.reason },
       { title: "Messages", kind: "number", cell: ({ messages }) => number(messages) },
+      { title: "Passed", kind: "number", cell: (use) => number(passedCount(use)) },
       { title: "Dropped", kind: "number", cell: ({ dropped }) => number(dropped) },
       { title: "Faults", kind: "number", cell: (use) => number(faultCount(use)) },
     ],

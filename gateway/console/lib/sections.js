@@ -43,6 +43,8 @@ export const GROUPS = [
     section("explorer", "MQTT explorer", "explorer", ["TIDEGATE_MQTT_ADMIN"]),
     section("inputs", "Inputs", "input", ROLES[INPUTS]),
     section("outputs", "Outputs", "output", ROLES[OUTPUTS]),
+    section("subscriptions", "Subscriptions", "filter", ROLES[SUBSCRIPTIONS]),
+    section("topics", "Queues", "topic", STATISTICS_ROLES, { module: "subscriptions", standsInFor: "subscriptions" }),
     section("bridges", "Bridges", "bridge", ROLES[BRIDGES]),
   ] },
   { title: "Process", sections: [
@@ -59,8 +61,6 @@ export const GROUPS = [
   ] },
   // Users of ordinary devices need none of these pages.
   { title: "Other APIs", isFolded: true, sections: [
-    section("subscriptions", "Subscriptions", "filter", ROLES[SUBSCRIPTIONS]),
-    section("topics", "Queues", "topic", STATISTICS_ROLES, { module: "subscriptions", standsInFor: "subscriptions" }),
     section("registrations", "Registrations", "device", ["DEVICE_CONTROL_READ"], { module: "devices" }),
     section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
     section("entities", "NGSI-LD", "entity", ["INVENTORY_READ"]),

@@ -259,12 +259,14 @@ export function dialog(title, content) {
  * @param {string} title
  * @param {Child} consequence What is lost.
  * @param {string} action The text of the confirming button.
+ * @param {Leaf[]} details Shown below the consequence.
  * @returns {Promise<boolean>}
  */
-export function confirmAction(title, consequence, action) {
+export function confirmAction(title, consequence, action, ...details) {
   return new Promise((resolve) => {
     const element = dialog(title, (close) => [
       h("p", null, consequence),
+      ...details,
       h("div", { class: "row end" },
         button("Cancel", close),
         button(action, () => {

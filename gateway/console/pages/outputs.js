@@ -3,7 +3,7 @@
 import { get, path, request } from "../lib/api.js";
 import { ON_FULL, outputState, stateBadge } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
-import { OUTPUT_DATA } from "../lib/devices.js";
+import { OUTPUT_DATA, STATES_LABEL } from "../lib/devices.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
 import { deadLetterCard } from "../lib/held-messages.js";
@@ -20,7 +20,7 @@ import {
   badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
 } from "../lib/ui.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
-import { FIELDS, KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, pairsAsText, valueOf } from "./outputs/kinds.js";
+import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, pairsAsText, valueOf } from "./outputs/kinds.js";
 
 /** @import { Page } from "../lib/page.js" */
 

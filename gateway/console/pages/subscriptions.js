@@ -76,7 +76,7 @@ async function renderList({ root, query, signal }) {
     },
     empty: () => (name ? emptyState("search", "No name matches", "The search is case-sensitive.")
       : emptyState("filter", "No subscriptions yet",
-        "Clients of Cumulocity's Notifications 2.0 read from a subscription. An output needs none.", create())),
+        "Create one for a program that reads device data over MQTT or WebSocket. An output needs none.", create())),
   });
   await keepLoaded(list, signal);
   const search = searchBox("Search by name", (text) => {
@@ -84,7 +84,8 @@ async function renderList({ root, query, signal }) {
     replaceQuery({ name });
     return list.refresh(1);
   }, name);
-  const description = "A subscription selects device data, and queues it for its consumers.";
+  const description =
+    "A subscription selects device data, runs filters and transforms on it, and queues it for your own programs.";
   const actions = canManageDelivery() && [siteFileButton(signal), create()];
   fill(root, pageHeader(canManageDelivery() ? "Subscriptions" : "Queues", { description, actions }),
     card({ class: "subscriptions-list" }, search, list.element));

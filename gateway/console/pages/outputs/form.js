@@ -1,7 +1,7 @@
 // The forms that create and edit an output.
 
 import { path, request, requestExactly } from "../../lib/api.js";
-import { OUTPUT_DATA } from "../../lib/devices.js";
+import { OUTPUT_DATA, STATES_LABEL } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, folded, form, input } from "../../lib/form.js";
 import { asciiWords } from "../../lib/format.js";
@@ -13,7 +13,7 @@ import { hasRole } from "../../lib/session.js";
 import { card, muted, pageHeader, toast } from "../../lib/ui.js";
 import { loadSiteSettings, saveSiteSettings } from "../rules/site.js";
 import { connectionEditor, createField, grid, hideUnneeded, parseValue } from "./editor.js";
-import { KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, valueOf } from "./kinds.js";
+import { KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
 

@@ -53,7 +53,6 @@ const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {name}, {device}
 const hasBatches = (values) => values["batch.encoding"] !== "";
 /** @param {Record<string, string>} values */
 const hasOwnBody = (values) => values.format !== "" && values.format !== '"values"';
-export const STATES_LABEL = "On/off values, texts and availability";
 
 /** @type {Record<"selection" | "plugins" | "queue", Field[]>} For an output with its own queue, by part of the form. */
 export const OWN_QUEUE_FIELDS = {
@@ -112,6 +111,12 @@ export const FIELDS = [
   { name: "batch.maxBytes", label: "Bytes per batch", type: "number", example: "1048576", needs: hasBatches },
   { name: "batch.maxDelayMs", label: "Batch delay in milliseconds", type: "number", needs: hasBatches },
   { name: "gzip", label: "Compress with gzip", type: YES_OR_NO },
+  {
+    name: "acceptRedirects",
+    label: "Count redirects as delivered",
+    type: YES_OR_NO,
+    hint: "For the statuses 302 and 303, as from Google Apps Script. The redirect is not followed.",
+  },
   { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
   { name: "heartbeatSeconds", label: "Seconds between heartbeats", type: "number", example: "60" },
   { name: "setValues", label: "Let it set values", type: [[undefined, "No"], [true, "Yes"]] },
@@ -157,7 +162,7 @@ const TEMPLATE = {
   isForPhone: true,
   apis: ["alarms"],
   main: ["uri!", "body!", "token"],
-  more: ["contentType", "markup", ...HTTP.filter((name) => !BATCH.includes(name))],
+  more: ["contentType", "markup", "acceptRedirects", ...HTTP.filter((name) => !BATCH.includes(name))],
 };
 
 /** @type {Record<string, Kind>} */
@@ -171,7 +176,7 @@ export const KINDS = {
       format: { type: HEADER_FORMATS },
     },
     main: ["uri!", "batch.encoding", "headers"],
-    more: ["format", "tags", "contentType", "token", "gzip", ...HTTP],
+    more: ["format", "tags", "contentType", "token", "gzip", "acceptRedirects", ...HTTP],
   },
   mqtt: {
     title: "MQTT broker",

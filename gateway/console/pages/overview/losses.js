@@ -73,6 +73,7 @@ const ORIGINS = {
       lag: "A non-persistent queue was full",
       plugin_fault: "A plugin failed",
       discarded: "Discarded by a user",
+      rejected: "Rejected by the consumer of a non-persistent queue",
       slow_client: "The client read too slowly",
       stalled_client: "The client stopped reading",
     },

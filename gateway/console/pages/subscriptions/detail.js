@@ -3,7 +3,7 @@
 import { get, path, request } from "../../lib/api.js";
 import { ON_FULL, consumerState, stateBadge, withOutputs } from "../../lib/consumers.js";
 import { deleteButton } from "../../lib/delete-button.js";
-import { devicesOf } from "../../lib/devices.js";
+import { STATES_LABEL, devicesOf } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, fields, formDialog, input, select } from "../../lib/form.js";
 import { HOUR_SECONDS, MIB, bytes, count, duration, number, rate } from "../../lib/format.js";
@@ -18,8 +18,9 @@ import {
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import {
-  badge, button, card, emptyState, facts, linkButton, muted, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, code, emptyState, facts, linkButton, muted, notice, pageHeader, row, stat, timeAgo, toast,
 } from "../../lib/ui.js";
+import { deadLetterCards, skipButton } from "./dead-letters.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -30,23 +31,34 @@ const CONSUMER_COLUMNS = [
     cell: ({ name, output }) =>
       (output ? h("a", { href: path`#/outputs/${output.id}` }, name) : h("strong", null, name)),
   },
-  { title: "State", cell: (consumer) => stateBadge(consumerState(consumer)) },
+  { title: "State", cell: (consumer) => row(stateBadge(consumerState(consumer)), deadLetterBadge(consumer)) },
   { title: "Waiting", kind: "number", cell: ({ messages }) => number(messages) },
   { title: "Oldest", kind: "number", cell: ({ oldestAgeSeconds }) => duration(oldestAgeSeconds) },
   { title: "Last delivery", kind: "number", cell: ({ lastAcknowledged }) => timeAgo(lastAcknowledged) },
 ];
 
-/** @param {any} item A topic or a subscription. */
+/** @param {any} consumer */
+function deadLetterBadge({ deadLetters, output }) {
+  const total = output ? output.deadLetters?.count : deadLetters;
+  return total > 0 && badge(count(total, "dead letter"), "warning");
+}
+
+/** @param {{persistence: string, name: string}} item */
 function noConsumers(item) {
-  const text = "A queue keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.";
+  const isReadable = !item.name.includes(":");
+  const text = [
+    "A queue keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.",
+    isReadable && [" Your program can subscribe to the MQTT topic ", code(`notification2/${item.name}/message`), "."],
+  ];
   const add = canManageDelivery() && linkButton("Add an output", newOutputAddress(item), { kind: "primary" });
   return emptyState("output", "No consumers", text, add);
 }
 
 /** @param {any} subscription */
-function dataOf({ context, subscriptionFilter }) {
+function dataOf({ context, subscriptionFilter, tidegate }) {
   const everything = context === "mo" ? "everything" : "everything but measurements";
-  return (subscriptionFilter?.apis ?? ["*"]).join(", ").replace("*", everything);
+  const kinds = (subscriptionFilter?.apis ?? ["*"]).join(", ").replace("*", everything);
+  return tidegate?.includeStates ? `${kinds}, ${STATES_LABEL.toLowerCase()}` : kinds;
 }
 
 /** @param {any} subscription */
@@ -204,14 +216,18 @@ export async function renderDetail(page, key, chosen) {
   const summary = h("div", { class: "stack" });
   /** @type {any} */
   let topic;
+  const deadLetters = deadLetterCards(key, signal, () => consumers.refresh());
+  const isOutput = (/** @type {any} */ { push, output }) => Boolean(push || output);
   const actions = (/** @type {any} */ consumer) => [
     canReadMessages && consumer.messages > 0 && button("Show messages", () =>
       showWaitingMessages(key, consumer, signal), { small: true, label: `Show messages for ${consumer.name}` }),
+    !isOutput(consumer) && skipButton(key, consumer, signal, consumers.refresh),
     // An output is deleted on its own page, which says what else is lost.
-    canRemove && !consumer.push && deleteButton({
+    canRemove && !isOutput(consumer) && deleteButton({
       verb: ["Remove", "Removed"],
       what: `the consumer ${consumer.name}`,
-      consequence: `It loses its backlog of ${count(consumer.messages, "message")}. ` +
+      consequence: `It loses its backlog of ${count(consumer.messages, "message")}` +
+        (consumer.deadLetters ? ` and ${count(consumer.deadLetters, "dead letter")}. ` : ". ") +
         "A client that later connects under this name gets only new messages.",
       target: path`/service/messaging-management/tenants/${currentLogin()?.tenant ?? ""}/namespaces/relnotif` +
         path`/topics/${key.name}/types/${key.persistence}/subscribers/${consumer.name}`,
@@ -229,7 +245,9 @@ export async function renderDetail(page, key, chosen) {
       const [latest, outputs] = await Promise.all([getTopicOf(key, signal), getOutputsOf(key, signal)]);
       topic = latest;
       if (topic) fill(summary, ...problems(topic, subscription?.id), statistics(topic));
-      return pageOf(withOutputs(topic, outputs), pageNumber);
+      const shown = pageOf(withOutputs(topic, outputs), pageNumber);
+      await deadLetters.update(shown.rows);
+      return shown;
     },
     empty: () => (topic ? noConsumers(key) : muted("No outputs.")),
   });
@@ -249,6 +267,7 @@ export async function renderDetail(page, key, chosen) {
       subscription && selectionCard(subscription), topic?.persistence === "persistent" && settingsCard(topic, page)),
     plugins?.usage,
     siblings.length > 0 && await siblingsCard(siblings),
-    card({ title: "Consumers and outputs", actions: add }, consumers.element),
+    card({ title: "Consumers and outputs", actions: add, class: "queue-consumers" }, consumers.element),
+    deadLetters.element,
     canReadMessages && watchCard(key, signal));
 }

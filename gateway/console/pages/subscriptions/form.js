@@ -2,7 +2,7 @@
 
 import { path, requestExactly } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
-import { DATA_KINDS, deviceSearch } from "../../lib/devices.js";
+import { DATA_KINDS, STATES_LABEL, deviceSearch } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { checkbox, field, fields, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
@@ -21,6 +21,11 @@ const APIS = {
   alarmsWithChildren: "Alarms, also of children",
   "*": "Everything (*)",
 };
+
+/** @type {[string, string][]} The choices with the context `tenant`. An edit can switch between them. */
+const TENANT_SCOPES = [["all", "All devices"], ["onlyDevice", "One device, by external ID"]];
+/** @type {[string, string]} */
+const SOURCE_SCOPE = ["source", "One device, from the device list"];
 
 /** @param {any} subscription */
 function shownSettings({ subscriptionFilter, fragmentsToCopy, tidegate }) {
@@ -41,20 +46,32 @@ function deviceField(signal) {
     hasRole("INVENTORY_READ") && deviceSearch(signal, pick), field("Device ID", source, name));
 }
 
+/** @param {any} tidegate */
+function onlyDeviceFields({ onlyDevice, onlyDeviceIdType }) {
+  return h("fieldset", null, fields(
+    field("External ID", input("onlyDevice", onlyDevice, { required: true }),
+      "As shown on the device's page, or a number such as id:42. The device need not exist yet."),
+    field("Type of the ID", input("onlyDeviceIdType", onlyDeviceIdType, { placeholder: "Any" }))));
+}
+
 /**
  * @param {Page} page
  * @param {string | null} id `null` for a new subscription.
  */
 export async function renderForm({ root, signal }, id) {
   const load = () => requestExactly("GET", SUBSCRIPTIONS + path`/${id ?? ""}`, { signal });
-  const blank = { subscriptionFilter: { apis: ["measurements", "events", "alarms"] } };
+  const blank = { subscriptionFilter: { apis: ["measurements"] } };
   const [current, plugins] = await Promise.all([id ? load() : blank, getAll(PLUGINS, signal)]);
   const { subscriptionFilter = {}, tidegate = {} } = current;
   /** @type {string[]} */
   const currentApis = subscriptionFilter.apis ?? ["*"];
   const currentFragments = current.fragmentsToCopy?.join(", ") ?? "";
 
+  const scopes = id ? TENANT_SCOPES : [...TENANT_SCOPES, SOURCE_SCOPE];
+  const scope = field("Devices", select("scope", scopes, tidegate.onlyDevice ? "onlyDevice" : "all"));
   const device = deviceField(signal);
+  const onlyDevice = onlyDeviceFields(tidegate);
+  const includeStates = checkbox("includeStates", STATES_LABEL, tidegate.includeStates);
   const apiBoxes = Object.entries(APIS)
     .filter(([api]) => api !== "*" || currentApis.includes(api))
     .map(([api, label]) => ({ api, box: checkbox(`api:${api}`, label, currentApis.includes(api)) }));
@@ -68,8 +85,10 @@ export async function renderForm({ root, signal }, id) {
 
   /** @param {Record<string, any>} values */
   function update(values) {
-    const isForDevice = (values.context ?? current.context) === "mo";
+    const isForDevice = values.scope === "source" || current.context === "mo";
     device.hidden = device.disabled = !isForDevice;
+    onlyDevice.hidden = onlyDevice.disabled = values.scope !== "onlyDevice";
+    includeStates.hidden = isForDevice;
     for (const { api, box } of apiBoxes) box.hidden = api.endsWith("WithChildren") && !isForDevice;
     inventoryUpdates.hidden = isForDevice || !(values["api:managedobjects"] || values["api:*"]);
     onFull.hidden = values.nonPersistent || !hasRole("TIDEGATE_OPERATOR");
@@ -87,15 +106,20 @@ export async function renderForm({ root, signal }, id) {
       // The name of a fragment can contain a comma.
       fragmentsToCopy: values.fragments === currentFragments ? current.fragmentsToCopy
         : fragments.length > 0 ? fragments : undefined,
+      // An update replaces the whole object, so the fields that the form lacks are sent back.
       tidegate: {
         ...tidegate,
+        onlyDevice: onlyDevice.hidden ? undefined : values.onlyDevice,
+        onlyDeviceIdType: (!onlyDevice.hidden && values.onlyDeviceIdType) || undefined,
+        includeStates: (!includeStates.hidden && values.includeStates) || undefined,
         filters: filters.read(),
         transforms: transforms.read(),
         onFault: values.onFault,
         inventoryUpdates: (!inventoryUpdates.hidden && values.inventoryUpdates) || undefined,
       },
     };
-    const { subscription, context, nonPersistent } = values;
+    const { subscription, nonPersistent } = values;
+    const context = values.scope === "source" ? "mo" : "tenant";
     const source = context === "mo" ? { id: values.source } : undefined;
     if (id) await updateSelector(path`/tidegate/v1/subscriptions/${id}`, settings);
     const savedId =
@@ -105,7 +129,8 @@ export async function renderForm({ root, signal }, id) {
   }
 
   const back = id ? path`#/subscriptions/${id}` : "#/subscriptions";
-  const name = input("subscription", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" });
+  const name = field("Name", input("subscription", "", { required: true, pattern: "[A-Za-z0-9][\\w\\-]{0,254}" }),
+    "Letters, digits, - and _, starting with a letter or a digit. Subscriptions with one name feed one queue.");
   const element = form({
     submitText: id ? "Save" : "Create subscription",
     draftName: `subscription:${id}`,
@@ -115,13 +140,10 @@ export async function renderForm({ root, signal }, id) {
     update,
   },
   card({ title: "Selection" },
-    !id && [
-      fields(
-        field("Name", name, "Only letters and digits, such as perMinute. Subscriptions with one name feed one queue."),
-        field("Devices", select("context", [["tenant", "All devices"], ["mo", "One device"]]))),
-      device,
-    ],
-    h("fieldset", null, h("legend", null, "Data"), apiBoxes.map(({ box }) => box), h("div", null, inventoryUpdates)),
+    current.context !== "mo" && [fields(!id && name, scope), onlyDevice],
+    !id && device,
+    h("fieldset", null, h("legend", null, "Data"),
+      apiBoxes.map(({ box }) => box), includeStates, h("div", null, inventoryUpdates)),
     fields(
       field("Types", input("typeFilter", subscriptionFilter.typeFilter, { placeholder: "All" }),
         "One type, or several as 'one' or 'another'."),

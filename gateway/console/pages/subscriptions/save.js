@@ -3,12 +3,14 @@
 import { ApiError, request } from "../../lib/api.js";
 import { SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 
+/** Unlike Cumulocity's route, this one accepts hyphens and underscores in the name. */
+const CREATE_PATH = "/tidegate/v1/subscriptions";
 const PLUGIN_LABELS = /** @type {Record<string, string>} */ ({ filters: "Filter", transforms: "Transform" });
 
 /**
  * Creates a subscription. One that starts a topic is applied as a site, which gives the topic the defaults of the site
  * file even if the user may not change topic settings. An existing topic keeps its settings.
- * @param {any} body The request for `POST /notification2/subscriptions`.
+ * @param {any} body The request for `POST /tidegate/v1/subscriptions`.
  * @param {string} [onFull] The policy of a new topic, if not the default.
  * @returns {Promise<string>} The ID.
  */
@@ -20,7 +22,7 @@ export async function createSubscription(body, onFull) {
     const { changes } = await applySite(json, true);
     return changes.some((/** @type {any} */ { action, kind }) => action === "create" && kind === "topic");
   };
-  if (body.nonPersistent || !(await startsTopic())) return (await request("POST", SUBSCRIPTIONS, { json: body })).id;
+  if (body.nonPersistent || !(await startsTopic())) return (await request("POST", CREATE_PATH, { json: body })).id;
   await applySite({ ...json, ...(onFull && { topics: { [name]: { onFull } } }) }, false);
   const created = await getAll(SUBSCRIPTIONS, undefined, { subscription: name });
   return created.find(({ nonPersistent }) => !nonPersistent).id;
