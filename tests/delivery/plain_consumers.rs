@@ -151,6 +151,8 @@ async fn dead_letters_survive_a_kill_and_can_be_sent_again() {
     );
     let (is_healthy, status, _) = gateway.run(&["status"], "");
     assert!(!is_healthy && status.contains("`tidegate consumer dead-letters me --queue Sub1`"), "{status}");
+    let overview = gateway.get("/tidegate/v1/overview").await.expect(200).text();
+    assert!(overview.contains(r#""name":"Sub1","kind":"held","reason":"dead_letter","count":2"#), "{overview}");
     let (succeeded, printed, _) = gateway.run(&["consumer", "retry", "me"], "");
     assert!(!succeeded && printed.contains("no client of the consumer is connected"), "{printed}");
     gateway.add_user("edge", "viewer", "ROLE_TIDEGATE_NOTIFICATION_READ,ROLE_TENANT_STATISTICS_READ").await;

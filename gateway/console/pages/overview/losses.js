@@ -27,7 +27,11 @@ const ORIGINS = {
   topic: {
     title: "Queue",
     address: ({ name = "" }) => path`#/topics/persistent/${name}`,
-    reasons: { plugin_fault: "A plugin is failing" },
+    reasons: {
+      plugin_fault: "A plugin is failing",
+      dead_letter: "Dead letters: a consumer could not process them",
+      dead_letters_full: "A consumer's list of dead letters was full",
+    },
   },
   output: {
     title: "Output",

@@ -93,6 +93,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::login::routes(),
         api::sessions::routes(),
         api::sites::routes(),
+        api::subscriptions::routes(),
         api::mqtt::bridges::routes(),
         api::mqtt::broker::routes(),
         api::mqtt::permissions::routes(),

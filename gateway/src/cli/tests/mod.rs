@@ -31,6 +31,12 @@ fn last_messages_require_a_subscription() {
 }
 
 #[test]
+fn name_instead_of_an_id_error_says_where_to_find_ids() {
+    let listen = ["listen", "--subscription", "s", "--subscriber", "a", "--subscribe", "--source", "pump"];
+    assert_usage_error(&listen, "GET /inventory/managedObjects lists them");
+}
+
+#[test]
 fn demo_duration_is_limited() {
     for seconds in ["9", "601", "x"] {
         assert_usage_error(&["demo", "--seconds", seconds], "--seconds");

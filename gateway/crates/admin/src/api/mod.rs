@@ -19,6 +19,7 @@ pub mod rules;
 pub mod sessions;
 pub mod sites;
 pub mod storage;
+pub(crate) mod subscriptions;
 pub(crate) mod support;
 pub mod tables;
 pub mod tenants;

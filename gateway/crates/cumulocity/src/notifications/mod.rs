@@ -3,6 +3,6 @@
 pub(crate) mod consumer_login;
 mod json_options;
 pub mod sample_messages;
-pub(crate) mod subscription_handlers;
+pub mod subscription_handlers;
 pub(crate) mod token_handlers;
 pub(crate) mod websocket_upgrade;

@@ -1,5 +1,5 @@
-//! `/notification2/subscriptions`, and `/tidegate/v1/subscriptions` for what Cumulocity does not have: names with
-//! hyphens, the lookup by name, and updates.
+//! `/notification2/subscriptions`, and what Cumulocity does not have: the lookup of a subscription by name, and its
+//! update.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,9 +18,7 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
-use tidegate_core::subscriptions::subscription::{
-    NameCheck, ROLE, Subscription, SubscriptionContext, check_extended_name, check_name,
-};
+use tidegate_core::subscriptions::subscription::{NameCheck, ROLE, Subscription, SubscriptionContext, check_name};
 use tidegate_core::subscriptions::{lookup, subscription_changes};
 use tidegate_core::{App, AppState};
 use tidegate_engine::subscription_extension::SubscriptionExtension;
@@ -96,7 +94,6 @@ fn optional_filter_schemas() -> Value {
 
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<App>>> {
     vec![
-        HttpRoute::new("/tidegate/v1/subscriptions").post(create_with_extended_name, describe_create),
         HttpRoute::new("/tidegate/v1/subscriptions/{id}")
             .parameter(lookup::id_parameter)
             .get(get_by_name, describe_get)
@@ -120,44 +117,54 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
 
 /// POST: creates a subscription.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    create_named(&app, &caller, request, check_name).await
+    NewSubscription::read(&app, &caller, request, check_name).await?.create(&app, &caller).await
 }
 
-fn describe_create() -> Operation {
-    Operation::new("Notifications 2.0", "Create a subscription")
-        .description("Like `POST /notification2/subscriptions`, but the name can also have hyphens and underscores.")
-        .role(ROLE)
-        .body(schema::<ExtendedSubscription>())
-        .response(201, "The resource was created.", component("Subscription"))
-        .vendor_type("subscription")
-        .errors(&[404, 409, 507])
+/// A valid request to create a subscription.
+pub struct NewSubscription {
+    /// What it selects.
+    pub subscription: Subscription,
+    extension: SubscriptionExtension,
+    headers: HeaderMap,
 }
 
-async fn create_with_extended_name(
-    State(app): AppState,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
-    create_named(&app, &caller, request, check_extended_name).await
-}
+impl NewSubscription {
+    /// Checks the caller's role, and parses the request.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks the role, or the body is invalid.
+    pub async fn read(app: &App, caller: &Caller, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
+        caller.require(ROLE)?;
+        let (Parts { headers, .. }, body) = request.into_parts();
+        let body = read_body(app, &headers, body, app.body_limit()).await?;
+        let body = app.json_trees.admit(body).await?;
+        reject_duplicate_fields(&body, &json_limits(&app.config))?;
+        let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
+        Ok(Self { subscription, extension, headers })
+    }
 
-async fn create_named(
-    app: &App,
-    caller: &Caller,
-    request: Request,
-    check_name: NameCheck,
-) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.body_limit()).await?;
-    let body = app.json_trees.admit(body).await?;
-    reject_duplicate_fields(&body, &json_limits(&app.config))?;
-    let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
-    let (subscription, extension) =
-        subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
-    let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
-    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
-    Ok(response.respond(&headers, || render(app, caller, &subscription, &extension).into_bytes()))
+    /// Creates the subscription, and returns the response.
+    ///
+    /// # Errors
+    /// See [`subscription_changes::SubscriptionError`].
+    pub async fn create(self, app: &App, caller: &Caller) -> Result<Response, ApiError> {
+        let Self { subscription, extension, headers } = self;
+        let (subscription, extension) =
+            subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
+        let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
+        let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
+        Ok(response.respond(&headers, || render(app, caller, &subscription, &extension).into_bytes()))
+    }
+
+    /// Describes an operation that takes this request, with a name that may have hyphens and underscores.
+    pub fn describe(summary: &str) -> Operation {
+        Operation::new("Notifications 2.0", summary)
+            .role(ROLE)
+            .body(schema::<ExtendedSubscription>())
+            .response(201, "The resource was created.", component("Subscription"))
+            .vendor_type("subscription")
+            .errors(&[404, 409, 507])
+    }
 }
 
 fn describe_get() -> Operation {

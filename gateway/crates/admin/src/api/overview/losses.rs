@@ -9,6 +9,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
 use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::dead_letters::ConsumerList;
 use tidegate_engine::output::Output;
 use tidegate_input::{Input, InputStatistics};
 use tidegate_server::access::{Principal, Role};
@@ -44,7 +45,7 @@ struct OverviewLoss {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     kind: LossKind,
-    /// The label of the matching metric. For outputs: `dead_letter`, `dead_letters_full` or `skipped`.
+    /// The label of the matching metric. For dead letters: `dead_letter` or `dead_letters_full`. For outputs also `skipped`.
     reason: &'static str,
     count: u64,
     /// Missing for held messages.
@@ -128,9 +129,19 @@ pub(super) fn of_input(input: &Input, statistics: &InputStatistics) -> Vec<Loss>
     nonzero(Some(&input.queue.tenant), || LossOrigin::Input(input.queue.name.clone()), counts)
 }
 
-pub(super) fn of_topic(TopicStatistics { key, held, .. }: &TopicStatistics) -> Option<Loss> {
-    let held = (LossKind::Held, "plugin_fault", held.values().map(|held| held.messages).sum());
-    nonzero(Some(&key.tenant), || LossOrigin::Topic(key.name.clone()), [held]).pop()
+/// `dead_letters` are those of all consumers.
+pub(super) fn of_topic(
+    TopicStatistics { key, held, .. }: &TopicStatistics,
+    dead_letters: &[ConsumerList],
+) -> Vec<Loss> {
+    let own_lists = dead_letters.iter().filter(|list| list.topic.key() == key);
+    let totals: Vec<_> = own_lists.map(|list| list.letters.totals()).collect();
+    let counts = [
+        (LossKind::Held, "plugin_fault", held.values().map(|held| held.messages).sum()),
+        (LossKind::Held, "dead_letter", totals.iter().map(|totals| totals.count).sum()),
+        (LossKind::Dropped, DEAD_LETTERS_FULL, totals.iter().map(|totals| totals.dropped).sum()),
+    ];
+    nonzero(Some(&key.tenant), || LossOrigin::Topic(key.name.clone()), counts)
 }
 
 pub(super) fn of_output(output: &Output) -> Vec<Loss> {

@@ -46,7 +46,8 @@ impl Readings {
         let mut losses = losses::of_gateway();
         losses.retain(|loss| tenant.zip(loss.tenant.as_ref()).is_none_or(|(wanted, owner)| wanted == owner));
         losses.extend(inputs.iter().flat_map(|(input, statistics)| losses::of_input(input, statistics)));
-        losses.extend(topics.iter().filter_map(losses::of_topic));
+        let dead_letters = app.dead_letters.non_empty();
+        losses.extend(topics.iter().flat_map(|topic| losses::of_topic(topic, &dead_letters)));
         losses.extend(brokers.iter().flat_map(losses::of_broker));
         for tenant in topics.iter().map(|topic| &topic.key.tenant).collect::<BTreeSet<_>>() {
             losses.extend(app.outputs.list(tenant).iter().flat_map(|output| losses::of_output(output)));

@@ -235,7 +235,8 @@ fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -
     let tenant = &route.topic.tenant;
     let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
     if let Some(device) = subscription.device.as_ref().filter(|device| !device.selects(&app.inventory, message)) {
-        let reason = format!("the output sends only the data of the device '{}'", device.address);
+        let owner = if subscription.belongs_to_output() { "output" } else { "subscription" };
+        let reason = format!("the {owner} sends only the data of the device '{}'", device.address);
         return Ok(SubscriptionMatch { types: Vec::new(), reason: Some(reason) });
     }
     let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
