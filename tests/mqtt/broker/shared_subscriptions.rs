@@ -1,9 +1,12 @@
 //! Shared subscriptions, which send each message to one member of a group.
 
+use std::collections::BTreeSet;
+
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use flowsdk::mqtt_serde::mqttv5::Property;
 
 use super::{TestBroker, UNMATCHED, raw_packet, raw_string};
-use crate::harness::Mqtt5Client;
+use crate::harness::{Mqtt5Client, Mqtt5Login};
 
 const GROUP: &str = "$share/workers/jobs/+";
 
@@ -85,4 +88,96 @@ async fn connected_members_are_preferred_and_queued_messages_stay() {
     let second = jobs(&mut broker, &mut b).await;
     let shares = (&first[..], &second[..]);
     assert!(matches!(shares, ([4, 6], [3, 5, 7]) | ([5, 7], [3, 4, 6])), "{shares:?}");
+}
+
+/// Receives and acknowledges `count` QoS 1 jobs, and returns their sorted numbers.
+async fn next_jobs(member: &mut Mqtt5Client, count: usize) -> Vec<u8> {
+    let mut numbers = Vec::new();
+    for _ in 0..count {
+        numbers.push(member.receive().await.payload[0]);
+    }
+    numbers.sort_unstable();
+    numbers
+}
+
+#[tokio::test]
+async fn the_backlog_of_an_ended_session_goes_to_another_member() {
+    let mut broker = TestBroker::start().await;
+    for id in ["returns", "restarts", "renews", "deleted"] {
+        broker.new_session(id, GROUP, 1).await.disconnect().await;
+        broker.wait_until_offline(id).await;
+    }
+    publish_jobs(&mut broker, 0..12).await;
+    broker.restart().await;
+    let mut member = broker.resume("returns").await;
+
+    let mut restarted = broker.client("restarts").await;
+    let _renewed = Mqtt5Login::new("renews").property(Property::SessionExpiryInterval(60)).connect(broker.addr()).await;
+    broker.gateway.delete("/tidegate/v1/mqtt/sessions/deleted").await.expect(204);
+
+    assert_eq!(next_jobs(&mut member, 12).await, Vec::from_iter(0..12));
+    broker.wait_for_rows("mqtt_message", 0).await;
+    broker.wait_for_rows("mqtt_session WHERE expiry_seconds = 0", 0).await;
+    assert!(jobs(&mut broker, &mut member).await.is_empty());
+    assert!(jobs(&mut broker, &mut restarted).await.is_empty());
+    assert!(broker.session("renews").await.is_some());
+    assert_eq!(broker.dropped("session_ended").await, 0);
+}
+
+#[tokio::test]
+async fn a_slow_member_leaves_its_unsent_messages_and_only_the_last_one_drops_them() {
+    let mut broker = TestBroker::start().await;
+    let mut slow = Mqtt5Login::new("slow").property(Property::ReceiveMaximum(1)).connect(broker.addr()).await;
+    assert_eq!(slow.subscribe(GROUP, 1).await, 1);
+    publish_jobs(&mut broker, 0..5).await;
+    assert_eq!(slow.message().await.payload, [0]);
+
+    // Only persistent sessions keep a message that they have sent, and the second member never acknowledges job 1.
+    let login = Mqtt5Login::new("expires").persistent(1).property(Property::ReceiveMaximum(1));
+    let mut second = login.connect(broker.addr()).await;
+    assert_eq!(second.subscribe(GROUP, 1).await, 1);
+    drop(slow);
+    assert_eq!(second.message().await.payload, [1]);
+    let mut last = broker.new_session("last", GROUP, 1).await;
+    drop(second);
+    assert_eq!(next_jobs(&mut last, 4).await, [1, 2, 3, 4]);
+    last.disconnect().await;
+    broker.wait_until_offline("last").await;
+    assert_eq!(broker.dropped("session_ended").await, 0);
+
+    publish_jobs(&mut broker, 5..8).await;
+    broker.client("last").await;
+    broker.wait_for_drops("session_ended", 3).await;
+}
+
+#[tokio::test]
+async fn a_kill_during_the_reassignment_loses_nothing() {
+    let mut broker = TestBroker::start().await;
+    let mut expected = BTreeSet::new();
+    for id in ["first", "second"] {
+        broker.new_session(id, &format!("$share/workers/{id}"), 2).await.disconnect().await;
+        broker.wait_until_offline(id).await;
+        for number in 0..20 {
+            // Each batch has only two of these, so the reassignment needs many commits.
+            broker.publish(id, 2, vec![number; 40_000]).await;
+            expected.insert((id.to_owned(), number));
+        }
+    }
+    let mut member = broker.new_session("member", "$share/workers/first", 1).await;
+    assert_eq!(member.subscribe("$share/workers/second", 1).await, 1);
+    member.disconnect().await;
+    broker.wait_until_offline("member").await;
+
+    let _clean = broker.client("first").await;
+    let _renewed = Mqtt5Login::new("second").property(Property::SessionExpiryInterval(60)).connect(broker.addr()).await;
+    broker.kill_and_restart().await;
+
+    assert!(!Mqtt5Login::new("first").persistent(60).connect(broker.addr()).await.session_present);
+    let mut member = broker.resume("member").await;
+    while !expected.is_empty() {
+        let message = member.receive().await;
+        expected.remove(&(message.topic_name, message.payload[0]));
+    }
+    broker.wait_for_rows("mqtt_session WHERE client_id = 'second'", 1).await;
+    assert_eq!(broker.dropped("session_ended").await, 0);
 }

@@ -3,9 +3,7 @@
 //! A publication takes the same path as a client's. An imported message is only retained: it is of unknown age, so
 //! delivering it could repeat a command, or give an input an old reading as a new one.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::WriteError;
@@ -26,11 +24,7 @@ impl Broker {
         let signals = Arc::<ClientSignals>::default();
         let (receivers, receipt) = self.state.lock().publish_as(user, message, &signals).map_err(refusal)?;
         if let Some(receipt) = receipt {
-            let completion = poll_fn(|context| {
-                signals.waker.register(context.waker());
-                receipt.result().map_or(Poll::Pending, Poll::Ready)
-            });
-            completion.await.map_err(WriteError::clone)?;
+            receipt.wait().await.map_err(WriteError::clone)?;
         }
         Ok(receivers)
     }

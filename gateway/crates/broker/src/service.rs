@@ -14,6 +14,7 @@ use tidegate_server::http::shared_state::SharedState;
 use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_server::mqtt::transmission::{Outbound, Transmission};
 use tidegate_store::StoreError;
+use tokio::sync::mpsc;
 
 use super::commit::task::CommitTask;
 use super::durable_subscribers::DurableSubscriber;
@@ -50,14 +51,21 @@ impl Broker {
             let config = &shared.config;
             let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
             let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
-            let mut state = BrokerState::new(shared, disk, recent_limits);
+            let (ended_sender, ended_sessions) = mpsc::unbounded_channel();
+            let mut state = BrokerState::new(shared, disk, recent_limits, ended_sender);
             load(&store, &mut state, clock.now_ms()).await?;
             state.writes.schedule();
             let state = Arc::new(Mutex::new(state));
             state.lock().this = Arc::downgrade(&state);
             let task = CommitTask::new(state.clone(), store.clone(), writer.clone(), clock.clone());
             tokio::spawn(supervised("MQTT broker", shared.stopping.clone().run_until_cancelled_owned(task.run())));
-            Ok(Arc::new(Self { state, store, writer, clock }))
+            let broker = Arc::new(Self { state, store, writer, clock });
+            let task = broker.clone().run_reassignments(ended_sessions);
+            tokio::spawn(supervised(
+                "MQTT shared subscriptions",
+                shared.stopping.clone().run_until_cancelled_owned(task),
+            ));
+            Ok(broker)
         })
     }
 

@@ -134,6 +134,8 @@ pub(super) struct SessionState {
     pub(super) charged_bytes: usize,
     /// Whether it was ended to make space for others, and only waits for its connection to close.
     pub(super) is_evicted: bool,
+    /// Whether it has ended, and only waits for its messages to go to other members; see `state/reassignment.rs`.
+    pub(super) has_ended: bool,
     /// The number of messages dropped since startup.
     pub(super) dropped: u64,
 }
@@ -167,6 +169,7 @@ impl SessionState {
             has_stored_will: false,
             charged_bytes: 0,
             is_evicted: false,
+            has_ended: false,
             dropped: 0,
         }
     }
@@ -227,7 +230,8 @@ impl SessionState {
 
     /// When the session expires, if it is offline.
     pub(super) fn expires_ms(&self) -> Option<i64> {
-        (self.connection.is_none() && !self.is_bridge).then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
+        let can_expire = self.connection.is_none() && !self.is_bridge && !self.has_ended;
+        can_expire.then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
     }
 
     /// When the session expires or its will is due.
@@ -237,6 +241,18 @@ impl SessionState {
 
     pub(super) fn has_ordinary_subscriptions(&self) -> bool {
         self.subscriptions.keys().any(|filter| !matches!(FilterKind::parse(filter), Ok(FilterKind::Reserved)))
+    }
+
+    /// The group and filter of each shared subscription.
+    pub(super) fn shared_filters(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.subscriptions.keys().filter_map(|name| match FilterKind::parse(name) {
+            Ok(FilterKind::Ordinary { group: Some(group), filter }) => Some((group, filter)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn is_group_member(&self) -> bool {
+        self.shared_filters().next().is_some()
     }
 
     /// Whether deleting the session would lose no message on an ordinary topic.

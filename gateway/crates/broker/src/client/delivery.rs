@@ -50,7 +50,7 @@ impl BrokerSession {
 }
 
 /// Reads the next messages of a session's queue from the disk. Returns the memory that they use.
-async fn read_queue(broker: &Broker, id: SessionId) -> Result<usize, StoreError> {
+pub(crate) async fn read_queue(broker: &Broker, id: SessionId) -> Result<usize, StoreError> {
     let mut bytes = 0;
     let span = broker.state.lock().sessions.get(&id).and_then(|session| session.queue.span_to_read());
     if let Some(span) = span {

@@ -27,6 +27,7 @@ use tidegate_server::mqtt::session::{
 };
 use tokio::time::Instant;
 
+pub(crate) use self::delivery::read_queue;
 use super::commit::pending_writes::Confirmations;
 use super::commit::receipt::Receipt;
 use super::limits::drops::DropReason;

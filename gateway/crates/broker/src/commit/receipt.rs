@@ -1,7 +1,9 @@
 //! Tracks what has to happen before a client gets the acknowledgement of one packet.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 
 use tidegate_engine::writer::WriteError;
 
@@ -36,6 +38,15 @@ impl Receipt {
             self.open_parts.fetch_sub(1, Ordering::Release);
         }
         self.client.waker.wake();
+    }
+
+    /// Waits for [`Receipt::result`]. Only one task may wait for the receipts of a client.
+    pub(crate) async fn wait(&self) -> Result<(), &WriteError> {
+        poll_fn(|context| {
+            self.client.waker.register(context.waker());
+            self.result().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 
     /// Returns `None` until all parts have succeeded, or one has failed.

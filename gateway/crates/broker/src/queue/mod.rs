@@ -380,6 +380,16 @@ impl SessionQueue {
         self.in_flight.shrink_to_fit();
     }
 
+    /// Keeps only the QoS 1 and 2 messages that clients have published, and prepares to send them again.
+    pub(super) fn keep_only_published(&mut self) {
+        let is_own = |message: &QueuedMessage| message.options.ticket.is_some();
+        self.retained.clear();
+        self.waiting.compact(|message| !is_own(message));
+        self.tail.drop_volatile(0, is_own);
+        self.cancel_resends(is_own);
+        self.disconnect();
+    }
+
     /// Without its message, a QoS 1 handshake is over. A QoS 2 client still needs the PUBREL to free the packet id.
     fn skip_impossible_resends(&mut self) {
         self.in_flight.retain_mut(|entry| {

@@ -45,7 +45,7 @@ impl BrokerState {
             self.reserve_memory(&MemoryRequest { tenant: &tenant, user: &key.1, session: new_id, bytes }, now_ms)?;
         }
         if let Some(replaced) = existing.filter(|_| resumed.is_none()) {
-            self.delete_offline_session(replaced, now_ms);
+            self.end_offline_session(replaced, now_ms);
         }
         if resumed.is_none() {
             let session = SessionState::new(tenant, key.1, key.0, self.new_queue(new_id, 0, &[]));
@@ -129,7 +129,7 @@ impl BrokerState {
         let will = will.filter(|_| is_logged_in);
         session.will = will.map(|(delay, will)| (now_ms + i64::from(delay) * 1_000, will));
         if !session.is_persistent() {
-            return self.delete_offline_session(id, now_ms);
+            return self.end_offline_session(id, now_ms);
         }
         session.queue.disconnect();
         self.writes.mark_session(id, session);
@@ -155,17 +155,26 @@ impl BrokerState {
         }
     }
 
-    /// Deletes an offline session, and publishes its will.
-    fn delete_offline_session(&mut self, id: SessionId, now_ms: i64) {
+    /// Ends an offline session, and publishes its will.
+    fn end_offline_session(&mut self, id: SessionId, now_ms: i64) {
         if let Some((_, will)) = self.sessions.get_mut(&id).and_then(|session| session.will.take()) {
             self.publish_will(id, *will, now_ms);
         }
-        let Some(mut session) = self.sessions.remove(&id) else { return };
-        self.memory.release(&mut session);
-        if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+        let Some(session) = self.sessions.get(&id) else { return };
+        // The client id of a session that has already ended may belong to a new one.
+        if let Some(tenant) = self.tenants.get_mut(&session.tenant).filter(|_| !session.has_ended) {
             session.subscriptions.keys().for_each(|filter| tenant.subscriptions.remove(filter, id));
             tenant.sessions.remove(&(session.client_id.clone(), session.user.clone()));
         }
+        if !session.is_group_member() || !self.start_reassignment(id) {
+            self.remove_session(id);
+        }
+    }
+
+    /// Removes a session that has ended from memory and from the disk.
+    pub(super) fn remove_session(&mut self, id: SessionId) {
+        let Some(mut session) = self.sessions.remove(&id) else { return };
+        self.memory.release(&mut session);
         if session.must_be_stored() || session.has_stored_will {
             self.writes.mark_session_deleted(id);
         } else {
@@ -180,9 +189,12 @@ impl BrokerState {
     /// connection, which is closed.
     pub(crate) fn discard_session(&mut self, id: SessionId, now_ms: i64) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let lost = session.queue.waiting_count() + session.queue.in_flight_count();
-        session.count_drops(&mut self.drops, DropReason::SessionEnded, lost);
-        let Some(connection) = &session.connection else { return self.delete_offline_session(id, now_ms) };
+        // The messages of a group's member are counted later, if no other member takes them.
+        if !session.is_group_member() {
+            let lost = session.queue.waiting_count() + session.queue.in_flight_count();
+            session.count_drops(&mut self.drops, DropReason::SessionEnded, lost);
+        }
+        let Some(connection) = &session.connection else { return self.end_offline_session(id, now_ms) };
         connection.close(session_removed());
         // Its first commit may still be running.
         session.has_row |= session.is_persistent();

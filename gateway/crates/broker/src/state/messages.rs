@@ -379,7 +379,7 @@ impl BrokerState {
     }
 }
 
-fn publisher_of(session: &SessionState, reception: Reception) -> Publisher {
+pub(super) fn publisher_of(session: &SessionState, reception: Reception) -> Publisher {
     Publisher {
         user: session.user.clone(),
         client_id: session.client_id.clone(),

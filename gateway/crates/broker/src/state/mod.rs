@@ -8,6 +8,7 @@ mod messages;
 mod offers;
 pub(super) mod own_messages;
 mod own_retained;
+mod reassignment;
 mod system_topics;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use tidegate_server::access::{Authenticator, Role};
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode};
 use tidegate_server::mqtt::topics::TopicTree;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::commit::pending_writes::PendingWrites;
 use super::commit::released_rows::RowSize;
@@ -74,6 +76,8 @@ pub(super) struct BrokerState {
     wall_clock: Clock,
     pub(super) tenants: FastHashMap<Tenant, TenantState>,
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
+    /// The sessions whose messages go to other members; see `reassignment.rs`.
+    ended_sessions: UnboundedSender<SessionId>,
     /// An id is not reused while a stored message may name it as a receiver.
     pub(super) last_session_id: i64,
     /// The highest id that may have entered a queue.
@@ -97,7 +101,12 @@ pub(super) struct BrokerState {
 }
 
 impl BrokerState {
-    pub(super) fn new(shared: &SharedState, disk: DiskBudget, recent_limits: Option<RecentLimits>) -> Self {
+    pub(super) fn new(
+        shared: &SharedState,
+        disk: DiskBudget,
+        recent_limits: Option<RecentLimits>,
+        ended_sessions: UnboundedSender<SessionId>,
+    ) -> Self {
         let config = shared.config.mqtt.clone();
         Self {
             this: Weak::new(),
@@ -111,6 +120,7 @@ impl BrokerState {
             wall_clock: shared.clock.clone(),
             tenants: FastHashMap::default(),
             sessions: FastHashMap::default(),
+            ended_sessions,
             last_session_id: 0,
             last_message_id: 0,
             held_ids: None,

@@ -39,14 +39,17 @@ pub(crate) async fn load(store: &SqlitePool, state: &mut BrokerState, now_ms: i6
     load_subscriptions(store, state, &mut sessions).await?;
     load_packet_ids(store, state, &mut sessions).await?;
     load_messages(store, state, &mut sessions, now_ms).await?;
-    // A client can have two rows if deleting its previous session failed. The newer one counts.
+    // A client can have two rows until its previous session has been reassigned or deleted. The newer one counts.
     for (id, (mut session, _)) in sessions.into_iter().rev() {
         let key = (session.client_id.clone(), session.user.clone());
-        if state.tenants.get(&session.tenant).is_some_and(|tenant| tenant.sessions.contains_key(&key)) {
-            state.writes.mark_session_deleted(SessionId(id));
-        } else {
-            session.queue.disconnect();
+        let is_replaced = state.tenants.get(&session.tenant).is_some_and(|tenant| tenant.sessions.contains_key(&key));
+        session.queue.disconnect();
+        if !is_replaced {
             state.insert_session(SessionId(id), session);
+        } else if session.is_group_member() {
+            state.restore_ended_session(SessionId(id), session);
+        } else {
+            state.writes.mark_session_deleted(SessionId(id));
         }
     }
     state.memory.accept_loaded_sessions();

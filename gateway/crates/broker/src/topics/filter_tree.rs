@@ -60,6 +60,16 @@ impl<T> FilterTree<T> {
         self.child_or_insert(level, || Self { path: rest.into(), ..lower });
     }
 
+    pub(crate) fn get(&self, filter: &str) -> Option<&T> {
+        self.get_below(&format!("/{filter}"))
+    }
+
+    fn get_below(&self, path: &str) -> Option<&T> {
+        let Some((level, rest)) = split_first_level(path) else { return self.value.as_ref() };
+        let child = self.child(level).filter(|child| common_path_length(&child.path, rest) == child.path.len())?;
+        child.get_below(&rest[child.path.len()..])
+    }
+
     /// Updates the slot for `filter` if it exists, then removes the nodes that are no longer needed.
     pub(crate) fn update(&mut self, filter: &str, update: impl FnOnce(&mut Option<T>)) {
         self.update_below(&format!("/{filter}"), update);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidegate_server::mqtt::codec::SubscriptionOptions;
 use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions};
-use tidegate_server::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::{check_filter, filters_overlap};
 
 use super::filter_tree::FilterTree;
 use crate::permissions::reserved_topics::{CONSUMER_PREFIX, SHARE_PREFIX, is_reserved, is_reserved_for_reading};
@@ -178,29 +178,63 @@ impl SubscriptionTree {
             others.sort_by_key(|(session, _)| *session);
             &others[..]
         };
-        let by_session = || matches.chunk_by(|left, right| left.0 == right.0);
-        let mut receivers = Vec::with_capacity(by_session().count());
-        for subscriptions in by_session() {
-            let session = subscriptions[0].0;
-            let Some(state) = availability(session) else { continue };
-            let is_own_message = session == publisher;
-            let accepting = subscriptions
-                .iter()
-                .map(|(_, options)| options)
-                .filter(|options| !(options.no_local && is_own_message));
-            let Some(max_qos) = accepting.clone().map(|options| options.qos).max() else { continue };
-            let qos = max_qos.min(message.qos as u8).max(state.queues_qos_0.into());
-            let is_durable = state.is_persistent && qos > 0;
-            if is_durable || state.is_connected {
-                let retain = message.retain && accepting.clone().any(|options| options.retain_as_published);
-                let mut identifiers = accepting.filter_map(|options| options.identifier).peekable();
-                // Most subscriptions have no identifier, and even an empty `collect` takes time.
-                let subscription_ids =
-                    if identifiers.peek().is_some() { identifiers.collect() } else { Box::default() };
-                let options = DeliveryOptions { qos, retain, subscription_ids, ticket: None, needs_receipt: false };
-                receivers.push(Receiver { session, options, is_durable, gap: 0 });
-            }
-        }
-        (receivers, matches.len())
+        (to_receivers(matches, message, publisher, availability), matches.len())
     }
+
+    fn group(&self, group: &str, filter: &str) -> Option<&SharedGroup> {
+        self.0.get(filter)?.groups.get(group)
+    }
+
+    pub(crate) fn has_group(&self, group: &str, filter: &str) -> bool {
+        self.group(group, filter).is_some()
+    }
+
+    /// Like [`SubscriptionTree::receivers_of`], but only for these shared subscriptions, each a group and a filter.
+    pub(crate) fn members_for<'a>(
+        &self,
+        message: &ApplicationMessage,
+        publisher: SessionId,
+        shared_filters: impl Iterator<Item = (&'a str, &'a str)>,
+        availability: impl Fn(SessionId) -> Option<Availability>,
+    ) -> Vec<Receiver> {
+        let topic = &message.topic;
+        // A filter that starts with a wildcard does not match a topic that starts with `$`.
+        let is_match =
+            |filter: &str| filters_overlap(filter, topic) && filter.starts_with('$') == topic.starts_with('$');
+        let matching = shared_filters.filter(|(_, filter)| is_match(filter));
+        let groups = matching.filter_map(|(group, filter)| self.group(group, filter));
+        let mut members: Vec<Subscriber> = groups.filter_map(|group| group.choose(&availability)).copied().collect();
+        members.sort_by_key(|(session, _)| *session);
+        to_receivers(&members, message, publisher, availability)
+    }
+}
+
+/// Combines the matching subscriptions of each session, which must be adjacent.
+fn to_receivers(
+    matches: &[Subscriber],
+    message: &ApplicationMessage,
+    publisher: SessionId,
+    availability: impl Fn(SessionId) -> Option<Availability>,
+) -> Vec<Receiver> {
+    let by_session = || matches.chunk_by(|left, right| left.0 == right.0);
+    let mut receivers = Vec::with_capacity(by_session().count());
+    for subscriptions in by_session() {
+        let session = subscriptions[0].0;
+        let Some(state) = availability(session) else { continue };
+        let is_own_message = session == publisher;
+        let accepting =
+            subscriptions.iter().map(|(_, options)| options).filter(|options| !(options.no_local && is_own_message));
+        let Some(max_qos) = accepting.clone().map(|options| options.qos).max() else { continue };
+        let qos = max_qos.min(message.qos as u8).max(state.queues_qos_0.into());
+        let is_durable = state.is_persistent && qos > 0;
+        if is_durable || state.is_connected {
+            let retain = message.retain && accepting.clone().any(|options| options.retain_as_published);
+            let mut identifiers = accepting.filter_map(|options| options.identifier).peekable();
+            // Most subscriptions have no identifier, and even an empty `collect` takes time.
+            let subscription_ids = if identifiers.peek().is_some() { identifiers.collect() } else { Box::default() };
+            let options = DeliveryOptions { qos, retain, subscription_ids, ticket: None, needs_receipt: false };
+            receivers.push(Receiver { session, options, is_durable, gap: 0 });
+        }
+    }
+    receivers
 }
