@@ -114,7 +114,7 @@ async fn gateway_plugins_are_tried_from_the_cli() {
         (&["threshold"][..], "{}\n", "settings: missing field `value`"),
         (&["threshold", "--settings", "{"], "", "EOF while parsing an object at line 1 column 1"),
         (&["threshold", "--world", "filter"], "", "--world and --config only apply to a plugin in a file"),
-        (&["threshold", "--subscription", "Sub1"], "", "the id of a subscription is a number"),
+        (&["threshold", "--subscription", "Sub9"], "", "There is no subscription 'Sub9'"),
         (&["threshold", "--subscription", "99"], "", "Finding subscription"),
         (&["none"], "{}\n", "there is no file 'none', and no plugin of that name could be found on the gateway: "),
         (&["none", "--world", "filter"], "", "There is no plugin 'none'."),
@@ -181,7 +181,7 @@ async fn invalid_request_error_names_the_field() {
         ("by-type", json!({"messages": [], "subscription": "1"}), "messages: cannot be combined with 'subscription'"),
         ("by-type", json!({"messages": [], "last": 1}), "last: is only for 'subscription'"),
         ("by-type", json!({"messages": [], "world": "filter"}), "world: is not a known field"),
-        ("by-type", json!({"subscription": "x"}), "subscription: must be an id"),
+        ("by-type", json!({"subscription": true}), "subscription: must be an id"),
         ("cut", json!({"messages": [sample_of_type("t")]}), "settings: fragmentsToCopy: an array of names is expected"),
     ] {
         try_plugin(&gateway, plugin, &body).await.expect_error(422, text);

@@ -53,6 +53,7 @@ impl RouteWalk {
             "exempt" => assert!(self.missing.remove(&format!("{target} {rest}")) && !outcome.is_empty(), "{line}"),
             "let" => self.variables.push((target.to_owned(), text(self.response.pointer(rest).expect(&line)))),
             "publish" => drop(self.client.publish(target, 1, rest.to_owned()).await),
+            "consume" => self.gateway.consumer(target, rest).await.close().await,
             "await" => {
                 let probe =
                     async || Some(self.gateway.get(target).await.json()).filter(|it| it.pointer(rest).is_some());

@@ -222,9 +222,9 @@ transforms = [
   { plugin = "convert", settings = { factor = "two" } }, # subscriptions.cloud[1].transforms[1].settings:
 ]
 [[subscriptions.cloud]] # subscriptions.cloud[2]: has the same topic and device
-[subscriptions.my-topic] # subscriptions.my-topic: the name must consist of
+[subscriptions._topic] # subscriptions._topic: the name must begin with a letter
 nonPersistent = true
-transforms = [{ plugin = "window" }] # subscriptions.my-topic.transforms[0].plugin: is a processor
+transforms = [{ plugin = "window" }] # subscriptions._topic.transforms[0].plugin: is a processor
 [topics.cloud]
 onFull = "block" # topics.cloud.onFull: must be reject
 [outputs.uplink]

@@ -447,8 +447,10 @@ async fn invalid_canary_requests_change_nothing() {
     for call in calls(&fixture.canary_path()) {
         call.user("edge/reader", PASSWORD).await.expect_error(403, "ROLE_NOTIFICATION_2_ADMIN");
     }
-    for call in ["4711", "x"].into_iter().flat_map(|id| calls(&format!("/tidegate/v1/subscriptions/{id}/canary"))) {
-        call.await.expect_error(404, "Finding subscription from database failed");
+    for (id, text) in [("4711", "Finding subscription from database failed"), ("x", "There is no subscription 'x'")] {
+        for call in calls(&format!("/tidegate/v1/subscriptions/{id}/canary")) {
+            call.await.expect_error(404, text);
+        }
     }
     assert_eq!(fixture.canary().await["version"], 2, "the canary is unchanged");
     // If a subscription uses a plugin twice, the request must say which use it means.
