@@ -142,6 +142,9 @@ async fn dead_letters_survive_a_kill_and_can_be_sent_again() {
     eventually("the refusal is logged", async || gateway.stderr().contains("dead letters are full").then_some(()))
         .await;
     gateway.wait_for_backlog("Sub1", "me", 2).await;
+    let (_, status, _) = gateway.run(&["status"], "");
+    assert!(status.contains("its list of dead letters is full"), "{status}");
+    assert_eq!(gateway.metric("tidegate_consumer_dead_letters").await, 2.0);
     gateway.kill9();
     gateway.start_process().await;
     let letters = dead_letters(&gateway, CONSUMER).await;
@@ -251,6 +254,22 @@ async fn each_message_ends_acknowledged_or_as_a_dead_letter() {
     let letters = dead_letters(&gateway, CONSUMER).await;
     assert_eq!((acknowledged, BTreeSet::from_iter(letters.keys().copied())), (good, poison));
     assert!(letters[&27].contains("ackTimeout"), "{letters:?}");
+}
+
+#[tokio::test]
+async fn a_late_acknowledgement_deletes_the_dead_letter_of_a_timeout() {
+    let gateway = Gateway::shared().await;
+    let [pump, _] = set_up(&gateway).await;
+    let mut client = connect(&gateway, "Sub1", "&maxDeliveries=1&ackTimeout=100ms").await;
+    gateway.measure(&pump, "t", 1).await;
+    gateway.measure(&pump, "t", 2).await;
+    let slow = expect(&mut client, 1, 1).await;
+    let next = expect(&mut client, 2, 1).await;
+    reply(&mut client, "ack", &next).await;
+    assert!(dead_letters(&gateway, CONSUMER).await[&1].contains("ackTimeout"));
+
+    reply(&mut client, "ack", &slow).await;
+    eventually("the list is empty", async || dead_letters(&gateway, CONSUMER).await.is_empty().then_some(())).await;
 }
 
 #[tokio::test]

@@ -61,11 +61,11 @@ impl<Owner: Args> DeadLetterCommand<Owner> {
 }
 
 pub(super) fn dead_letter_lines(letter: &DeadLetter) -> Vec<String> {
-    message_lines(&letter.message, &letter.time, None, Some(&letter.error)).into_iter().collect()
+    message_lines(&letter.message, &letter.time, None, Some(&letter.error))
 }
 
 async fn list(client: &GatewayClient, path: &str, limit: u32, json: bool) -> anyhow::Result<()> {
-    let response = client.get_unlimited(&format!("{path}?pageSize={limit}")).await?;
+    let response = client.get_unlimited(&format!("{path}?pageSize={limit}&withTotalElements=true")).await?;
     let letters: Vec<DeadLetter> = if json { Vec::new() } else { decode(&response["deadLetters"])? };
     let lines: Vec<_> = letters.iter().flat_map(dead_letter_lines).collect();
     let count = response["statistics"]["totalElements"].as_u64().unwrap_or_default();

@@ -54,6 +54,16 @@ impl FailurePolicy {
         }
     }
 
+    /// Deletes the dead letter of a message that the client has acknowledged after it was given up.
+    pub async fn withdraw(&self, delivery: &Delivery, id: u64) {
+        let topic = delivery.connection.topic().key();
+        let consumer = delivery.connection.consumer_name();
+        let Some(list) = self.dead_letters.get(topic, consumer) else { return };
+        if let Err(error) = list.letters.delete(id).await {
+            tracing::warn!(tenant = %topic.tenant, topic = topic.name, consumer, %error, "cannot delete a dead letter");
+        }
+    }
+
     /// Turns a message into a dead letter. A non-persistent topic drops it instead.
     ///
     /// # Errors

@@ -8,7 +8,7 @@
 //!
 //! - [`pipeline`] and [`writer`]: from a request to its commit.
 //! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
-//! - [`plain_message`], [`failed_deliveries`] and [`dead_letters`]: messages as JSON, and those that a receiver refuses.
+//! - [`failed_deliveries`] and [`dead_letters`]: the messages that a receiver refuses.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
 //! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
@@ -29,7 +29,6 @@ mod id_map;
 pub mod object_ids;
 pub mod output;
 pub mod pipeline;
-pub mod plain_message;
 pub mod plugin_registry;
 pub mod plugin_state;
 pub mod quarantine_storage;

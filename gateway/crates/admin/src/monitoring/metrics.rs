@@ -110,6 +110,8 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     let failing = endpoints.failing_consumers();
     observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
     observe_outputs(&endpoints.outputs, app.config.metrics.consumers);
+    let dead_letters: u64 = app.dead_letters.non_empty().iter().map(|list| list.letters.totals().count).sum();
+    gauge!("tidegate_consumer_dead_letters").set(dead_letters as f64);
 }
 
 /// The system clock's time since the epoch. The gateway's own clock may differ from it.

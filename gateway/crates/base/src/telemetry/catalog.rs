@@ -565,6 +565,11 @@ const OUTPUTS: &[Metric] = &[
         alert: "Above 0: raise the limit.",
     },
     metric! {
+        Gauge "tidegate_consumer_dead_letters", labels: [], unit: "messages",
+        help: "Dead letters of all WebSocket and MQTT consumers. `tidegate status` names the consumers.",
+        alert: "Above 0.",
+    },
+    metric! {
         Gauge "tidegate_output_dead_letters", labels: [tenant, topic, persistent, consumer], unit: "messages",
         help: "Messages that were set aside because the endpoint refused them for good.",
         alert: "Above 0.",

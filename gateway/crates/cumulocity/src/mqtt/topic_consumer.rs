@@ -7,7 +7,7 @@ use tidegate_core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::delivery::{ClaimedMessage, Delivery};
 use tidegate_engine::failed_deliveries::FailurePolicy;
-use tidegate_engine::plain_message::PlainMessage;
+use tidegate_engine::output::plain_message::PlainMessage;
 use tidegate_engine::writer::AttachError;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions, encode_properties};
 use tidegate_server::mqtt::session::{DeliveryTag, OutgoingPublication};

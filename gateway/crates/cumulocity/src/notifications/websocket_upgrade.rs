@@ -12,7 +12,7 @@ use tidegate_base::telemetry::ConnectionGuard;
 use tidegate_core::AppState;
 use tidegate_core::error::ApiError;
 use tidegate_engine::delivery::Delivery;
-use tidegate_engine::plain_message::MAX_JSON_GROWTH;
+use tidegate_engine::output::plain_message::MAX_JSON_GROWTH;
 use tidegate_server::http::caller::client_connection;
 use tidegate_server::http::consumer_websocket::WebSocketOptions;
 use tidegate_server::http::problem::Problem;

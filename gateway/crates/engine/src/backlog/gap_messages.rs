@@ -32,6 +32,11 @@ pub fn message_id(id: u64) -> u64 {
     id & !GAP_FLAG
 }
 
+/// The claimed id of the gap that has taken the id of a lost message.
+pub(crate) fn gap_id(message_id: u64) -> u64 {
+    message_id | GAP_FLAG
+}
+
 /// Whether a claimed id refers to a gap.
 pub(crate) fn is_gap(id: u64) -> bool {
     id & GAP_FLAG != 0

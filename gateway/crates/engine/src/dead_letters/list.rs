@@ -135,6 +135,8 @@ struct DeadLetterIndex {
     /// The size of each entry, by message id.
     sizes: BTreeMap<u64, u64>,
     dropped: u64,
+    /// Whether a message has not fitted since the entries last changed.
+    is_full: bool,
 }
 
 impl DeadLetterStore {
@@ -168,7 +170,7 @@ impl DeadLetterStore {
     ) -> Result<DeadLetters, StoreError> {
         let query = sqlx::query_as(self.queries.sizes);
         let sizes: Vec<(u64, u64)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
-        let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped });
+        let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped, is_full: false });
         Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id) })
     }
 }
@@ -176,8 +178,13 @@ impl DeadLetterStore {
 impl DeadLetters {
     /// The current size of the list, without a query.
     pub fn totals(&self) -> DeadLetterTotals {
-        let DeadLetterIndex { sizes, dropped } = &*self.index.lock();
+        let DeadLetterIndex { sizes, dropped, .. } = &*self.index.lock();
         DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
+    }
+
+    /// Whether the list has refused a message, which therefore stays in its queue.
+    pub fn is_full(&self) -> bool {
+        self.index.lock().is_full
     }
 
     pub(crate) fn disk_bytes(&self) -> u64 {
@@ -196,6 +203,7 @@ impl DeadLetters {
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
         let evicted = self.oldest_to_evict(message_id, frame.len() as u64);
         if evicted.last().is_some_and(|newest| *newest >= last_delivered) {
+            self.index.lock().is_full = true;
             return Err(SetAsideError::Full);
         }
         let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
@@ -215,6 +223,7 @@ impl DeadLetters {
         });
         self.store.writer.commit_rows(statements).await?;
         let mut index = self.index.lock();
+        index.is_full = false;
         index.dropped += evicted.len() as u64;
         for id in evicted {
             index.sizes.remove(&id);
@@ -280,7 +289,10 @@ impl DeadLetters {
     pub async fn delete(&self, message_id: u64) -> Result<bool, WriteError> {
         let _guard = self.change_lock.lock().await;
         self.store.writer.delete_rows(vec![self.delete_statement(message_id)]).await?;
-        Ok(self.index.lock().sizes.remove(&message_id).is_some())
+        let mut index = self.index.lock();
+        let existed = index.sizes.remove(&message_id).is_some();
+        index.is_full &= !existed;
+        Ok(existed)
     }
 
     /// Deletes all entries and resets the count of dropped ones. Returns the number of deleted entries.

@@ -16,6 +16,7 @@ pub mod loop_detection;
 mod manager;
 mod pacer;
 pub mod placeholders;
+pub mod plain_message;
 pub mod preview;
 mod rendering;
 mod services;

@@ -349,6 +349,7 @@ async fn apply_replies<S>(
 ) -> Result<(), &'static str> {
     acknowledge(writer, delivery, std::mem::take(&mut received.acknowledged)).await;
     if let Some(json) = &mut incoming.json {
+        json.handle_late_ack(delivery).await;
         for failure in received.failures.drain(..) {
             json.handle_failure(delivery, failure).await?;
         }

@@ -1,17 +1,16 @@
 //! The JSON protocol of a consumer's WebSocket: each message is one object, and so is each reply.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use tidegate_base::telemetry::acknowledgements_ignored;
 use tidegate_base::time::duration;
-use tidegate_engine::backlog::message_id;
 use tidegate_engine::delivery::Delivery;
 use tidegate_engine::failed_deliveries::{FailurePolicy, NotSetAside};
-use tidegate_engine::plain_message::PlainMessage;
+use tidegate_engine::output::plain_message::{PlainMessage, parse_id};
 use tidegate_plugin::SourceDirectory;
 use tidegate_store::StoreError;
 use tokio::time::Instant;
@@ -21,7 +20,7 @@ use super::ack_timer::{AckTimer, Timeout};
 // A close frame has space for a reason of 123 bytes.
 const MALFORMED_REPLY: &str =
     r#"reply with {"ack":ID}, {"retry":ID} or {"reject":ID}; the other fields are "after" and "reason""#;
-const INVALID_DELAY: &str = r#""after" must be a duration such as "30s", and belongs to "retry""#;
+const INVALID_DELAY: &str = r#""after" must be a duration of at least 1ms, such as "30s", and belongs to "retry""#;
 const RETRY_IN_PIPELINE: &str = "a retry would reorder messages; connect without pipeline=true";
 const NOT_SET_ASIDE: &str = "the rejected message cannot be stored as a dead letter; see the gateway's log";
 const SECOND_TIMEOUT: &str = "another message has exceeded ackTimeout; reconnect";
@@ -42,8 +41,10 @@ pub struct JsonOptions {
 pub(super) struct JsonConsumer {
     options: JsonOptions,
     timer: AckTimer,
-    /// The claimed ids of gap messages, by the id that the client sees.
-    gaps: HashMap<u64, u64>,
+    /// The message that has timed out. It may become a dead letter while the client is still working on it.
+    overdue: Option<u64>,
+    /// That message, once the client has acknowledged it after all.
+    late_ack: Option<u64>,
 }
 
 /// A client's answer to a message.
@@ -74,7 +75,7 @@ struct ReplyFields {
     retry: Option<WrittenId>,
     reject: Option<WrittenId>,
     after: Option<String>,
-    reason: Option<String>,
+    reason: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -87,7 +88,7 @@ enum WrittenId {
 impl WrittenId {
     fn parse(self) -> Result<u64, &'static str> {
         match self {
-            Self::Text(text) => text.parse().map_err(|_| MALFORMED_REPLY),
+            Self::Text(text) => parse_id(&text).ok_or(MALFORMED_REPLY),
             Self::Number(id) => Ok(id),
         }
     }
@@ -104,12 +105,14 @@ fn parse_reply(text: &str) -> Result<Reply, &'static str> {
         (None, None, Some(id)) => (id, FailureKind::Reject),
         _ => return Err(MALFORMED_REPLY),
     };
+    // JavaScript can cut a text inside a surrogate pair. Refusing the reply would lose the failure, again and again.
+    let reason = reason.map(|raw| serde_json::from_str(raw.get()).unwrap_or_else(|_| raw.get().to_owned()));
     Ok(Reply::Failure(Failure { id: id.parse()?, kind, reason }))
 }
 
 impl JsonConsumer {
     pub(super) fn new(options: JsonOptions) -> Self {
-        Self { timer: AckTimer::new(options.ack_timeout), options, gaps: HashMap::new() }
+        Self { timer: AckTimer::new(options.ack_timeout), options, overdue: None, late_ack: None }
     }
 
     pub(super) async fn next_frames(&mut self, delivery: &mut Delivery) -> Result<Vec<String>, StoreError> {
@@ -117,9 +120,6 @@ impl JsonConsumer {
         let tenant = &delivery.connection.topic().key().tenant;
         let mut frames = Vec::with_capacity(messages.len());
         for message in &messages {
-            if message_id(message.id) != message.id {
-                self.gaps.insert(message_id(message.id), message.id);
-            }
             self.timer.record_sent(message.id);
             frames.push(PlainMessage::new(message, tenant, &*self.options.sources).to_json());
         }
@@ -128,11 +128,20 @@ impl JsonConsumer {
 
     /// Parses a text message. The error is the reason for closing the connection.
     pub(super) fn read_reply(&mut self, text: &str) -> Result<Reply, &'static str> {
-        let mut reply = parse_reply(text)?;
-        let (Reply::Ack(id) | Reply::Failure(Failure { id, .. })) = &mut reply;
-        *id = self.gaps.remove(id).unwrap_or(*id);
-        self.timer.remove(*id);
+        let reply = parse_reply(text)?;
+        let (Reply::Ack(id) | Reply::Failure(Failure { id, .. })) = reply;
+        self.timer.remove(id);
+        if reply == Reply::Ack(id) && self.overdue == Some(id) {
+            self.late_ack = self.overdue.take();
+        }
         Ok(reply)
+    }
+
+    /// A message that the client has processed slowly is not a dead letter.
+    pub(super) async fn handle_late_ack(&mut self, delivery: &Delivery) {
+        if let Some(id) = self.late_ack.take() {
+            self.options.failures.withdraw(delivery, id).await;
+        }
     }
 
     /// The error is the reason for closing the connection.
@@ -162,6 +171,7 @@ impl JsonConsumer {
             Some(Timeout::Message(id)) => {
                 let reason = "the client did not answer within ackTimeout";
                 self.options.failures.retry(delivery, id, Some(Duration::ZERO), reason).await;
+                self.overdue = Some(id);
                 Ok(())
             }
             Some(Timeout::Connection) => Err(SECOND_TIMEOUT),
@@ -199,6 +209,8 @@ mod tests {
         let kind = FailureKind::Retry(Some(Duration::from_secs(90)));
         let retry = Reply::Failure(Failure { id: 7, kind, reason: Some("busy".to_owned()) });
         assert_eq!(parse_reply(r#"{"retry":7,"after":"1m30s","reason":"busy"}"#), Ok(retry));
+        let reject = Failure { id: 7, kind: FailureKind::Reject, reason: Some(r#""cut \ud83d""#.to_owned()) };
+        assert_eq!(parse_reply(r#"{"reject":7,"reason":"cut \ud83d"}"#), Ok(Reply::Failure(reject)));
         for text in ["7", "{}", r#"{"ack":"x"}"#, r#"{"ack":7,"reject":7}"#, r#"{"nack":7}"#, r#"{"ack":-1}"#] {
             assert_eq!(parse_reply(text), Err(MALFORMED_REPLY), "{text}");
         }

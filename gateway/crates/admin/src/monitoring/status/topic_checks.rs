@@ -122,6 +122,10 @@ pub(super) fn check_dead_letters(list: &ConsumerList, names: &DisplayNames<'_>) 
     let key = list.topic.key();
     let command = format!("consumer dead-letters {} --queue {}", list.consumer, key.name);
     let (state, text) = dead_letter_problem(list.letters.totals(), &command)?;
+    if list.letters.is_full() {
+        let text = format!("its list of dead letters is full, so a failed message blocks its device; {text}");
+        return Some(names.consumer_problem(key, &list.consumer, "failing", &text));
+    }
     Some(names.consumer_problem(key, &list.consumer, state, &text))
 }
 

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_plugin::SourceDirectory;
 
-use crate::backlog::message_id;
+use crate::backlog::{gap_id, is_gap, message_id};
 use crate::delivery::ClaimedMessage;
 use crate::output::formats::values::write_values;
 use crate::output::transport::NotificationPath;
@@ -19,9 +19,25 @@ use crate::state_message::body_fields;
 /// The JSON form is at most this many times as large as the frame, because a control character takes six bytes.
 pub const MAX_JSON_GROWTH: usize = 8;
 
+/// A gap takes the number of a lost message. Without this prefix, a client could take it for a duplicate.
+const GAP_PREFIX: &str = "gap-";
+
+fn format_id(claimed_id: u64) -> String {
+    if is_gap(claimed_id) { format!("{GAP_PREFIX}{}", message_id(claimed_id)) } else { claimed_id.to_string() }
+}
+
+/// Returns the claimed id for the `id` of a plain message.
+#[must_use]
+pub fn parse_id(text: &str) -> Option<u64> {
+    match text.strip_prefix(GAP_PREFIX) {
+        Some(number) => number.parse().ok().map(gap_id),
+        None => text.parse().ok(),
+    }
+}
+
 /// The parts of a delivered message.
 pub struct PlainMessage {
-    id: u64,
+    id: String,
     delivery_count: u32,
     /// The source's external id, or else its id.
     device: String,
@@ -37,7 +53,7 @@ impl PlainMessage {
         let description = String::from_utf8_lossy(&notification.description);
         let NotificationPath { api, source } = NotificationPath::parse(&description);
         Self {
-            id: message_id(message.id),
+            id: format_id(message.id),
             delivery_count: message.delivery_count,
             device: sources.external_id(tenant, source).unwrap_or_else(|| source.to_owned()),
             source: source.to_owned(),
@@ -51,7 +67,7 @@ impl PlainMessage {
         let ParsedNotification { action, body, media_type, is_base64, .. } = &self.notification;
         let body_fields = self.body_fields();
         let mut fields = Vec::with_capacity(2 * body.len() + 256);
-        write_string_field("id", itoa::Buffer::new().format(self.id), &mut fields);
+        write_string_field("id", &self.id, &mut fields);
         write_string_field("device", &self.device, &mut fields);
         write_field("time", body_fields.as_ref().and_then(time_of).unwrap_or("null"), &mut fields);
         write_values(&self.api, body_fields.as_ref(), &mut fields);
@@ -82,7 +98,7 @@ impl PlainMessage {
     pub fn properties(&self) -> Vec<(&'static str, String)> {
         let body_fields = self.body_fields();
         let time = body_fields.as_ref().and_then(time_of).and_then(|raw| json::string(raw, "time").ok());
-        let mut properties = vec![("id", self.id.to_string()), ("device", self.device.clone())];
+        let mut properties = vec![("id", self.id.clone()), ("device", self.device.clone())];
         properties.extend(time.map(|time| ("time", time.into_owned())));
         properties.extend([
             ("api", self.api.clone()),
@@ -133,6 +149,13 @@ mod tests {
         let example = Message::example(Bytes::new());
         let stored = encode_typed_message(&example, "measurements", body, content_type);
         PlainMessage::new(&ClaimedMessage { id: 7, stored, delivery_count: 2 }, &example.tenant, &OneDevice).to_json()
+    }
+
+    #[test]
+    fn a_gap_and_the_lost_message_have_different_ids() {
+        for (claimed_id, text) in [(7, "7"), (gap_id(7), "gap-7")] {
+            assert_eq!((format_id(claimed_id).as_str(), parse_id(text)), (text, Some(claimed_id)));
+        }
     }
 
     #[test]
