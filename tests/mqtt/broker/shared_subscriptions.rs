@@ -6,7 +6,7 @@ use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use flowsdk::mqtt_serde::mqttv5::Property;
 
 use super::{TestBroker, UNMATCHED, raw_packet, raw_string};
-use crate::harness::{Mqtt5Client, Mqtt5Login};
+use crate::harness::{Mqtt5Client, Mqtt5Login, PASSWORD};
 
 const GROUP: &str = "$share/workers/jobs/+";
 
@@ -148,6 +148,30 @@ async fn a_slow_member_leaves_its_unsent_messages_and_only_the_last_one_drops_th
     publish_jobs(&mut broker, 5..8).await;
     broker.client("last").await;
     broker.wait_for_drops("session_ended", 3).await;
+}
+
+#[tokio::test]
+async fn a_member_inherits_no_forbidden_message_and_no_unfinished_qos_2_message() {
+    let mut broker = TestBroker::start().await;
+    let login = Mqtt5Login::new("first").persistent(60).property(Property::ReceiveMaximum(1));
+    let mut first = login.connect(broker.addr()).await;
+    assert_eq!(first.subscribe(GROUP, 2).await, 2);
+    for (number, topic) in (0..).zip(["jobs/new", "jobs/secret", "jobs/new"]) {
+        broker.publish(topic, 2, [number]).await;
+    }
+    assert_eq!(first.message().await.payload, [0]);
+    first.disconnect().await;
+    broker.gateway.add_user("edge", "worker", "ROLE_INVENTORY_READ").await;
+    broker.allow("worker", &[], &["jobs/new", "marker"]).await;
+    let mut member = Mqtt5Login::new("second").user("worker", PASSWORD).connect(broker.addr()).await;
+    assert_eq!(member.subscribe(GROUP, 2).await, 2);
+
+    broker.client("first").await;
+
+    let message = member.receive().await;
+    assert_eq!((message.payload, message.qos), (vec![2], 2));
+    broker.wait_for_drops("session_ended", 2).await;
+    assert!(jobs(&mut broker, &mut member).await.is_empty());
 }
 
 #[tokio::test]

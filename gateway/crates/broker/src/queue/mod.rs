@@ -380,14 +380,26 @@ impl SessionQueue {
         self.in_flight.shrink_to_fit();
     }
 
-    /// Keeps only the QoS 1 and 2 messages that clients have published, and prepares to send them again.
-    pub(super) fn keep_only_published(&mut self) {
+    /// Keeps only the QoS 1 and 2 messages that clients have published, and that another client may get. Returns the
+    /// number of unconfirmed QoS 2 messages, which MQTT forbids sending to a second member.
+    pub(super) fn prepare_reassignment(&mut self) -> usize {
         let is_own = |message: &QueuedMessage| message.options.ticket.is_some();
         self.retained.clear();
         self.waiting.compact(|message| !is_own(message));
         self.tail.drop_volatile(0, is_own);
         self.cancel_resends(is_own);
+        let unconfirmed = self.in_flight.iter().filter(|entry| entry.qos == 2 && entry.message.is_some()).count();
+        self.in_flight.retain(|entry| entry.qos < 2);
         self.disconnect();
+        unconfirmed
+    }
+
+    /// Gives the messages in flight the handshake of QoS 1. Otherwise, after a crash, a QoS 2 message that was being
+    /// reassigned would look like one that the client has received.
+    pub(super) fn downgrade_in_flight(&mut self) {
+        for entry in &mut self.in_flight {
+            entry.qos = 1;
+        }
     }
 
     /// Without its message, a QoS 1 handshake is over. A QoS 2 client still needs the PUBREL to free the packet id.

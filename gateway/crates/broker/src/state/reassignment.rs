@@ -38,7 +38,8 @@ impl BrokerState {
     pub(super) fn start_reassignment(&mut self, id: SessionId) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         session.retained_scans.clear();
-        session.queue.keep_only_published();
+        let unconfirmed = session.queue.prepare_reassignment();
+        session.count_drops(&mut self.drops, DropReason::SessionEnded, unconfirmed);
         let message_count = session.queue.waiting_count() + session.queue.in_flight_count();
         let has_other_member = self.tenants.get(&session.tenant).is_some_and(|tenant| {
             session.shared_filters().any(|(group, filter)| tenant.subscriptions.has_group(group, filter))
@@ -68,6 +69,8 @@ impl BrokerState {
 
     /// Continues with a stored session that a newer one of the same client has replaced.
     pub(crate) fn restore_ended_session(&mut self, id: SessionId, mut session: SessionState) {
+        let unconfirmed = session.queue.prepare_reassignment();
+        session.count_drops(&mut self.drops, DropReason::SessionEnded, unconfirmed);
         session.will = None;
         session.expiry_seconds = 0;
         session.has_ended = true;
@@ -99,31 +102,16 @@ impl BrokerState {
         };
         let mut events = Vec::new();
         session.queue.send(WINDOW, true, now_ms, admit, &mut events);
+        session.queue.downgrade_in_flight();
         let mut batch = UnsentBatch::default();
-        let mut unconfirmed = 0;
         for event in events {
-            match event {
-                SessionEvent::Delivery(delivery) => {
-                    let is_qos_2 = delivery.options.qos == 2;
-                    // An error code ends the handshake at once.
-                    let kind = if is_qos_2 { AckType::PubRec } else { AckType::PubAck };
-                    batch.acks.push(PacketAck { kind, packet_id: delivery.packet_id, is_error: true });
-                    // MQTT forbids sending a QoS 2 message to a second member, because the first may have it.
-                    if is_qos_2 && delivery.is_duplicate {
-                        unconfirmed += 1;
-                    } else {
-                        batch.messages.push(delivery.message);
-                    }
-                }
-                SessionEvent::Release(packet_id) => {
-                    batch.acks.push(PacketAck { kind: AckType::PubComp, packet_id, is_error: false });
-                }
-                _ => {}
+            if let SessionEvent::Delivery(delivery) = event {
+                batch.acks.push(PacketAck { kind: AckType::PubAck, packet_id: delivery.packet_id, is_error: false });
+                batch.messages.push(delivery.message);
             }
         }
         session.count_drops(&mut self.drops, DropReason::QueueAge, too_old);
         session.count_drops(&mut self.drops, DropReason::MessageExpired, expired);
-        session.count_drops(&mut self.drops, DropReason::SessionEnded, unconfirmed);
         self.add_message_memory(read_bytes);
         Some(batch)
     }
@@ -175,5 +163,7 @@ impl BrokerState {
         // Only an acknowledgement of the wrong type is refused.
         let _ = self.acknowledge(id, acks, Instant::now(), &mut confirmations);
         confirmations.complete();
+        // The next commit stores the progress, so that a crash repeats little. Nobody needs to wait for it.
+        drop(self.writes.flush(Some(id)));
     }
 }
