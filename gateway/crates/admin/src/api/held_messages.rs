@@ -102,7 +102,7 @@ fn describe_list() -> Operation {
         .role(ROLE)
         .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages, oldest first.", schema::<HeldMessages>())
-        .errors(&[404, 422])
+        .errors(&[404, 409, 422])
 }
 
 async fn list(
@@ -143,7 +143,7 @@ fn describe_release() -> Operation {
         )
         .role(ROLE)
         .response(200, "How many messages were forwarded, filtered out, or are still held.", schema::<HeldRelease>())
-        .errors(&[404, 507])
+        .errors(&[404, 409, 507])
 }
 
 async fn release(
@@ -166,7 +166,7 @@ fn describe_discard() -> Operation {
         .role(ROLE)
         .parameter(all_parameter("Delete all held messages without running the plugins."))
         .response(200, "The messages were deleted.", schema::<HeldDiscard>())
-        .errors(&[404, 422, 507])
+        .errors(&[404, 409, 422, 507])
 }
 
 async fn discard(

@@ -66,7 +66,7 @@ fn describe_get() -> Operation {
         )
         .role(ROLE)
         .response(200, "The canary and its comparison, or the outcome of the last canary.", schema::<Canary>())
-        .errors(&[404])
+        .errors(&[404, 409])
 }
 
 async fn get(
@@ -128,7 +128,7 @@ fn describe_delete() -> Operation {
     Operation::new(TAG, "Roll back a subscription's canary")
         .role(ROLE)
         .empty_response(204, "All sources use the active version again.")
-        .errors(&[404, 507])
+        .errors(&[404, 409, 507])
 }
 
 async fn delete(
@@ -153,7 +153,7 @@ fn describe_promote() -> Operation {
         )
         .role(ROLE)
         .empty_response(204, "The subscription now uses the new version.")
-        .errors(&[404, 507])
+        .errors(&[404, 409, 507])
 }
 
 async fn promote(

@@ -161,7 +161,7 @@ fn describe_explain() -> Operation {
         .parameter(with_state())
         .body(schema::<MessageSample>())
         .response(200, "The trace of the message.", schema::<Explanation>())
-        .errors(&[404])
+        .errors(&[404, 409])
 }
 
 async fn explain(

@@ -219,7 +219,7 @@ fn describe_try_plugin() -> Operation {
         .role(Role::TidegatePluginAdmin)
         .body(schema::<NewTrial>())
         .response(200, "The outcome for each message.", schema::<TrialReport>())
-        .errors(&[404])
+        .errors(&[404, 409])
 }
 
 async fn try_plugin(

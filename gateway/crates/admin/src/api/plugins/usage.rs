@@ -161,7 +161,7 @@ fn describe_get() -> Operation {
         .roles(&[Role::TidegatePluginAdmin, Role::Notification2Admin])
         .role(Role::TidegateConfigRead)
         .response(200, description, schema::<SubscriptionUsage>())
-        .errors(&[404])
+        .errors(&[404, 409])
 }
 
 async fn get(
