@@ -423,10 +423,8 @@ async fn javascript_templates_work_as_their_readmes_say() {
     assert_eq!(column(&results, "/messages/0/body/temperature/temperature/value"), json!([20.5, null, 23, null]));
     assert_eq!(results[3]["messages"][0]["body"]["temperature"]["mean"]["value"], 21);
 
-    let readme = fs::read_to_string(processor.join("README.md")).unwrap();
-    let field = serde_json::from_str(&format!("{{{}}}", readme.lines().last().unwrap())).unwrap();
-    gateway.subscribe(&with_fields(tenant_subscription("warm", &["measurements"]), &field)).await;
-    let mut consumer = gateway.consumer("warm", "me").await;
+    run_readme(&gateway, &processor, "Use it");
+    let mut consumer = gateway.consumer("my-processor", "me").await;
     // A webhook refuses a decoder that declares commands.
     create_input(&gateway, "hook", &json!({"webhook": {}, "decoder": {"plugin": "my-decoder"}})).await;
     run_readme(&gateway, &decoder, "Use it");

@@ -113,7 +113,6 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
 /// The command or the field of a subscription that uses the plugin.
 fn usage_example(name: &str, world: World) -> String {
     let settings = example_settings(world);
-    let reference = format!(r#"{{"plugin": "{name}", "settings": {settings}}}"#);
     match world {
         World::Decoder => {
             format!("tidegate input create {name} --topic '{EXAMPLE_FILTER}' --decoder {name} --settings '{settings}'")
@@ -122,9 +121,11 @@ fn usage_example(name: &str, world: World) -> String {
             format!("tidegate input create {name} --connect {EXAMPLE_ADDRESS} --driver {name} --settings '{settings}'")
         }
         World::Rule => "tidegate apply site.toml".to_owned(),
-        World::Filter => format!(r#""tidegate": {{"filters": [{reference}]}}"#),
-        World::Transform | World::Processor => format!(r#""tidegate": {{"transforms": [{reference}]}}"#),
-        World::Metadata => format!(r#""tidegate": {{"metadata": {reference}}}"#),
+        World::Filter => format!("tidegate subscription create {name} --filter '{name}={settings}'"),
+        World::Transform | World::Processor => {
+            format!("tidegate subscription create {name} --transform '{name}={settings}'")
+        }
+        World::Metadata => format!(r#""tidegate": {{"metadata": {{"plugin": "{name}", "settings": {settings}}}}}"#),
     }
 }
 
