@@ -260,7 +260,7 @@ impl SessionState {
         !self.is_bridge
             && !self.has_ordinary_subscriptions()
             && !self.has_unloaded_filters
-            && self.queue.waiting_count() + self.queue.in_flight_count() + self.awaiting_pubrel.len() == 0
+            && self.queue.message_count() + self.awaiting_pubrel.len() == 0
     }
 
     /// Returns `None` if the session cannot or may not receive a message on this topic.

@@ -120,7 +120,7 @@ impl LocalSession {
 
     pub(super) fn add_queue_to(&self, status: &mut BridgeStatus) {
         self.read(|session| {
-            status.queued = session.queue.waiting_count() + session.queue.in_flight_count();
+            status.queued = session.queue.message_count();
             status.queued_bytes = session.queue.waiting_bytes();
             status.dropped += session.dropped;
         });
@@ -131,7 +131,7 @@ impl LocalSession {
     }
 
     pub(super) fn has_unacknowledged(&self) -> bool {
-        self.read(|session| session.queue.waiting_count() + session.queue.in_flight_count() > 0)
+        self.read(|session| session.queue.message_count() > 0)
     }
 
     pub(super) fn has_backlog(&self) -> bool {

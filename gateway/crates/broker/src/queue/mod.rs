@@ -221,6 +221,11 @@ impl SessionQueue {
         self.in_flight.len()
     }
 
+    /// The number of messages that are waiting or in flight.
+    pub(super) fn message_count(&self) -> usize {
+        self.waiting_count() + self.in_flight_count()
+    }
+
     /// The number of messages that count towards the client's receive maximum.
     pub(super) fn used_quota(&self) -> usize {
         self.in_flight.len() - self.in_flight.range(self.range_to_check()).filter(|entry| !entry.uses_quota).count()

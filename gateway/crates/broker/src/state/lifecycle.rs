@@ -191,7 +191,7 @@ impl BrokerState {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         // The messages of a group's member are counted later, if no other member takes them.
         if !session.is_group_member() {
-            let lost = session.queue.waiting_count() + session.queue.in_flight_count();
+            let lost = session.queue.message_count();
             session.count_drops(&mut self.drops, DropReason::SessionEnded, lost);
         }
         let Some(connection) = &session.connection else { return self.end_offline_session(id, now_ms) };

@@ -40,7 +40,7 @@ impl BrokerState {
         session.retained_scans.clear();
         let unconfirmed = session.queue.prepare_reassignment();
         session.count_drops(&mut self.drops, DropReason::SessionEnded, unconfirmed);
-        let message_count = session.queue.waiting_count() + session.queue.in_flight_count();
+        let message_count = session.queue.message_count();
         let has_other_member = self.tenants.get(&session.tenant).is_some_and(|tenant| {
             session.shared_filters().any(|(group, filter)| tenant.subscriptions.has_group(group, filter))
         });
@@ -48,7 +48,7 @@ impl BrokerState {
             session.count_drops(&mut self.drops, DropReason::SessionEnded, message_count);
             return false;
         }
-        // Its first commit may still be running.
+        // The commit that creates the session's row may still be running.
         session.has_row |= session.is_persistent();
         session.expiry_seconds = 0;
         session.has_ended = true;
@@ -60,7 +60,7 @@ impl BrokerState {
         } else {
             self.writes.dirty.sessions.remove(&id);
         }
-        // This also stores the end of the session before the client of a clean start gets its CONNACK.
+        // `ForgetWill` writes the session's row, so its end is stored before a clean start gets its CONNACK.
         self.writes.push(QueuedWrite::ForgetWill(id));
         self.memory.charge(session);
         self.schedule_reassignment(id);
@@ -90,7 +90,7 @@ impl BrokerState {
     pub(crate) fn take_unsent(&mut self, id: SessionId, read_bytes: usize, now_ms: i64) -> Option<UnsentBatch> {
         let cutoff_ms = self.queue_cutoff_ms(now_ms);
         let session = self.sessions.get_mut(&id)?;
-        if session.queue.waiting_count() + session.queue.in_flight_count() == 0 {
+        if session.queue.message_count() == 0 {
             self.remove_session(id);
             return None;
         }
