@@ -42,6 +42,8 @@ pub struct DeviceStatus {
     pub description: DeviceDescription,
     /// Only known for a device that is connected, or whose availability is reported or monitored.
     pub online: Option<bool>,
+    /// Whether `online` follows from the device's connection or its silence, and differs from its own value `online`.
+    pub is_online_derived: bool,
     /// The time of its last message, or else of its newest data, in ms since the epoch.
     pub last_seen_ms: Option<i64>,
     /// `None` if the caller may not read the device's measurements.
@@ -75,7 +77,8 @@ pub fn load<'a>(
         for entry in entries {
             let id = entry.id;
             let description = all_descriptions.remove(&id).unwrap_or_default();
-            let online = is_online(app, id, all_online.get(&id).copied());
+            let reported = all_online.get(&id).copied();
+            let online = is_online(app, id, reported);
             let mut values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
             let mut out_of_range = BTreeMap::new();
             if let Some(found) = &mut values {
@@ -98,6 +101,7 @@ pub fn load<'a>(
                 name: entry.name,
                 description,
                 online,
+                is_online_derived: online != reported,
                 last_seen_ms,
                 values,
                 out_of_range,

@@ -2,7 +2,7 @@
 //!
 //! They are state messages, so the output's own plugins apply to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::json;
@@ -30,13 +30,16 @@ const VALUES_PER_MESSAGE: usize = 16;
 
 /// The availability of a device, unless it follows from the device's own value `online`.
 pub(super) fn derived_online(device: &DeviceStatus) -> Option<bool> {
-    let mut values = device.values.iter().flat_map(|found| &found.values);
-    let reported = values.find(|value| value.name().is_displayed_as(ONLINE)).map(|value| &value.data);
-    device.online.filter(|is_online| reported != Some(&ValueData::Discrete(DiscreteValue::OnOff(*is_online))))
+    device.online.filter(|_| device.is_online_derived)
 }
 
 impl SiteLink {
-    pub(super) async fn queue_current_values(&self, devices: &[&DeviceStatus]) -> Result<(), ApiError> {
+    /// `overridden` has the devices whose own value `online` the centre has replaced with a derived one.
+    pub(super) async fn queue_current_values(
+        &self,
+        devices: &[&DeviceStatus],
+        overridden: &mut HashSet<u64>,
+    ) -> Result<(), ApiError> {
         let app = &self.app;
         let sends_numbers = self.sends_all_numbers();
         let mut replies = Vec::new();
@@ -48,6 +51,12 @@ impl SiteLink {
             if let Some(is_online) = derived_online(device) {
                 values.retain(|value| !value.name().is_displayed_as(ONLINE));
                 values.push(CurrentValue::from_discrete(ONLINE, DiscreteValue::OnOff(is_online), app.clock.now_ms()));
+                overridden.insert(device.id);
+            } else if overridden.contains(&device.id) {
+                // With its own time, the centre would take the value for an older one than the derived value.
+                for value in values.iter_mut().filter(|value| value.name().is_displayed_as(ONLINE)) {
+                    value.time_ms = app.clock.now_ms();
+                }
             }
             let settings = app.device_settings.of_device(&self.tenant, device.id).unwrap_or_default();
             let requests = to_bodies(&values, &settings).iter().map(|body| self.to_request(device.id, body)).collect();
@@ -55,6 +64,9 @@ impl SiteLink {
         }
         for reply in replies {
             reply.outcomes().await.into_iter().collect::<Result<(), _>>()?;
+        }
+        for device in devices.iter().filter(|device| !device.is_online_derived) {
+            overridden.remove(&device.id);
         }
         Ok(())
     }

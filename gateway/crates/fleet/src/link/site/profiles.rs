@@ -3,7 +3,7 @@
 //! Many things change a description: decoders, announcements, settings, the passing of time. So the link reads what
 //! the console would show every few seconds, and sends what differs from its last request.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ struct SentDevices {
     refusals: Refusals,
     /// Whether the centre knows that no other devices exist.
     has_sent_list: bool,
+    /// The devices for which a derived availability was sent last. This outlasts the epoch, like the centre's values.
+    derived_online: HashSet<u64>,
 }
 
 impl SiteLink {
@@ -72,7 +74,7 @@ impl SiteLink {
                 dropped = self.queue().map_or(0, |queue| queue.dropped_count());
             }
             if sent.epoch != epoch || dropped != dropped_before {
-                sent = SentDevices { epoch, ..SentDevices::default() };
+                sent = SentDevices { epoch, derived_online: sent.derived_online, ..SentDevices::default() };
             }
             let (rest, error) = match self.scan(&mut sent).await {
                 Ok(items) => (REST_PER_ITEM * items, describe_refusals(&sent.refusals)),
@@ -131,7 +133,7 @@ impl SiteLink {
         let mut accepted: Vec<_> = changed.iter().map(|(device, _)| *device).collect();
         self.save_addresses(&accepted).await.map_err(local_failure)?;
         accepted.retain(|device| !refusals.contains_key(&device.address));
-        self.queue_current_values(&accepted).await.map_err(local_failure)?;
+        self.queue_current_values(&accepted, &mut sent.derived_online).await.map_err(local_failure)?;
         for (DeviceStatus { address, .. }, fingerprint) in changed {
             sent.fingerprints.insert(address.clone(), fingerprint);
             sent.refusals.remove(address);
