@@ -11,6 +11,7 @@ mod non_persistent_topics;
 mod notifications;
 mod outputs;
 mod plain_consumers;
+mod replay;
 mod shared_consumers;
 mod slow_clients;
 mod subscription_updates;

@@ -9,14 +9,14 @@ use crate::devices::inputs::create_input;
 use crate::harness::{Gateway, Mqtt5Login, measurement_subscription, tenant_subscription};
 
 #[track_caller]
-fn succeed(gateway: &Gateway, command: &str) -> String {
+pub(super) fn succeed(gateway: &Gateway, command: &str) -> String {
     let (succeeded, out, err) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
     assert!(succeeded, "{command}: {out}{err}");
     out + &err
 }
 
 #[track_caller]
-fn assert_fails(gateway: &Gateway, command: &str, reason: &str) {
+pub(super) fn assert_fails(gateway: &Gateway, command: &str, reason: &str) {
     let (succeeded, _, err) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
     assert!(!succeeded && err.contains(reason), "{command}: {err}");
 }

@@ -12,6 +12,7 @@ use tidegate_server::http::request::encode_path_segment;
 use super::client::{GatewayClient, decode, decode_all};
 use super::dead_letters::{DeadLetterCommand, dead_letter_lines};
 use super::queue::{QueueScope, QueueTerm, duration_cell};
+use super::replay::ReplayOptions;
 use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, print_response, table};
 
 /// The columns after the queue's name.
@@ -47,6 +48,13 @@ enum ConsumerCommand {
         consumer: PersistentConsumer,
         /// Skip nothing unless the oldest message has this id
         message_id: Option<u64>,
+    },
+    /// Send a period of history to a consumer, through the plugins of its subscriptions
+    Replay {
+        #[command(flatten)]
+        consumer: PersistentConsumer,
+        #[command(flatten)]
+        options: ReplayOptions,
     },
     #[command(flatten)]
     DeadLetters(DeadLetterCommand<PersistentConsumer>),
@@ -85,6 +93,9 @@ pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
         }
         Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer, false).await,
         Some(ConsumerCommand::Skip { consumer, message_id }) => skip(&client, &args, consumer, *message_id).await,
+        Some(ConsumerCommand::Replay { consumer, options }) => {
+            options.run(&client, &consumer_path(&client, &args, consumer).await?, args.scope.json).await
+        }
         Some(ConsumerCommand::DeadLetters(command)) => {
             command.run(&client, &consumer_path(&client, &args, command.owner()).await?, args.scope.json).await
         }

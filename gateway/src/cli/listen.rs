@@ -1,4 +1,4 @@
-//! `tidegate listen`: consumes a queue and prints one line per message.
+//! `tidegate listen`: consumes a queue, or replays history for it, and prints one line per message.
 //!
 //! A message is acknowledged only after its line has been written and flushed, so anything that a pipe did not accept
 //! is redelivered. Status messages go to standard error, without consecutive repeats.
@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_admin::api::topics::{Persistence, TOPICS_PATH};
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::random::random;
 use tidegate_core::fields::parse_id;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, unless_stopped};
 use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_delay};
 use super::client::{ClientArgs, GatewayClient};
+use super::replay::print_history;
 use super::terminal::{eprint, escape_line};
 
 /// How many subscriptions to fetch when checking whether any of them feeds the queue.
@@ -33,8 +35,18 @@ pub(crate) struct ListenArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) subscription: String,
     /// Consumer name, under which the gateway retains unacknowledged messages
-    #[arg(long, value_name = "NAME")]
-    pub(crate) subscriber: String,
+    #[arg(long, value_name = "NAME", required_unless_present = "from")]
+    pub(crate) subscriber: Option<String>,
+    /// Instead of consuming, replay history from this date, time, or duration before now such as 7d, and exit
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["subscriber", "shared", "mqtt", "subscribe", "raw", "unsubscribe"])]
+    pub(crate) from: Option<String>,
+    /// With --from: end of the period, which is not included (default: now)
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, requires = "from", conflicts_with = "subscriber")]
+    pub(crate) to: Option<String>,
+    /// With --from: print each message as one JSON object, with its device, time and values
+    #[arg(long, requires = "from", conflicts_with = "subscriber")]
+    pub(crate) json: bool,
     /// Share the messages with other clients of this consumer, partitioned by source
     #[arg(long)]
     pub(crate) shared: bool,
@@ -80,8 +92,11 @@ pub(crate) struct ListenArgs {
 /// Fails on errors that a retry cannot fix: invalid arguments or credentials, a refused REST request, or a failed write
 /// to standard output.
 pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
-    let stop = stop_token()?;
     let client = args.gateway.client()?;
+    let Some(subscriber) = args.subscriber.clone() else {
+        return print_history(&client, args.gateway.tenant(), &replay_path(&args), args.json, args.count).await;
+    };
+    let stop = stop_token()?;
     // The client id is random; otherwise two processes would keep taking the consumer over from each other. It is
     // stable within this process, so that a reconnect replaces the old connection.
     let mqtt_client_id = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
@@ -89,6 +104,7 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     let mut listener = TopicListener {
         client,
         args,
+        subscriber,
         stop,
         mqtt_client_id,
         has_checked_subscriptions: false,
@@ -103,9 +119,19 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn replay_path(ListenArgs { subscription, non_persistent, from, to, .. }: &ListenArgs) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    for (name, text) in [("from", from), ("to", to)] {
+        query.extend_pairs(text.iter().map(|text| (name, text)));
+    }
+    let persistence = Persistence::from_flag(*non_persistent);
+    format!("{TOPICS_PATH}/{persistence}/{}/replay?{}", encode_path_segment(subscription), query.finish())
+}
+
 struct TopicListener {
     client: GatewayClient,
     args: ListenArgs,
+    subscriber: String,
     stop: CancellationToken,
     mqtt_client_id: Option<String>,
     /// Whether we have checked that a subscription feeds the queue.
@@ -122,7 +148,7 @@ impl TopicListener {
     fn consumer_spec(&self) -> ConsumerSpec<'_> {
         ConsumerSpec {
             subscription: &self.args.subscription,
-            subscriber: &self.args.subscriber,
+            subscriber: &self.subscriber,
             shared: self.args.shared,
             non_persistent: self.args.non_persistent,
             consumer: self.args.consumer.as_deref(),
@@ -152,7 +178,7 @@ impl TopicListener {
         let stop = self.stop.clone();
         let Some(consumer) = unless_stopped(&stop, self.open()).await else { return Ok(()) };
         let mut consumer = consumer?;
-        self.notify(format!("listening to {} as {}", self.args.subscription, self.args.subscriber));
+        self.notify(format!("listening to {} as {}", self.args.subscription, self.subscriber));
         self.receive(&mut consumer).await?;
         consumer.close().await;
         Ok(())
@@ -187,7 +213,7 @@ impl TopicListener {
             let suggestion = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
             // An abandoned consumer would accumulate a backlog once the topic gets messages.
             let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
-                let subscriber = &self.args.subscriber;
+                let subscriber = &self.subscriber;
                 format!("; 'tidegate consumer delete --queue {subscription} {subscriber}' removes the new consumer")
             });
             self.notify(format!(

@@ -33,6 +33,7 @@ mod plugin;
 mod print_status;
 mod problem_alarms;
 mod queue;
+mod replay;
 mod retention;
 mod rule;
 mod save_mode;

@@ -168,6 +168,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET DELETE", "/tidegate/v1/consumers/{id}/dead-letters", Roles("NOTIFICATION_2_ADMIN")),
     ("DELETE", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET POST DELETE", "/tidegate/v1/consumers/{id}/replay", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/consumers/{id}/test", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/device-settings", Roles("INVENTORY_READ")),
     ("GET", "/tidegate/v1/device-settings/{id}", Roles("INVENTORY_READ")),
@@ -212,6 +213,11 @@ const TABLE: &[(&str, &str, Access)] = &[
     (
         "GET",
         "/tidegate/v1/topics/{persistence}/{topic}/messages",
+        Roles("NOTIFICATION_2_ADMIN TIDEGATE_NOTIFICATION_READ"),
+    ),
+    (
+        "GET",
+        "/tidegate/v1/topics/{persistence}/{topic}/replay",
         Roles("NOTIFICATION_2_ADMIN TIDEGATE_NOTIFICATION_READ"),
     ),
     ("GET", "/tidegate/v1/overview", AnyUser),
@@ -314,6 +320,11 @@ const TABLE: &[(&str, &str, Access)] = &[
     (
         "POST",
         "/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}/dead-letters/{messageId}/retry",
+        Roles("NOTIFICATION_2_ADMIN"),
+    ),
+    (
+        "GET POST DELETE",
+        "/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}/replay",
         Roles("NOTIFICATION_2_ADMIN"),
     ),
     ("POST", "/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}/skip", Roles("NOTIFICATION_2_ADMIN")),

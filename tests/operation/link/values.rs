@@ -56,6 +56,33 @@ async fn the_centre_gets_what_precedes_the_link_and_what_it_has_lost() {
 }
 
 #[tokio::test]
+async fn a_device_is_online_at_the_centre_again_when_its_silence_has_ended() {
+    let centre = Gateway::start().await;
+    let mut clock = StoppedClock::at(&jiff::Timestamp::now().to_string());
+    let mut site = Site::install(&centre, "north", clock.gateway()).await;
+    site.report(json!({"online": true, "White": 1})).await;
+    site.connect(&centre, "").await;
+    let local = site.gateway.get("/tidegate/v1/devices/fan").await.json();
+    let interval = json!({"c8y_RequiredAvailability": {"responseInterval": 1}});
+    site.gateway.put(&format!("/inventory/managedObjects/{}", text(&local["objectId"])), &interval).await.expect(200);
+    site.report(json!({"White": 2})).await;
+    clock.advance(2 * MINUTE_MS);
+    site.wait_for(&centre, json!({"online": false})).await;
+    clock.advance(1000);
+    site.report(json!({"White": 3})).await;
+    site.wait_for(&centre, json!({"online": true})).await;
+}
+
+#[tokio::test]
+async fn a_link_refuses_a_replay() {
+    let centre = Gateway::start().await;
+    let site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    let (succeeded, _, error) = site.gateway.run(&["output", "replay", "central", "--from", "7d"], "");
+    assert!(!succeeded && error.contains("a link to a central gateway cannot take a replay"), "{error}");
+}
+
+#[tokio::test]
 async fn traffic_is_small_and_one_device_too_many_stops_nothing() {
     let centre = Gateway::start().await;
     let mut site = Site::install(&centre, "north", Gateway::builder()).await;

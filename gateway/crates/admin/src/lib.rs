@@ -76,6 +76,8 @@ pub struct AdminState {
     pub compactions: Compactions,
     /// The open live streams.
     pub live_streams: Arc<tidegate_server::http::stream_limits::OpenStreams>,
+    /// The running replays into a response.
+    pub replay_streams: Arc<tidegate_server::http::stream_limits::OpenStreams>,
     /// The running history queries.
     pub history_queries: Arc<tidegate_server::http::stream_limits::OpenStreams>,
     /// The traffic of the last hour, and cached totals.

@@ -100,6 +100,8 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::dead_letters::routes(),
         api::outputs::handlers::routes(),
         api::overview::routes(),
+        api::replay::deliveries::routes(),
+        api::replay::stream::routes(),
         api::plugins::canary::routes(),
         api::plugins::explain::routes(),
         api::plugins::handlers::routes(),

@@ -23,6 +23,9 @@ pub const BASE64_HEADER: &str = "content-transfer-encoding:base64";
 /// The start of the header line that has the media type of a body, if a transform has declared one.
 pub const CONTENT_TYPE_HEADER: &str = "content-type:";
 
+/// The header line of a message that comes from history.
+pub const REPLAYED_HEADER: &str = "replayed:true";
+
 /// Encodes `message` as a stored frame; see [`encode_frame`].
 ///
 /// A body that is not valid UTF-8 is encoded as Base64 and marked by a header line.
@@ -35,15 +38,33 @@ pub fn encode_message(message: &Message, kind: &str, body: &[u8]) -> Bytes {
 /// always encoded as Base64, so that all messages of one type look alike.
 #[must_use]
 pub fn encode_typed_message(message: &Message, kind: &str, body: &[u8], content_type: Option<&str>) -> Bytes {
+    encode_with_headers(message, kind, body, content_type, String::new())
+}
+
+/// Like [`encode_typed_message`] with the message's own body, and with [`REPLAYED_HEADER`].
+#[must_use]
+pub fn encode_replayed_message(message: &Message, kind: &str, content_type: Option<&str>) -> Bytes {
+    encode_with_headers(message, kind, &message.body, content_type, [REPLAYED_HEADER, "\n"].concat())
+}
+
+fn encode_with_headers(
+    message: &Message,
+    kind: &str,
+    body: &[u8],
+    content_type: Option<&str>,
+    mut headers: String,
+) -> Bytes {
     let encode = |headers: &str, body: &[u8]| {
         encode_frame(&message.tenant, kind, message.source.as_str(), message.action, headers, body)
     };
-    let type_line = content_type.map(|declared| format!("{CONTENT_TYPE_HEADER}{declared}\n")).unwrap_or_default();
-    if is_sent_as_text(body, content_type) {
-        encode(&type_line, body)
-    } else {
-        encode(&format!("{type_line}{BASE64_HEADER}\n"), STANDARD.encode(body).as_bytes())
+    if let Some(declared) = content_type {
+        headers.extend([CONTENT_TYPE_HEADER, declared, "\n"]);
     }
+    if is_sent_as_text(body, content_type) {
+        return encode(&headers, body);
+    }
+    headers.extend([BASE64_HEADER, "\n"]);
+    encode(&headers, STANDARD.encode(body).as_bytes())
 }
 
 fn is_sent_as_text(body: &[u8], content_type: Option<&str>) -> bool {
@@ -113,6 +134,8 @@ pub struct ParsedNotification {
     pub media_type: Cow<'static, str>,
     /// Whether the frame has the body in Base64.
     pub is_base64: bool,
+    /// Whether the message comes from history.
+    pub is_replayed: bool,
 }
 
 impl ParsedNotification {
@@ -124,9 +147,11 @@ impl ParsedNotification {
         let (description, action) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
         let mut body = stored.slice(blank_line.end..);
         let mut is_base64 = false;
+        let mut is_replayed = false;
         let mut declared = None;
         for line in lines {
             is_base64 |= line == BASE64_HEADER;
+            is_replayed |= line == REPLAYED_HEADER;
             if let Some(text) = line.strip_prefix(CONTENT_TYPE_HEADER.as_bytes()) {
                 // A line that was corrupted on disk must not become a header of an output.
                 declared = str::from_utf8(text).ok().filter(|text| media_type::is_valid(text)).map(str::to_owned);
@@ -142,7 +167,7 @@ impl ParsedNotification {
             None if media_type::looks_like_json(&body) => "application/json".into(),
             None => "text/plain;charset=utf-8".into(),
         };
-        Self { description, action, body, media_type, is_base64 }
+        Self { description, action, body, media_type, is_base64, is_replayed }
     }
 }
 

@@ -12,6 +12,7 @@
 //!   [`mixed_batch`] stores several kinds in one commit.
 //! - [`history`] and [`history_query`]: the sealing of old measurements, and queries over time.
 //!   [`value_deletion`] deletes readings of one value.
+//! - [`replay`]: runs history through the plugins of subscriptions, for one receiver.
 //! - [`site`]: the site's time zone and location.
 //! - [`reported`]: the hook through which commands and rules see new values.
 
@@ -40,6 +41,7 @@ use self::history::lock::History;
 use self::measurements::current_values::CurrentValues;
 use self::operations::executor::CommandExecutor;
 use self::range_counts::RangeCounts;
+use self::replay::Replays;
 use self::reported::ValueObserver;
 use self::retention_period::RetentionSetting;
 use self::subscriptions::subscription::Subscription;
@@ -66,6 +68,7 @@ mod parsed_object;
 pub mod processing_mode;
 pub mod range_counts;
 mod ranges;
+pub mod replay;
 pub mod reported;
 pub mod response;
 pub mod retention_period;
@@ -96,6 +99,8 @@ pub struct App {
     pub range_counts: RangeCounts,
     /// Serializes the sealing and the deletion of measurements.
     pub history: History,
+    /// The replays of history to consumers and outputs.
+    pub replays: Replays,
     /// Device data that waits in memory for a deferred commit.
     pub deferred_data: DeferredData,
     /// Shows reported values to commands and rules. Set at startup, before the listeners serve.

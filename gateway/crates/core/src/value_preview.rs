@@ -64,6 +64,7 @@ fn add_step(batch: &mut Change, step: Change) {
         skip_full: _,
         late_rows: _,
         states: _,
+        replayed: _,
     } = step;
     batch.effect = batch.effect.max(effect);
     batch.invalidates_series |= invalidates_series;

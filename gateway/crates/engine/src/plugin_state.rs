@@ -449,7 +449,8 @@ impl StateTable {
                       WHERE EXISTS (SELECT 1 FROM subscription WHERE id = ?1)
                          OR EXISTS (SELECT 1 FROM ngsi_subscription WHERE id = ?1)
                          OR EXISTS (SELECT 1 FROM input WHERE id = ?1)
-                         OR EXISTS (SELECT 1 FROM rule_site WHERE id = ?1)",
+                         OR EXISTS (SELECT 1 FROM rule_site WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM replay WHERE ?1 BETWEEN id AND last_owner)",
                 values: vec![owner(), Value::Int(number), Value::Blob(list.encode_to_vec().into())],
             });
             new_segments.push(segment);

@@ -61,6 +61,8 @@ pub(super) struct InstanceKey {
     /// How a decoder tells sources apart.
     pub(super) source_key: Option<Arc<SourceKey>>,
     pub(super) commands: CommandSupport,
+    /// See [`crate::ReplayInstances`].
+    pub(super) is_replay: bool,
 }
 
 impl PluginInstance {
@@ -161,6 +163,11 @@ impl PluginInstance {
     /// Whether the plugin could not be loaded or configured.
     pub fn is_unavailable(&self) -> bool {
         matches!(self.plugin().load_fault(), Some(PluginFault::Unavailable(_)))
+    }
+
+    /// Whether this stands in for a plugin that is still being loaded.
+    pub fn is_loading(&self) -> bool {
+        matches!(self.plugin().load_fault(), Some(PluginFault::Loading))
     }
 
     /// The settings text.
@@ -306,6 +313,7 @@ impl InstanceKey {
             is_slow_to_configure: false,
             source_key: None,
             commands: CommandSupport::default(),
+            is_replay: false,
         }
     }
 }

@@ -17,6 +17,7 @@
 //! - [`Plugins`]: loads components and scripts. [`PluginLimits`] bounds what they may use.
 //! - [`Plugin`]: loaded code. [`PluginInstance`]: that code with its settings, ready to be called.
 //! - [`LiveDriver`], [`ExpressionBatch`] and [`TrialRunner`]: for drivers, the expressions of rules, and trials.
+//! - [`ReplayInstances`]: copies of a subscription's plugins, for replaying history.
 //! - [`model`]: the types in which decoders and drivers describe devices, values and commands.
 
 mod calls;
@@ -29,6 +30,7 @@ pub mod loading;
 mod manager;
 pub mod model;
 mod recent_logs;
+mod replay_instances;
 mod sandbox;
 mod scripts;
 mod settings_error;
@@ -76,6 +78,7 @@ pub use self::model::exchange::{ExchangeEntry, ExchangeLine};
 pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
 pub use self::model::source_key::SourceKey;
 pub use self::recent_logs::{LogEntry, RecentLog};
+pub use self::replay_instances::ReplayInstances;
 pub use self::sandbox::limits::PluginLimits;
 pub use self::scripts::module::ScriptModule;
 pub use self::scripts::position::ScriptPosition;

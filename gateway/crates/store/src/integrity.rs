@@ -36,7 +36,7 @@ struct ConsistencyRule {
     query: &'static str,
 }
 
-const RULES: [ConsistencyRule; 32] = [
+const RULES: [ConsistencyRule; 33] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a consumer without its topic",
@@ -229,6 +229,14 @@ const RULES: [ConsistencyRule; 32] = [
         query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state WHERE owner NOT IN (
                   SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site
                   UNION ALL SELECT id FROM ngsi_subscription)",
+    },
+    ConsistencyRule {
+        since_migration: 58,
+        violation: ORPHANED_STATE,
+        query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state WHERE owner NOT IN (
+                  SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site
+                  UNION ALL SELECT id FROM ngsi_subscription)
+                AND NOT EXISTS (SELECT 1 FROM replay WHERE owner BETWEEN id AND last_owner)",
     },
     ConsistencyRule {
         since_migration: 37,

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 56] = files![
+const FILES: [(&str, &str); 57] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -71,6 +71,7 @@ const FILES: [(&str, &str); 56] = files![
     "0055_lookup_tables",
     "0056_filter_state",
     "0057_consumer_dead_letters",
+    "0058_replays",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.

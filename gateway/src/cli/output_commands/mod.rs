@@ -27,6 +27,7 @@ use self::held::HeldCommand;
 use self::options::OutputOptions;
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::dead_letters::DeadLetterCommand;
+use super::replay::ReplayOptions;
 use super::selection::{SELECTION_HEADING, Selection, SelectionOptions, explain_discard_state};
 use super::terminal::{eprint, print, print_response, print_result};
 
@@ -65,6 +66,13 @@ enum OutputCommand {
     Enable(OutputName),
     /// Send a test message; exits with 1 if the endpoint does not accept it
     Test(OutputName),
+    /// Send a period of history through an output, to fill a new database or a gap
+    Replay {
+        #[command(flatten)]
+        output: OutputName,
+        #[command(flatten)]
+        options: ReplayOptions,
+    },
     #[command(flatten)]
     DeadLetters(DeadLetterCommand<OutputName>),
     #[command(flatten)]
@@ -170,6 +178,9 @@ pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: Out
         OutputCommand::Disable(output) => outputs.set_paused(&output, true).await,
         OutputCommand::Enable(output) => outputs.set_paused(&output, false).await,
         OutputCommand::Test(output) => outputs.test(&output).await,
+        OutputCommand::Replay { output, options } => {
+            options.run(&outputs.client, &path(&outputs.find(&output).await?, ""), json).await
+        }
         OutputCommand::DeadLetters(command) => outputs.run_dead_letters(&command).await,
         OutputCommand::Held(command) => outputs.run_held(&command).await,
         OutputCommand::Delete(output) => outputs.delete(&output).await,

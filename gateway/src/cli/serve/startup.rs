@@ -37,6 +37,7 @@ use tidegate_core::history::sealing::job::SealingJob;
 use tidegate_core::measurements::current_values::CurrentValues;
 use tidegate_core::operations::storage::announcement_channel;
 use tidegate_core::range_counts::RangeCounts;
+use tidegate_core::replay::Replays;
 use tidegate_core::retention_period::RetentionSetting;
 use tidegate_core::subscriptions::startup::activate_stored;
 use tidegate_core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
@@ -300,6 +301,7 @@ pub(super) async fn start_components(
         device_connections: DeviceConnections::default(),
         current_values,
         history,
+        replays: Replays::default(),
         deferred_data: DeferredData::default(),
         value_observer: SetOnce::new(),
         commands: OnceLock::new(),
@@ -333,6 +335,7 @@ pub(super) async fn start_components(
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
     tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
     core.outputs.set_link_factory(SiteLinks::new(&sites, &inputs, &commands));
+    Replays::resume(&core).await?;
     // An uplink can bring commands.
     core.outputs.resume(&core.store).await?;
     home_assistant.start(HomeAssistantContext {
@@ -360,6 +363,7 @@ pub(super) async fn start_components(
         compactions: Compactions::default(),
         live_streams: Arc::default(),
         history_queries: Arc::default(),
+        replay_streams: Arc::default(),
         overview: overview::OverviewState::default(),
         metrics,
         listeners: listener_summary,

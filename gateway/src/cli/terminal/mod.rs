@@ -31,8 +31,12 @@ pub(crate) struct StdoutClosed;
 /// # Errors
 /// [`StdoutClosed`] on a broken pipe, or any other write error.
 pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
-    let mut out = io::stdout().lock();
-    match lines.iter().try_for_each(|line| writeln!(out, "{}", escape_line(&line.to_string()))) {
+    lines.iter().try_for_each(|line| print_escaped(&(escape_line(&line.to_string()) + "\n")))
+}
+
+/// Like [`print`], for whole lines that have been through [`escape_line`].
+pub(crate) fn print_escaped(lines: &str) -> anyhow::Result<()> {
+    match io::stdout().write_all(lines.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
         result => result.context("cannot write to standard output"),
     }

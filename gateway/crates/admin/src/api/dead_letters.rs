@@ -1,7 +1,4 @@
-//! The messages that an output's endpoint or a consumer's client has refused. Both kinds of receiver have the same
-//! routes, below `/tidegate/v1/consumers/{id}` and `/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}`.
-
-use std::sync::Arc;
+//! The messages that an output's endpoint or a consumer's client has refused.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -19,23 +16,19 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
-use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit;
-use tidegate_engine::backlog::TopicKey;
-use tidegate_engine::dead_letters::{ConsumerList, DeadLetters, RetryFailure, SetAsideError, SkipError};
-use tidegate_engine::output::Output;
+use tidegate_engine::dead_letters::{DeadLetters, RetryFailure, SetAsideError, SkipError};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
-use tidegate_server::http::routes::HttpRoute;
 
 use super::outputs::ROLE;
 use super::outputs::bodies::OutputAttempt;
-use super::outputs::handlers::{TAG, find, output_route};
+use super::outputs::handlers::{TAG, output_route};
 use super::support::pagination::page_body;
-use super::topics::TOPICS_PATH;
-use crate::{AdminRoute, AdminState, AdminStateExtractor};
+use super::support::receivers::{Receiver, ReceiverPath, consumer_route, find_consumer};
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The fields that dead letters and held messages share.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -93,30 +86,13 @@ pub struct DeletedDeadLetters {
     pub deleted: usize,
 }
 
-/// The path parameters. An output has an `id`, and a consumer a `topic` and a name.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct ListPath {
-    id: Option<String>,
-    topic: String,
-    consumer: String,
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LetterPath {
     message_id: String,
 }
 
-/// The receiver that a list belongs to.
-enum ListOwner {
-    Output(Arc<Output>),
-    Consumer(ConsumerList),
-}
-
-impl ListOwner {
-    fn find(app: &AdminState, caller: &Caller, path: &ListPath) -> Result<Self, ApiError> {
-        match &path.id {
-            Some(id) => find(app, caller, id).map(Self::Output),
-            None => find_consumer(app, caller, path).map(Self::Consumer),
-        }
-    }
-
+impl Receiver {
     fn letters(&self) -> &DeadLetters {
         match self {
             Self::Output(output) => &output.dead_letters,
@@ -143,19 +119,6 @@ impl ListOwner {
     }
 }
 
-/// Checking the name excludes the queues of outputs and of NGSI-LD, which have other access rules.
-fn find_consumer(app: &AdminState, caller: &Caller, path: &ListPath) -> Result<ConsumerList, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
-    let key = TopicKey { tenant: tenant.clone(), name: path.topic.as_str().into(), non_persistent: false };
-    let is_output = |output: &Arc<Output>| *output.topic == key && *output.consumer == *path.consumer;
-    if key.owning_output().is_some() || app.outputs.list(tenant).iter().any(is_output) {
-        let message = "This is an output; use `tidegate output`, or the routes below /tidegate/v1/consumers.";
-        return Err(ApiError::not_found("reliable-notification", message));
-    }
-    let list = check_extended_name("topic", &path.topic).ok().and_then(|()| app.dead_letters.get(&key, &path.consumer));
-    list.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))
-}
-
 pub(crate) fn routes() -> Vec<AdminRoute> {
     let mut routes = vec![consumer_route("/skip").post(skip, describe_skip)];
     for route in [output_route, consumer_route] {
@@ -166,12 +129,6 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         ]);
     }
     routes
-}
-
-fn consumer_route(rest: &str) -> AdminRoute {
-    HttpRoute::new(format!("{TOPICS_PATH}/persistent/{{topic}}/consumers/{{consumer}}{rest}"))
-        .parameter(|| Parameter::shared("topic"))
-        .parameter(|| Parameter::path("consumer", "The name of the consumer."))
 }
 
 fn message_id_parameter() -> Parameter {
@@ -190,11 +147,11 @@ fn describe_list() -> Operation {
 async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
-    PathParams(path): PathParams<ListPath>,
+    PathParams(path): PathParams<ReceiverPath>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let owner = ListOwner::find(&app, &caller, &path)?;
+    let owner = Receiver::find(&app, &caller, &path)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let stored = owner.letters().list(page.offset(), page.size).await?;
@@ -219,9 +176,9 @@ fn describe_delete_all() -> Operation {
 async fn delete_all(
     State(app): AdminStateExtractor,
     caller: Caller,
-    PathParams(path): PathParams<ListPath>,
+    PathParams(path): PathParams<ReceiverPath>,
 ) -> Result<Response, ApiError> {
-    let owner = ListOwner::find(&app, &caller, &path)?;
+    let owner = Receiver::find(&app, &caller, &path)?;
     Ok(ok(&DeletedDeadLetters { deleted: owner.letters().clear().await? }))
 }
 
@@ -235,10 +192,11 @@ fn describe_delete() -> Operation {
 async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
-    PathParams(path): PathParams<ListPath>,
+    PathParams(path): PathParams<ReceiverPath>,
+    PathParams(letter): PathParams<LetterPath>,
 ) -> Result<Response, ApiError> {
-    let owner = ListOwner::find(&app, &caller, &path)?;
-    let existed = owner.letters().delete(parse_id(&path.message_id).ok_or_else(not_found)?).await?;
+    let owner = Receiver::find(&app, &caller, &path)?;
+    let existed = owner.letters().delete(parse_id(&letter.message_id).ok_or_else(not_found)?).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(not_found()) }
 }
 
@@ -256,10 +214,11 @@ fn describe_retry() -> Operation {
 async fn retry(
     State(app): AdminStateExtractor,
     caller: Caller,
-    PathParams(path): PathParams<ListPath>,
+    PathParams(path): PathParams<ReceiverPath>,
+    PathParams(letter): PathParams<LetterPath>,
 ) -> Result<Response, ApiError> {
-    let owner = ListOwner::find(&app, &caller, &path)?;
-    let message_id = parse_id(&path.message_id).ok_or_else(not_found)?;
+    let owner = Receiver::find(&app, &caller, &path)?;
+    let message_id = parse_id(&letter.message_id).ok_or_else(not_found)?;
     let letters = owner.letters();
     let _guard = letters.retry_lock.lock().await;
     let dead_letter = letters.get(message_id).await?.ok_or_else(not_found)?;
@@ -285,7 +244,7 @@ fn describe_skip() -> Operation {
 async fn skip(
     State(app): AdminStateExtractor,
     caller: Caller,
-    PathParams(path): PathParams<ListPath>,
+    PathParams(path): PathParams<ReceiverPath>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let list = find_consumer(&app, &caller, &path)?;

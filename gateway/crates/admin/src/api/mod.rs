@@ -15,6 +15,7 @@ pub mod mqtt;
 pub mod outputs;
 pub mod overview;
 pub mod plugins;
+pub mod replay;
 pub mod rules;
 pub mod sessions;
 pub mod sites;

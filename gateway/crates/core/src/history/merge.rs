@@ -3,7 +3,7 @@
 //! The scan of the rows drives the merge: the sealed measurements that precede a row are visited before it. So a read
 //! that ends within the newest rows decodes no chunk.
 
-use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::chunk::{MAX_ROWS, Position};
 use tidegate_store::{Snapshot, StoreError};
 
 use super::counting::skip_ahead;
@@ -29,16 +29,17 @@ pub fn for_each(snapshot: &Snapshot, selection: &Selection, visit: &mut Visitor<
     })
 }
 
-/// Visits the `size` measurements that follow the first `offset`, and returns whether there are more. They are visited
-/// in no particular order, so that each chunk is decoded once.
+/// Visits the `size` measurements that follow the first `offset`, and returns where they end if there are more. They are
+/// visited in no particular order, so that each chunk is decoded once.
 pub(crate) fn read_page(
     snapshot: &Snapshot,
     selection: &Selection,
     offset: u64,
     size: usize,
     visit: &mut Visitor<'_>,
-) -> Result<bool, StoreError> {
+) -> Result<Option<Position>, StoreError> {
     let mut sealed_rows = Vec::new();
+    let mut last = selection.start();
     let mut count = 0;
     let mut wants_more = true;
     // One extra measurement shows whether there is a next page.
@@ -46,8 +47,14 @@ pub(crate) fn read_page(
         count += 1;
         match located {
             _ if count > size => return Ok(false),
-            Located::Row(measurement) => wants_more = visit(measurement)?,
-            Located::Sealed(sealed) => sealed_rows.push(sealed),
+            Located::Row(measurement) => {
+                last = measurement.position;
+                wants_more = visit(measurement)?;
+            }
+            Located::Sealed(sealed) => {
+                last = sealed.position;
+                sealed_rows.push(sealed);
+            }
         }
         Ok(wants_more)
     })?;
@@ -58,7 +65,7 @@ pub(crate) fn read_page(
             wants_more = visit(measurement)?;
         }
     }
-    Ok(count > size)
+    Ok((count > size).then_some(last))
 }
 
 /// Merges rows and chunks without rebuilding any body.

@@ -169,7 +169,7 @@ async fn pages_totals_and_offsets_match_a_sorted_list() {
         let mut selection = Selection::from_filter("a", &filter);
         let mut first = None;
         fixture.read(|snapshot| {
-            let Some(rest) = counting::skip_ahead(snapshot, &mut selection, offset.into())? else { return Ok(false) };
+            let Some(rest) = counting::skip_ahead(snapshot, &mut selection, offset.into())? else { return Ok(None) };
             merge::read_page(snapshot, &selection, rest, 1, &mut |found| {
                 first = Some(found.position.id);
                 Ok(false)

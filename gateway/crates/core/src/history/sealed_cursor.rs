@@ -17,7 +17,7 @@ const MAX_BATCH_ROWS: u64 = 65_536;
 /// The location of a sealed measurement.
 #[derive(Clone, Copy)]
 pub(super) struct SealedRow {
-    position: Position,
+    pub(super) position: Position,
     /// See [`ChunkEntry::key`].
     pub(super) chunk: i64,
     row: usize,

@@ -55,7 +55,7 @@ pub(crate) fn list(
     let total = if page.wants_total() { Some(counting::count(snapshot, selection)?) } else { None };
     let mut by_position = BTreeMap::new();
     let mut bytes = 0;
-    let has_more = merge::read_page(snapshot, selection, page.offset(), page.size as usize, &mut |found| {
+    let page_end = merge::read_page(snapshot, selection, page.offset(), page.size as usize, &mut |found| {
         let MeasurementRef { position, source, kind, body } = found;
         bytes += body.len();
         let body = Bytes::copy_from_slice(body);
@@ -69,5 +69,5 @@ pub(crate) fn list(
     if selection.newest_first {
         objects.reverse();
     }
-    Ok(ListResult { objects, has_more, total })
+    Ok(ListResult { objects, has_more: page_end.is_some(), total })
 }

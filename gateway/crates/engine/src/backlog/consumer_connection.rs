@@ -57,7 +57,7 @@ impl ConsumerConnection {
     ) -> Option<Result<Self, JoinError>> {
         let mut log = topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
-        let ConsumerState { cursor, gaps, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
+        let ConsumerState { cursor, gaps, replayed, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
             let holes =
                 cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
@@ -71,6 +71,7 @@ impl ConsumerConnection {
                 demand: Demand::Prompt,
                 deferred_since: None,
                 pending_gaps: gaps.newest_first().collect(),
+                pending_replayed: replayed.message_refs().collect(),
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
             }
@@ -158,16 +159,39 @@ impl ConsumerConnection {
         let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
         let start = entries.partition_point(|entry| entry.id < connected.group.next_id());
         let messages = connected.group.open_messages().chain(entries.range(start..).map(TopicEntry::message_ref));
+        let messages = messages.chain(connected.pending_replayed.iter().copied());
         let sizes = messages.map(|message| message.len as usize).chain(connected.pending_gaps.iter().map(|_| 0));
         sizes.take(max_messages).fold((0, 0), |(count, bytes), size| (count + 1, bytes + size))
+    }
+
+    /// Whether a replay waits for this consumer's acknowledgements.
+    pub(crate) fn has_replayed_messages(&self) -> bool {
+        self.topic.log().consumers.get(&self.consumer).is_some_and(|consumer| !consumer.replayed.is_empty())
     }
 
     /// Returns the bodies of claimed messages, in order. Messages that have been deleted since are omitted and leave
     /// the window.
     pub(crate) async fn read(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        if ids.iter().any(|id| is_gap(*id)) {
-            return self.read_with_gaps(ids, bodies).await;
+        if !ids.iter().any(|id| is_gap(*id)) && !self.has_replayed_messages() {
+            return self.read_from_topic(ids, bodies).await;
         }
+        let mut found = Vec::new();
+        let mut remaining = Vec::new();
+        if let Some(consumer) = self.topic.log().consumers.get(&self.consumer) {
+            found = consumer.gaps.encode_all(ids, &self.topic.key.tenant, &self.consumer);
+            for &id in ids.iter().filter(|id| !is_gap(**id)) {
+                match consumer.replayed.frame(id) {
+                    Some(replayed) => found.push(replayed),
+                    None => remaining.push(id),
+                }
+            }
+        }
+        found.extend(self.read_from_topic(&remaining, bodies).await?);
+        found.sort_unstable_by_key(|(id, _)| message_id(*id));
+        Ok(found)
+    }
+
+    async fn read_from_topic(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let mut found =
             if self.topic.key.non_persistent { self.read_non_persistent(ids) } else { bodies.read(ids).await? };
         if found.len() < ids.len() {
@@ -191,21 +215,6 @@ impl ConsumerConnection {
         {
             found.insert(index, (resent.id, resent.frame.clone()));
         }
-    }
-
-    pub(super) async fn read_with_gaps(
-        &self,
-        ids: &[u64],
-        bodies: &BodyCache,
-    ) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        let messages: Vec<u64> = ids.iter().copied().filter(|id| !is_gap(*id)).collect();
-        let mut found = Box::pin(self.read(&messages, bodies)).await?;
-        let mut log = self.topic.log();
-        if let Some((_, _, gaps)) = self.connected_state(&mut log.consumers) {
-            found.extend(gaps.encode_all(ids, &self.topic.key.tenant, &self.consumer));
-        }
-        found.sort_unstable_by_key(|(id, _)| message_id(*id));
-        Ok(found)
     }
 
     pub(super) fn read_non_persistent(&self, ids: &[u64]) -> Vec<(u64, Bytes)> {
@@ -323,6 +332,11 @@ impl ConsumerConnection {
         if !ids.is_empty() {
             on_removed(connected, stats, &ids);
         }
+        if let Some(consumer) = log.consumers.get_mut(&self.consumer).filter(|consumer| !consumer.replayed.is_empty()) {
+            for id in &ids {
+                consumer.replayed.remove(*id);
+            }
+        }
         ids
     }
 
@@ -355,7 +369,7 @@ impl Drop for ConsumerConnection {
         let Some(consumer) = log.consumers.get_mut(&self.consumer) else { return };
         let Some(connected) = &mut consumer.connected else { return };
         consumer.stats.redeliveries.record_returned(connected.group.leave(self.member));
-        consumer.stats.redeliveries.retain(|id| consumer.cursor.needs(id));
+        consumer.stats.redeliveries.retain(|id| consumer.cursor.needs(id) || consumer.replayed.contains(id));
         if !connected.group.is_empty() {
             connected.group_changed.send_replace(());
             return;

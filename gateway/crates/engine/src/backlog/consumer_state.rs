@@ -1,6 +1,6 @@
 //! The in-memory state of a consumer: its cursor, gaps, counters and connections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
 use tidegate_base::fast_hash::FastHashMap;
@@ -8,7 +8,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gap_messages::{self, Gaps};
+use super::missed_period::MissedPeriod;
 use super::redeliveries::{Redeliveries, ResentMessage};
+use super::replayed_messages::ReplayedMessages;
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 
@@ -34,6 +36,8 @@ pub(super) struct ConsumerState {
     /// The backlog time from which the next acknowledgement writes the cursor's row, even if that is redundant.
     pub(super) cursor_row_due_ms: i64,
     pub(super) gaps: Gaps,
+    pub(super) replayed: ReplayedMessages,
+    pub(super) missed_period: Option<MissedPeriod>,
     /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
     pub(super) done_bytes: u64,
     /// The consumer lagged and was parked. No messages are kept for it until it connects again.
@@ -69,11 +73,13 @@ pub(super) struct ConnectedGroup {
     /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
     /// is not sent ahead of older messages.
     pub(super) pending_gaps: BTreeSet<u64>,
+    /// The replayed messages that wait in the same way, oldest first.
+    pub(super) pending_replayed: VecDeque<MessageRef>,
     pub(super) resent: Option<ResentMessage>,
 }
 
 impl ConnectedGroup {
-    /// Calls [`ConsumerGroup::claim`] with the pending gaps merged into the topic's messages.
+    /// Calls [`ConsumerGroup::claim`] with the pending gaps and replayed messages merged into the topic's messages.
     pub(super) fn claim<I>(
         &mut self,
         member: MemberId,
@@ -84,20 +90,21 @@ impl ConnectedGroup {
     where
         I: Iterator<Item = MessageRef>,
     {
-        let Self { group, pending_gaps, .. } = self;
+        let Self { group, pending_gaps, pending_replayed, .. } = self;
         // These gaps are older than the cursor, or the group has skipped past them because later messages expired.
         while let Some(&id) = pending_gaps.first().filter(|id| **id < group.next_id()) {
             pending_gaps.remove(&id);
             group.offer(gap_messages::message_ref(id));
         }
-        let mut gaps = pending_gaps.iter().copied().peekable();
-        let mut messages = messages_from(group.next_id()).peekable();
-        let merged = std::iter::from_fn(move || {
-            let gap = gaps.next_if(|gap| messages.peek().is_none_or(|message| *gap < message.id));
-            gap.map(gap_messages::message_ref).or_else(|| messages.next())
-        });
+        while let Some(message) = pending_replayed.pop_front_if(|message| message.id < group.next_id()) {
+            group.offer(message);
+        }
+        let gaps = pending_gaps.iter().copied().map(gap_messages::message_ref);
+        let own_messages = merge_by_id(gaps, pending_replayed.iter().copied());
+        let merged = merge_by_id(own_messages, messages_from(group.next_id()));
         let claimed = group.claim(member, max_messages, max_bytes, |_| merged);
         pending_gaps.retain(|id| *id >= group.next_id());
+        pending_replayed.drain(..pending_replayed.partition_point(|message| message.id < group.next_id()));
         claimed
     }
 
@@ -105,6 +112,18 @@ impl ConnectedGroup {
     fn withdraw_gap(&mut self, id: u64) -> bool {
         self.pending_gaps.remove(&id) || self.group.discard(id)
     }
+}
+
+/// Merges two ascending sequences.
+fn merge_by_id(
+    first: impl Iterator<Item = MessageRef>,
+    second: impl Iterator<Item = MessageRef>,
+) -> impl Iterator<Item = MessageRef> {
+    let mut first = first.peekable();
+    let mut second = second.peekable();
+    std::iter::from_fn(move || {
+        first.next_if(|message| second.peek().is_none_or(|other| message.id < other.id)).or_else(|| second.next())
+    })
 }
 
 impl ConsumerState {
@@ -119,8 +138,18 @@ impl ConsumerState {
             newest_acknowledged: 0,
             redeliveries: Redeliveries::default(),
         };
-        let gaps = Gaps::default();
-        Self { id, cursor, cursor_row_due_ms: i64::MIN, gaps, done_bytes, parked: false, stats, connected: None }
+        Self {
+            id,
+            cursor,
+            cursor_row_due_ms: 0,
+            gaps: Gaps::default(),
+            replayed: ReplayedMessages::default(),
+            missed_period: None,
+            done_bytes,
+            parked: false,
+            stats,
+            connected: None,
+        }
     }
 
     /// Whether message `id` is in this consumer's backlog.
@@ -132,11 +161,12 @@ impl ConsumerState {
         self.connected.as_ref().map(|connected| &connected.group)
     }
 
-    /// Makes the connections drop all messages below `below`, including those in flight. Gaps are kept.
+    /// Makes the connections drop all messages below `below`, including those in flight. Gaps and replayed
+    /// messages are kept.
     pub(super) fn skip_below(&mut self, below: u64) {
-        self.stats.redeliveries.retain(|id| id >= below);
+        self.stats.redeliveries.retain(|id| id >= below || self.replayed.contains(id));
         let Some(connected) = &mut self.connected else { return };
-        connected.group.discard_below(below, |id| self.gaps.contains(id));
+        connected.group.discard_below(below, |id| self.gaps.contains(id) || self.replayed.contains(id));
         connected.group_changed.send_replace(());
     }
 

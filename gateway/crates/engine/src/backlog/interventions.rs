@@ -39,6 +39,7 @@ impl Topic {
     /// Makes the consumer's connections drop its oldest message, which has this id.
     pub(crate) fn skip_oldest(&self, consumer: &str, id: u64) {
         if let Some(consumer) = self.log().consumers.get_mut(consumer) {
+            consumer.withdraw_replayed(id);
             consumer.skip_below(id + 1);
         }
     }
@@ -52,9 +53,10 @@ impl Topic {
         frame: Bytes,
     ) -> Result<PendingResend<'a>, ResendError> {
         let mut log = self.log();
+        let is_in_topic = log.position(id).is_some();
         let state = log.consumers.get_mut(consumer).ok_or(ResendError::NotConnected)?;
         let connected = state.connected.as_mut().ok_or(ResendError::NotConnected)?;
-        if state.cursor.needs(id) || state.gaps.contains(id) {
+        if (is_in_topic && state.cursor.needs(id)) || state.gaps.contains(id) || state.replayed.contains(id) {
             return Err(ResendError::StillQueued);
         }
         let (sender, reply) = oneshot::channel();

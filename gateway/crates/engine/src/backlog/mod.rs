@@ -12,6 +12,7 @@
 //! - A cursor moves in the same transaction that deletes the messages it was the last to need. Rows orphaned by
 //!   unsubscribing or parking are deleted by later commits; the startup scan finds any that a crash left behind.
 //! - Held messages count towards the quota but are invisible to consumers. A release appends them under new ids.
+//! - Gaps and replayed messages belong to one consumer. They have ids of that sequence, but are not in the topic.
 //! - Non-persistent topics keep no messages or consumers on disk. They exist while a client is connected, and only
 //!   their newest message outlives that. Their ids are `backlog time in ms << 20`, counted up from there.
 //!
@@ -41,11 +42,14 @@ mod interventions;
 mod ledger;
 mod message_times;
 mod missed_messages;
+mod missed_period;
 mod peek;
 mod quota_enforcement;
 pub(crate) mod quota_errors;
 mod rate_meter;
 mod redeliveries;
+mod replay_receiver;
+mod replayed_messages;
 mod shared_quota;
 mod staged_batch;
 mod statistics;
@@ -68,9 +72,12 @@ pub(crate) use gap_messages::{gap_id, is_gap};
 pub use held_messages::HeldStatistics;
 pub(crate) use held_messages::{HeldMetadata, HeldResult};
 pub use ledger::{BacklogLimits, Ledger};
+pub use missed_period::MissedPeriod;
 pub(crate) use quota_enforcement::StageError;
 pub(crate) use quota_errors::FullTopics;
 pub use quota_errors::{MissedTopics, QuotaExceeded};
+pub use replay_receiver::{ReplayBatch, ReplayReceiver};
+pub use replayed_messages::ReplayedMessage;
 pub(crate) use staged_batch::StagedBatch;
 pub use statistics::{ConsumerStatistics, TopicStatistics};
 pub use topic::Topic;

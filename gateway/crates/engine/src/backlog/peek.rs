@@ -21,6 +21,7 @@ impl Topic {
         limit: usize,
         bodies: &BodyCache,
     ) -> Result<Option<Vec<(u64, Bytes)>>, StoreError> {
+        let mut found = Vec::new();
         let ids = {
             let log = self.log();
             let Some(mut ids) = self.select_ids(&log, consumer, limit) else { return Ok(None) };
@@ -29,9 +30,15 @@ impl Topic {
                 let read = |id: &u64| Some((*id, log.non_persistent_bodies.get(log.position(*id)?)?.clone()));
                 return Ok(Some(ids.iter().filter_map(read).collect()));
             }
+            if let Some(consumer) = consumer.and_then(|name| log.consumers.get(name)) {
+                found.extend(consumer.replayed.frames().take(limit));
+            }
             ids
         };
-        bodies.read(&ids).await.map(Some)
+        found.extend(bodies.read(&ids).await?);
+        found.sort_unstable_by_key(|(id, _)| *id);
+        found.truncate(limit);
+        Ok(Some(found))
     }
 
     fn select_ids(&self, log: &TopicLog, consumer: Option<&str>, limit: usize) -> Option<Vec<u64>> {

@@ -12,7 +12,9 @@ use super::backlog_clock::BacklogTimeCheckpoint;
 use super::consumer_state::ConsumerState;
 use super::gap_messages::{Gap, Gaps};
 use super::missed_messages::{MissReason, MissedMessages};
+use super::missed_period::MissedPeriod;
 use super::quota_errors::{MissedTopics, QuotaExceeded};
+use super::replay_receiver::ReplayBatch;
 use super::topic::Topic;
 use super::topic_key::TopicKey;
 use super::topic_log::TopicLog;
@@ -49,6 +51,10 @@ pub(crate) struct StagedBatch {
     pub(super) reports: Vec<(MissedTopics, QuotaExceeded)>,
     /// The message id that the batch uses up for gaps of skipped messages, which never had an id.
     pub(super) gap_id: Option<u64>,
+    /// They get the ids after those of `appended` and `gap_id`.
+    pub(crate) replay_batches: Vec<ReplayBatch>,
+    /// The periods that have grown, with their topics and consumers.
+    pub(super) missed_periods: Vec<(Arc<Topic>, Box<str>, MissedPeriod)>,
 }
 
 pub(super) struct AppendedMessage {
@@ -96,6 +102,11 @@ impl StagedBatch {
     /// Whether the batch changes a cursor or a gap.
     pub(crate) fn updates_consumers(&self) -> bool {
         !self.consumer_updates.is_empty()
+    }
+
+    /// How many message ids the batch uses up before those of `replay_batches`.
+    pub(super) fn id_count(&self) -> u64 {
+        self.appended.len() as u64 + u64::from(self.gap_id.is_some())
     }
 
     pub(super) fn topic_update(&mut self, topic: &Arc<Topic>) -> &mut TopicUpdate {
@@ -214,15 +225,16 @@ impl StagedBatch {
         self.topic_updates = topic_updates;
     }
 
-    /// Stages a gap for each consumer of the topic that missed messages, if gap messages are enabled.
+    /// Records the period for each consumer of the topic that missed messages, and a gap if gap messages are enabled.
     fn stage_gaps(&mut self, update: &TopicUpdate, topics: &TopicRegistry, next_id: u64) {
         let topic = &update.topic;
         let mut log = topic.log();
         let parked_miss_messages = update.messages > 0 && log.parked_count + update.parked > 0;
         let has_losses = parked_miss_messages || update.drops_messages || update.skipped > 0;
-        if !has_losses || !(log.policy.gap_messages || topics.subscription_requests_gaps(topic.key())) {
+        if !has_losses {
             return;
         }
+        let sends_gaps = log.policy.gap_messages || topics.subscription_requests_gaps(topic.key());
         // Parked consumers also miss the messages that this batch appends.
         let now_ms = topics.to_wall_ms(self.transaction.now_ms);
         let parked_gap = Gap { reason: MissReason::Parked, missed: update.messages, first_ms: now_ms, last_ms: now_ms };
@@ -239,6 +251,13 @@ impl StagedBatch {
                 .map(|missed| topics.gap_for(missed))
                 .chain((parked_miss_messages && is_parked).then_some(parked_gap));
             let Some(gap) = gaps.chain(skipped).reduce(Gap::merge) else { continue };
+            if let Some(period) = MissedPeriod::widen(consumer.missed_period, gap.first_ms, gap.last_ms) {
+                self.transaction.statements.push(period.save_statement(consumer.id));
+                self.missed_periods.push((topic.clone(), name.clone(), period));
+            }
+            if !sends_gaps {
+                continue;
+            }
             // Messages that arrive while a consumer is parked do not advance the id of its gap.
             let newest = missed.iter().map(|missed| missed.last_id).max().or(consumer.gaps.newest_first().next());
             let id = newest.unwrap_or(consumer.cursor.hi.saturating_sub(1));

@@ -9,8 +9,17 @@ pub(crate) type Slot = u16;
 /// Returns the slot of a source. Slots are stored with messages, so this function must never change.
 #[must_use]
 pub fn slot_of(source: &SourceId) -> Slot {
-    let hash = hash(source.as_str());
-    u16::try_from(hash >> 48).expect("invariant: 16 bits are left")
+    slot_of_text(source.as_str())
+}
+
+/// Returns the slot of a stored frame, whose first line is `/<tenant>/<kind>/<source>`.
+pub(crate) fn slot_of_frame(frame: &[u8]) -> Slot {
+    let description = frame.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    slot_of_text(String::from_utf8_lossy(description).splitn(4, '/').nth(3).unwrap_or_default())
+}
+
+fn slot_of_text(source: &str) -> Slot {
+    u16::try_from(hash(source) >> 48).expect("invariant: 16 bits are left")
 }
 
 /// FNV-1a, followed by `mix_bits`.
@@ -36,5 +45,6 @@ mod tests {
     #[test]
     fn slot_values_are_stable() {
         assert_eq!(["1", "1001", "4711"].map(|id| slot_of(&SourceId::from(id))), [31_800, 48_591, 40_669]);
+        assert_eq!(slot_of_frame(b"/edge/measurements/1001\nCREATE\n\n{}"), 48_591);
     }
 }

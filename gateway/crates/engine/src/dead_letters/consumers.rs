@@ -9,13 +9,12 @@ use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
-use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_store::StoreError;
 use tokio::time::timeout;
 
 use super::list::{DeadLetterStore, DeadLetters, OwnerKind, SetAsideError};
 use crate::backlog::{BodyCache, Topic, TopicKey, TopicRegistry};
-use crate::consumer::slot_of;
+use crate::consumer::slot_of_frame;
 use crate::writer::Writer;
 
 /// How long a client may take to acknowledge a dead letter that is sent again.
@@ -178,9 +177,7 @@ impl ConsumerList {
     /// Fails unless the client acknowledges the message.
     pub async fn resend(&self, id: u64, frame: Bytes) -> Result<(), RetryFailure> {
         self.writer.wait_until_written().await;
-        let description = ParsedNotification::parse(&frame).description;
-        let description = String::from_utf8_lossy(&description);
-        let slot = slot_of(&description.splitn(4, '/').nth(3).unwrap_or_default().into());
+        let slot = slot_of_frame(&frame);
         let pending = self.topic.resend(&self.consumer, id, slot, frame);
         let mut pending = pending.map_err(|error| RetryFailure::Unanswered(error.to_string()))?;
         match timeout(RETRY_TIMEOUT, &mut pending.reply).await {

@@ -194,7 +194,9 @@ impl OutputSender<'_> {
         let topic = self.connection.topic();
         let max_delay = max_delay.min(topic.time_to_live() / 4);
         let has_capacity = (bytes as u64) < topic.free_bytes();
-        if count < max_messages && bytes < max_bytes && has_capacity && since.elapsed() < max_delay {
+        let can_grow = count < max_messages && bytes < max_bytes && has_capacity;
+        // A replay adds no message before the previous ones are acknowledged.
+        if can_grow && since.elapsed() < max_delay && !self.connection.has_replayed_messages() {
             *waiting_since = Some(since);
             return (Vec::new(), Some(since + max_delay));
         }

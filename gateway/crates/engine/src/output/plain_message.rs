@@ -64,7 +64,7 @@ impl PlainMessage {
 
     /// The message as one JSON object. The numbers of its body keep their digits.
     pub fn to_json(&self) -> String {
-        let ParsedNotification { action, body, media_type, is_base64, .. } = &self.notification;
+        let ParsedNotification { action, body, media_type, is_base64, is_replayed, .. } = &self.notification;
         let body_fields = self.body_fields();
         let mut fields = Vec::with_capacity(2 * body.len() + 256);
         write_string_field("id", &self.id, &mut fields);
@@ -81,6 +81,9 @@ impl PlainMessage {
         write_string_field("action", &String::from_utf8_lossy(action), &mut fields);
         write_string_field("source", &self.source, &mut fields);
         write_field("deliveryCount", itoa::Buffer::new().format(self.delivery_count), &mut fields);
+        if *is_replayed {
+            write_field("replayed", "true", &mut fields);
+        }
         format!("{{{}}}", String::from_utf8_lossy(&fields))
     }
 
@@ -106,6 +109,9 @@ impl PlainMessage {
             ("source", self.source.clone()),
             ("deliveryCount", self.delivery_count.to_string()),
         ]);
+        if self.notification.is_replayed {
+            properties.push(("replayed", true.to_string()));
+        }
         properties
     }
 

@@ -17,7 +17,7 @@ use super::placeholders::DeviceLookup;
 use super::skips::SkipReason;
 use super::target_options::OutputTarget;
 use super::transport::{
-    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
+    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, REPLAYED_HEADER, TEST_API, text_headers,
 };
 use crate::backlog::TopicKey;
 
@@ -44,6 +44,12 @@ impl MessageRenderer<'_> {
     pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Rendered, ClientFailure> {
         let OutputTarget { destination, format, .. } = self.target;
         let mut message = self.with_headers(message_id, stored);
+        // The target may have been edited since the replay began.
+        if message.is_replayed()
+            && let Some(reason) = self.target.replay_refusal()
+        {
+            return Err(ClientFailure::message_refused(format!("the message is replayed, and {reason}")));
+        }
         // Without metadata, a gap message would look like data.
         let has_metadata = format.has_metadata() && !destination.is_batched();
         if !has_metadata && message.notification_path().api == "gap" {
@@ -82,15 +88,19 @@ impl MessageRenderer<'_> {
     }
 
     fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {
-        let ParsedNotification { description, action, body, media_type, .. } = ParsedNotification::parse(stored);
+        let ParsedNotification { description, action, body, media_type, is_replayed, .. } =
+            ParsedNotification::parse(stored);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let headers = vec![
+        let mut headers = vec![
             (MESSAGE_ID_HEADER.into(), message_id.to_string()),
             (NOTIFICATION_HEADER.into(), text(&description)),
             (ACTION_HEADER.into(), text(&action)),
             ("Tidegate-Subscription".into(), self.topic.name.to_string()),
             ("Tidegate-Subscriber".into(), self.consumer.to_owned()),
         ];
+        if is_replayed {
+            headers.push((REPLAYED_HEADER.into(), true.to_string()));
+        }
         OutgoingMessage { headers, media_type, body, ..OutgoingMessage::default() }
     }
 

@@ -78,6 +78,20 @@ impl OutputTarget {
         self.format.sets_values() || self.home_assistant().is_some_and(HomeAssistantConfig::sets_values)
     }
 
+    /// Why history must not be replayed to this target, if it must not.
+    #[must_use]
+    pub fn replay_refusal(&self) -> Option<&'static str> {
+        if self.is_site_link() {
+            Some("a link to a central gateway cannot take a replay")
+        } else if self.home_assistant().is_some() || self.stored["retained"] == true {
+            Some("this output sends retained states, which old values would replace")
+        } else if self.stored["format"] == "template" {
+            Some("this output has the format template, for phone alerts and chats, where old data would look new")
+        } else {
+            None
+        }
+    }
+
     /// The fields of an output to Home Assistant.
     #[must_use]
     pub fn home_assistant(&self) -> Option<&HomeAssistantConfig> {

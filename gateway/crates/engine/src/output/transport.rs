@@ -25,6 +25,8 @@ pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";
 
 pub(super) const MESSAGE_ID_HEADER: &str = "Tidegate-Message-Id";
 pub(super) const ACTION_HEADER: &str = "Tidegate-Action";
+/// Only a message from history has this header.
+pub(super) const REPLAYED_HEADER: &str = "Tidegate-Replayed";
 /// The API in the notification path of a test message.
 pub(super) const TEST_API: &str = "test";
 
@@ -73,6 +75,10 @@ impl OutgoingMessage {
     /// Whether a user sent the message to test the consumer.
     pub fn is_test(&self) -> bool {
         self.notification_path().api == TEST_API
+    }
+
+    pub(super) fn is_replayed(&self) -> bool {
+        !self.header(REPLAYED_HEADER).is_empty()
     }
 
     fn header(&self, name: &str) -> &str {

@@ -10,7 +10,7 @@
 //!   held. Keys are shared between sources, so a message that may have read undone keys is held too.
 //! - What a transform keeps in its instance cannot be undone. Its result is stored instead (`remembered_results.rs`).
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_plugin::{PluginInstance, World};
@@ -19,7 +19,9 @@ use super::remembered_results::RememberedResults;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::backlog::{HeldMetadata, TopicKey};
 use crate::consumer::{self, Slot};
-use crate::subscription_state::{CallStore, StateScope, StateTransaction, TransactionKind, WriteOrigin};
+use crate::subscription_state::{
+    CallContext, CallStore, StateScope, StateTransaction, SubscriptionState, TransactionKind, WriteOrigin,
+};
 
 pub(super) struct Evaluation {
     pub(super) routed: Vec<RoutedMessage>,
@@ -31,17 +33,36 @@ pub(super) struct Evaluation {
 pub(super) struct Transactions {
     /// One for each request, or one for all.
     entries: Vec<(TransactionKind, Option<StateTransaction>)>,
+    replay: Option<ReplayContext>,
+}
+
+/// What replaces the subscriptions' states and the clock in a replay.
+#[derive(Clone)]
+pub(super) struct ReplayContext {
+    /// By subscription.
+    pub(super) states: Arc<BTreeMap<u64, Arc<SubscriptionState>>>,
+    /// By [`RoutedMessage::request_index`].
+    pub(super) times_ms: Arc<[i64]>,
 }
 
 impl Transactions {
     /// For requests, each of which succeeds or fails on its own.
     pub(super) fn per_request(kinds: impl Iterator<Item = TransactionKind>) -> Self {
-        Self { entries: kinds.map(|kind| (kind, None)).collect() }
+        Self { entries: kinds.map(|kind| (kind, None)).collect(), replay: None }
     }
 
     /// For releases and timers, which are one commit.
     pub(super) fn single() -> Self {
-        Self { entries: vec![(TransactionKind::Internal, None)] }
+        Self { entries: vec![(TransactionKind::Internal, None)], replay: None }
+    }
+
+    pub(super) fn for_replay(context: ReplayContext) -> Self {
+        Self { replay: Some(context), ..Self::single() }
+    }
+
+    /// In a replay, the time at which the message counts as arriving.
+    pub(super) fn replay_time_ms(&self, routed: &RoutedMessage) -> Option<i64> {
+        Some(self.replay.as_ref()?.times_ms[routed.request_index])
     }
 
     fn of(&mut self, routed: &RoutedMessage) -> &StateTransaction {
@@ -111,13 +132,18 @@ impl PipelineState {
     ) -> Option<CallStore> {
         let mut messages = messages.peekable();
         let route = &messages.peek()?.route;
-        let state = self.routes.state(&route.topic.tenant, route.id)?;
-        let to_call = |routed: &RoutedMessage| {
-            (Arc::clone(transactions.of(routed).handle()), WriteOrigin { message: routed.number, world, step })
+        let state = match &transactions.replay {
+            Some(replay) => replay.states.get(&route.id)?.clone(),
+            None => self.routes.state(&route.topic.tenant, route.id)?,
+        };
+        let now_ms = self.topics.now_ms();
+        let to_call = |routed: &RoutedMessage| CallContext {
+            transaction: Arc::clone(transactions.of(routed).handle()),
+            origin: WriteOrigin { message: routed.number, world, step },
+            now_ms: transactions.replay_time_ms(routed).unwrap_or(now_ms),
         };
         let calls = messages.map(to_call).collect();
-        let instance = instance.clone();
-        Some(CallStore { state, scope, instance, limits: self.limits.state, now_ms: self.topics.now_ms(), calls })
+        Some(CallStore { state, scope, instance: instance.clone(), limits: self.limits.state, calls })
     }
 }
 

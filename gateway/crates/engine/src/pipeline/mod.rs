@@ -20,6 +20,7 @@ mod processors;
 mod release_batch;
 mod release_held;
 mod remembered_results;
+mod replay;
 mod route_change;
 mod routing;
 mod state_joining;
@@ -35,6 +36,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use release_held::ReleaseRequest;
 pub use release_held::{DISCARDED_REASON, ReleaseSummary};
+pub use replay::{EvaluationError, PastMessage, ReplayEvaluator};
 use route_change::QueuedRouteChange;
 pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 use state_reset::QueuedReset;
@@ -53,6 +55,7 @@ use super::backlog::{BodyCache, Demand, MissedTopics, TopicRegistry};
 use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
 use crate::plugin_state::StateLimits;
+use crate::subscription_state::StatePool;
 
 /// A batch stops collecting at this many messages.
 const MAX_BATCH_MESSAGES: usize = 256;
@@ -116,6 +119,8 @@ struct PipelineState {
     queues: Mutex<FastHashMap<Tenant, Arc<TenantQueue>>>,
     tasks: TaskTracker,
     stop_releases: CancellationToken,
+    /// Replays have their own limit on state, so that they cannot make live plugins fail.
+    replay_states: Arc<StatePool>,
 }
 
 /// The pending replies to queued requests.
@@ -234,6 +239,7 @@ impl Pipeline {
             queues,
             tasks,
             stop_releases,
+            replay_states: Arc::default(),
         }))
     }
 

@@ -95,8 +95,10 @@ impl ProcessorRun<'_> {
             self.results.extend(indexes.iter().map(|index| (*index, None)));
             return;
         };
-        let now_ms = self.pipeline.topics.wall_ms();
-        let to_input = |(position, RoutedMessage { message, wake_step, .. }): (usize, &RoutedMessage)| {
+        let wall_ms = self.pipeline.topics.wall_ms();
+        let to_input = |(position, routed): (usize, &RoutedMessage)| {
+            let RoutedMessage { message, wake_step, .. } = routed;
+            let now_ms = transactions.replay_time_ms(routed).unwrap_or(wall_ms);
             let event = wake_step.map_or_else(|| StatefulEvent::Message(message.clone()), |_| StatefulEvent::Wake);
             let state = store.source_state(position, &message.source);
             StatefulInput { source: message.source.clone(), state, event, now_ms }
@@ -144,7 +146,7 @@ impl ProcessorRun<'_> {
             let text = format!("more than {limit} results for one original message (plugins.results_per_message)");
             return Err(PluginFault::Output(text.into()));
         }
-        let wake_ms = outcome.wake_after_ms.map(|delay| store.now_ms + i64::from(delay));
+        let wake_ms = outcome.wake_after_ms.map(|delay| store.calls[position].now_ms + i64::from(delay));
         let state = SourceState { bytes: outcome.state.clone(), wake_ms };
         store.apply(position, Some((&routed.message.source, state)), outcome.key_writes.clone())?;
         if outcome.is_late {

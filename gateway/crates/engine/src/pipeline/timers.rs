@@ -18,7 +18,7 @@ use crate::subscription_state::SubscriptionState;
 use crate::writer::Change;
 
 /// Timers that are due within this time share a commit.
-const MIN_TICK: Duration = Duration::from_millis(100);
+pub(super) const MIN_TICK: Duration = Duration::from_millis(100);
 /// How long a timer waits after a fault, or while its plugin is loading or its source has held messages.
 const RETRY_DELAY_MS: i64 = 2_000;
 
@@ -87,7 +87,7 @@ impl PipelineState {
 }
 
 /// Represents a timer as an empty message that enters the route at its processor.
-fn timer_event(index: usize, route: &Arc<SubscriptionRoute>, (step, source): &StateKey) -> RoutedMessage {
+pub(super) fn timer_event(index: usize, route: &Arc<SubscriptionRoute>, (step, source): &StateKey) -> RoutedMessage {
     let message = Message {
         tenant: route.topic.tenant.clone(),
         api: ApiName::new("", 0),

@@ -19,10 +19,17 @@ pub(crate) struct CallStore {
     /// Counts the sources that are evicted.
     pub(crate) instance: PluginInstance,
     pub(crate) limits: StateLimits,
-    /// Backlog time, by which keys expire.
+    /// One for each message.
+    pub(crate) calls: Vec<CallContext>,
+}
+
+/// The circumstances of a plugin's call for one message.
+pub(crate) struct CallContext {
+    /// The transaction that the call's changes belong to.
+    pub(crate) transaction: Arc<SharedTransaction>,
+    pub(crate) origin: WriteOrigin,
+    /// The time by which keys expire and timers are due: backlog time, or in a replay that of the message.
     pub(crate) now_ms: i64,
-    /// For each message, the transaction that its changes belong to.
-    pub(crate) calls: Vec<(Arc<SharedTransaction>, WriteOrigin)>,
 }
 
 impl CallStore {
@@ -33,9 +40,9 @@ impl CallStore {
         source_state: Option<(&SourceId, SourceState)>,
         keys: Vec<KeyWrite>,
     ) -> Result<(), PluginFault> {
-        let (transaction, origin) = &self.calls[index];
+        let CallContext { transaction, origin, now_ms } = &self.calls[index];
         let source_state = source_state.map(|(source, state)| ((self.scope.stored(false), source.clone()), state));
-        let keys = keys.into_iter().map(|write| key_entry(self.scope, write, self.now_ms));
+        let keys = keys.into_iter().map(|write| key_entry(self.scope, write, *now_ms));
         let changes = source_state.into_iter().chain(keys).collect();
         if self.state.write(transaction, Some(*origin), changes, Some(self.limits))? {
             self.instance.record_evicted_source();
@@ -67,11 +74,12 @@ pub(crate) fn key_value(entry: &SourceState, now_ms: i64) -> Option<Bytes> {
 
 impl StateStore for CallStore {
     fn source_state(&self, index: usize, source: &SourceId) -> Bytes {
-        self.state.read(&self.calls[index].0, &(self.scope.stored(false), source.clone())).bytes
+        self.state.read(&self.calls[index].transaction, &(self.scope.stored(false), source.clone())).bytes
     }
 
     fn key(&self, index: usize, key: &str) -> Option<Bytes> {
-        key_value(&self.state.read(&self.calls[index].0, &(self.scope.stored(true), key.into())), self.now_ms)
+        let CallContext { transaction, now_ms, .. } = &self.calls[index];
+        key_value(&self.state.read(transaction, &(self.scope.stored(true), key.into())), *now_ms)
     }
 
     fn write(&self, index: usize, source: &SourceId, writes: StateWrites) -> Result<(), PluginFault> {

@@ -15,6 +15,7 @@
 
 mod call_store;
 mod inspection;
+mod replay;
 mod saving;
 mod scope;
 #[cfg(test)]
@@ -33,8 +34,9 @@ use tidegate_base::message::SourceId;
 use tidegate_plugin::PluginFault;
 
 pub use self::call_store::key_entry;
-pub(crate) use self::call_store::{CallStore, key_value};
+pub(crate) use self::call_store::{CallContext, CallStore, key_value};
 pub use self::inspection::{ListedEntry, StateListing, StateSelection};
+pub(crate) use self::replay::ReplayState;
 pub use self::saving::StatePool;
 pub use self::scope::StateScope;
 pub use self::transaction::StateTransaction;

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::chain::ChainLink;
 use crate::audit;
-use crate::backlog::{QuotaExceeded, TopicMessage};
+use crate::backlog::{QuotaExceeded, ReplayBatch, TopicMessage};
 use crate::consumer::JoinError;
 use crate::subscription_state::StateTransaction;
 
@@ -47,6 +47,8 @@ pub struct Change {
     pub link: Option<ChainLink>,
     /// What plugins have stored for the messages. It is committed only if they are.
     pub states: Option<StateTransaction>,
+    /// Messages from history for one consumer. Boxed, because few changes have any.
+    pub replayed: Option<Box<ReplayBatch>>,
 }
 
 /// See [`Change::late_rows`].

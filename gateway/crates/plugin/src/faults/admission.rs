@@ -35,6 +35,9 @@ pub(crate) fn admit<M: CallInput>(
     if let Some(fault) = instance.plugin().load_fault() {
         return Admission::Fail(messages.len(), fault.clone());
     }
+    if instance.0.is_replay {
+        return Admission::Call(messages.len());
+    }
     let quarantine_fault = quarantine.fault_for(instance);
     let is_quarantined = quarantine_fault.is_some();
     let mut failures = instance.0.usage.failures();
@@ -76,7 +79,7 @@ pub(crate) fn record_failed_call<M: CallInput>(
         | PluginFault::Loading => false,
     };
     instance.isolate_if_over_limits(fault);
-    if !is_plugin_at_fault {
+    if !is_plugin_at_fault || instance.0.is_replay {
         return;
     }
     let first = messages[0].source();
@@ -102,6 +105,9 @@ pub(crate) fn record_sources<C: PluginCall>(
     messages: &[Arc<C::Input>],
     results: &[Result<C::Output, PluginFault>],
 ) {
+    if instance.0.is_replay {
+        return;
+    }
     // A decoder's errors usually mean bad payloads, and cost no more than a success. A rule must act again as soon
     // as its values are usable.
     let counts_refusals = !matches!(instance.plugin().world(), World::Decoder | World::Driver | World::Rule);

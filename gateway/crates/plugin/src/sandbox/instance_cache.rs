@@ -163,6 +163,11 @@ impl InstanceCache {
         }
     }
 
+    /// Drops the stateful instances that no handle refers to, without waiting until they are idle.
+    pub(crate) fn drop_unowned(&mut self) {
+        self.stateful.drop_unowned();
+    }
+
     pub(crate) fn clear(&mut self) {
         state_lost_counter("trap").increment(self.stateful.count as u64);
         (self.stateless, self.stateful) = (TenantInstances::default(), TenantInstances::default());

@@ -2,7 +2,7 @@
 //!
 //! Tenants without plugins never wait for these threads. A tenant occupies a thread for about the time limit of one
 //! call, and then the rest of its work is queued again. New settings and samples run on a low-priority thread,
-//! round-robin between tenants, so a `configure` call that hangs blocks no live message.
+//! round-robin between tenants, so a `configure` call that hangs blocks no live message. Replays run there too.
 //!
 //! Instances are assigned to one thread fewer than there are cores. A decoder's large batch is split between its own
 //! thread and the idle ones, which include an extra thread for the last core. So it never waits for a second queue.
@@ -147,6 +147,14 @@ impl WorkerPool {
         reply.await?.await.map_err(|_| PluginFault::Stopped)
     }
 
+    /// Frees the live instances of the replays that have ended.
+    pub(crate) async fn drop_ended_replays(&self) {
+        if let Ok(reply) = self.trial_queue.submit(JobKind::Ordinary, |worker| worker.cache.drop_unowned()).await {
+            // A job whose reply nobody awaits is skipped.
+            let _ = reply.await;
+        }
+    }
+
     /// Runs `work` on the worker of the instance.
     pub(crate) async fn run_on_own_worker<T: Send + 'static>(
         &self,
@@ -254,7 +262,7 @@ impl WorkerPool {
         }
         while !pending.is_empty() {
             let mut replies = Vec::with_capacity(self.queues.len());
-            for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
+            for (queue, assigned) in self.all_queues().zip(self.assign_to_workers(pending, &mut batch_results)) {
                 if let Some(first) = assigned.first() {
                     // The responses to polls also arrive together, so decoding them joins the poll batch.
                     let kind = if first.instance.plugin().world() == World::Driver {
@@ -291,7 +299,7 @@ impl WorkerPool {
         pending: Vec<PendingBatch<C>>,
         batch_results: &mut [BatchResults<T>],
     ) -> Vec<Vec<PendingBatch<C>>> {
-        let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.queues.iter().map(|_| Vec::new()).collect();
+        let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.all_queues().map(|_| Vec::new()).collect();
         for pending in pending {
             let messages = pending.batch.messages().len();
             let fault = match admit(self.quarantine(), &self.caller.limits, &pending.instance, pending.batch.messages())
@@ -312,7 +320,15 @@ impl WorkerPool {
         self.queues.len() - 1
     }
 
+    /// The workers' queues by index, and then that of the trial thread.
+    fn all_queues(&self) -> impl Iterator<Item = &Arc<WorkerQueue>> {
+        self.queues.iter().chain([&self.trial_queue])
+    }
+
     fn worker_index(&self, instance: &PluginInstance, chosen: Option<usize>) -> usize {
+        if instance.0.is_replay {
+            return self.queues.len();
+        }
         if instance.0.is_slow_to_configure || instance.has_exceeded_limits() {
             return self.isolation_worker();
         }
@@ -352,7 +368,7 @@ impl WorkerPool {
     pub(crate) fn stop(&self) {
         self.caller.stopped.store(true, Relaxed);
         self.trial_lock.close();
-        for queue in self.queues.iter().chain([&self.trial_queue]) {
+        for queue in self.all_queues() {
             queue.close();
         }
         let threads = std::mem::take(&mut *self.threads.lock());

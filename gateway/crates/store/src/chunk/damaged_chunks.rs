@@ -45,6 +45,18 @@ pub struct DamagedChunk {
     cause: ChunkError,
 }
 
+impl DamagedChunk {
+    /// The id of its device.
+    pub fn source(&self) -> u64 {
+        self.extent.source
+    }
+
+    /// Whether it may have measurements of this period.
+    pub fn overlaps(&self, period: &std::ops::Range<i64>) -> bool {
+        self.extent.first_ms < period.end && self.extent.last_ms >= period.start
+    }
+}
+
 impl fmt::Display for DamagedChunk {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "the history of {} ", self.extent)?;

@@ -24,6 +24,7 @@ const INPUT_IDENTITY_MIGRATION: i64 = 51;
 const DESCRIPTION_MIGRATION: i64 = 41;
 const OUTAGE_MIGRATION: i64 = 47;
 const INFLUX_MIGRATION: i64 = 50;
+const REPLAY_MIGRATION: i64 = 58;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -311,6 +312,13 @@ const REPAIRS: &[Repair] = &[
             "DELETE FROM plugin_state WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
         )
     },
+    // A replay with a part of its state would send wrong aggregates.
+    repair(
+        REPLAY_MIGRATION,
+        "replays cancelled, which must be started again",
+        "DELETE FROM replay WHERE progress ->> '$.outcome' IS NULL OR length(batch) > 0",
+    ),
+    repair(REPLAY_MIGRATION, "", "DELETE FROM replay"),
     repair(
         RULE_MIGRATION,
         "",

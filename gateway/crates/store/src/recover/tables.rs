@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 80] = [
+pub(super) const TABLES: [TableSpec; 81] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -189,6 +189,12 @@ pub(super) const TABLES: [TableSpec; 80] = [
     },
     TableSpec { is_binary: true, ..table("dead_letter", "dead letters", ANY) },
     TableSpec { is_binary: true, ..table("consumer_dead_letter", "dead letters of consumers", ANY) },
+    TableSpec {
+        is_binary: true,
+        recognizes: |values| starts_with(&values[3], "{\"period\":"),
+        advice: "Start lost replays again.",
+        ..table("replay", "replays", "json_valid(spec) AND json_valid(progress)")
+    },
     TableSpec {
         advice: "Unfinished operations from the cloud may run again, and updated events may be stored there twice.",
         ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")

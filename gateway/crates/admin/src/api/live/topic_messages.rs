@@ -78,13 +78,13 @@ async fn list(
     Ok(ok(&BacklogMessages { messages }))
 }
 
-pub(super) fn authorize(user: &Principal) -> Result<(), AuthError> {
+pub(crate) fn authorize(user: &Principal) -> Result<(), AuthError> {
     if user.allows(Role::Notification2Admin) { Ok(()) } else { user.require(Role::TidegateNotificationRead) }
 }
 
 /// Checking the name excludes the topics of NGSI-LD. They have other access rules, and the mirror's topic holds the
 /// messages of all tenants.
-pub(super) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+pub(crate) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = topic_key(&user.tenant, persistence, name)?;
     check_extended_name("topic", key.owning_output().unwrap_or(name))?;
     Ok(key)

@@ -3,4 +3,5 @@
 pub(crate) mod discard;
 pub(crate) mod pagination;
 pub(crate) mod read_only;
+pub(crate) mod receivers;
 pub(crate) mod request_body;

@@ -251,6 +251,12 @@ impl Ledger {
         let now_ms = staged.transaction.now_ms;
         staged.seal(&self.topics, self.next_id + staged.appended.len() as u64);
         staged.transaction.statements.extend(staged.gap_id.map(|id| id_watermark_statement(id + 1)));
+        let mut next_id = self.next_id + staged.id_count();
+        for batch in &staged.replay_batches {
+            staged.transaction.statements.push(batch.first_id_statement(next_id));
+            next_id += batch.id_count();
+            staged.transaction.statements.push(id_watermark_statement(next_id));
+        }
         // Any commit may store something that expires by this clock, such as an MQTT session.
         let is_idle = staged.transaction.is_empty() && !self.may_expire;
         let checkpoint = self.topics.backlog_clock().1.checkpoint_due(now_ms, is_idle);
@@ -261,7 +267,7 @@ impl Ledger {
     /// Applies a committed batch to memory and wakes the consumers.
     pub(crate) fn apply(&mut self, staged: StagedBatch) {
         self.notify_watchers(&staged);
-        self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
+        self.next_id += staged.id_count();
         for (missed, rejection) in staged.reports {
             missed.push(rejection);
         }
@@ -295,6 +301,15 @@ impl Ledger {
             topic.log().remove_held(released);
         }
         append_to_topics(&staged.appended);
+        for batch in staged.replay_batches {
+            batch.receiver.offer(self.next_id, &batch.messages);
+            self.next_id += batch.id_count();
+        }
+        for (topic, name, period) in staged.missed_periods {
+            if let Some(consumer) = topic.log().consumers.get_mut(&name) {
+                consumer.missed_period = Some(period);
+            }
+        }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
             topic.push_non_persistent(self.next_non_persistent_id, slot, body);
             self.next_non_persistent_id += 1;

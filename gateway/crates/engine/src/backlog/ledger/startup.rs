@@ -11,6 +11,7 @@ use tidegate_store::{StoreError, WriteConnection};
 use super::{BacklogLimits, Ledger};
 use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::backlog::held_messages::HeldEntry;
+use crate::backlog::missed_period::MissedPeriod;
 use crate::backlog::shared_quota::SharedQuota;
 use crate::backlog::topic::Topic;
 use crate::backlog::topic_key::TopicKey;
@@ -89,10 +90,9 @@ async fn load_consumers(
     write_connection: &mut WriteConnection,
     topics: &HashMap<i64, Arc<Topic>>,
 ) -> Result<u64, StoreError> {
-    let rows =
-        sqlx::query("SELECT id, topic, name, hi, holes, settled, parked FROM consumer JOIN cursor ON consumer = id")
-            .fetch_all(write_connection.connection())
-            .await?;
+    let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to
+               FROM consumer JOIN cursor ON consumer = id";
+    let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
     let mut next_id_floor = 0;
     for row in rows {
         let Some(topic) = topics.get(&row.try_get(1)?) else { continue };
@@ -103,6 +103,7 @@ async fn load_consumers(
         let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
         consumer.stats.last_ack_ms = row.try_get(5)?;
         consumer.parked = row.try_get(6)?;
+        consumer.missed_period = MissedPeriod::from_stored(row.try_get(7)?, row.try_get(8)?);
         log.parked_count += usize::from(consumer.parked);
     }
     for (topic, name, id, gap) in gap_messages::load(write_connection).await? {

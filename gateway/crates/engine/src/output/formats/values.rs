@@ -47,7 +47,10 @@ impl Format for ValuesFormat {
         }
         let device = context.devices.external_id(&message);
         let body = render_body(message.notification_path().api, &device, self.tags.as_deref(), &message.body);
-        let body = body.ok_or_else(|| SkipReason::of_empty_result(&message))?;
+        let mut body = body.ok_or_else(|| SkipReason::of_empty_result(&message))?;
+        if message.is_replayed() {
+            body.insert_str(body.len() - "}".len(), r#","replayed":true"#);
+        }
         Ok(OutgoingMessage { body: body.into(), is_raw: true, ..message })
     }
 

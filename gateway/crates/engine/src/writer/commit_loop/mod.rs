@@ -355,6 +355,7 @@ impl CommitLoop {
                 if let Some(since) = change.defer_until.and_then(|until| until.checked_sub(DEFERRED_INTERVAL)) {
                     staged.mark_deferred(messages_before, since.into_std());
                 }
+                staged.replay_batches.extend(change.replayed.as_deref().cloned());
                 let transaction = &mut staged.transaction;
                 // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
                 if change.has_rows() || transaction.messages.len() > messages_before {

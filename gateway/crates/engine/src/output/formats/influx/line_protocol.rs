@@ -35,6 +35,7 @@ pub(super) struct LineRenderer<'a> {
     pub(crate) message_id: i64,
     pub(crate) api: &'a str,
     pub(crate) device: &'a str,
+    pub(crate) is_replayed: bool,
 }
 
 impl LineRenderer<'_> {
@@ -58,7 +59,8 @@ impl LineRenderer<'_> {
         // InfluxDB gives a line without a timestamp the time of its arrival.
         let time_ms = self.time(&body, "time");
         let key = time_ms.and_then(|time_ms| self.point_key(api, &body, &tags, time_ms));
-        let part = key.map_or(FIRST_PART, |key| self.points.assign_part(key, self.message_id, is_late(&body)));
+        let is_extra = has_window_flag(&body, "late") || (self.is_replayed && has_window_flag(&body, "early"));
+        let part = key.map_or(FIRST_PART, |key| self.points.assign_part(key, self.message_id, is_extra));
 
         let mut lines = String::new();
         if let Some(key) = key.filter(|_| api == "alarms") {
@@ -102,6 +104,10 @@ impl LineRenderer<'_> {
         };
         if matches!(api, "events" | "alarms") {
             return Some(key(text(body, "id").and_then(|id| id.parse().ok()).unwrap_or(-self.message_id)));
+        }
+        // A replayed aggregate replaces the one that was sent live, unless it is only a part of its window.
+        if self.is_replayed && !has_window_flag(body, "early") {
+            return None;
         }
         if body.get(WINDOW_FRAGMENT).is_some() {
             return Some(key(-self.message_id));
@@ -167,10 +173,10 @@ fn text<'a>(body: &JsonFields<'a>, name: &str) -> Option<Cow<'a, str>> {
     json::string(body.get(name)?, name).ok()
 }
 
-/// Whether the body is an aggregate for a window that was already emitted.
-fn is_late(body: &JsonFields<'_>) -> bool {
+/// Whether the body is an aggregate that is marked as `late` or `early`.
+fn has_window_flag(body: &JsonFields<'_>, flag: &str) -> bool {
     let window = body.get(WINDOW_FRAGMENT).and_then(|raw| JsonFields::parse(raw.as_bytes(), &BODY_LIMITS).ok());
-    window.is_some_and(|window| window.get("late") == Some("true"))
+    window.is_some_and(|window| window.get(flag) == Some("true"))
 }
 
 /// The escaped name and the fields of each fragment.
@@ -242,7 +248,8 @@ mod tests {
     const TIME: &str = "1970-01-01T00:00:01.500Z";
 
     fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
-        LineRenderer { precision, points: &InfluxPoints::new(1), message_id: 1, api, device }.render(body)
+        LineRenderer { precision, points: &InfluxPoints::new(1), message_id: 1, api, device, is_replayed: false }
+            .render(body)
     }
 
     fn render(body: &Value, api: &str, device: &str) -> String {
@@ -253,7 +260,14 @@ mod tests {
     fn render_all(api: &str, bodies: &[Value]) -> Vec<String> {
         let points = InfluxPoints::new(1);
         let render = |(message_id, body): (i64, &Value)| {
-            let renderer = LineRenderer { precision: Precision::Seconds, points: &points, message_id, api, device: "" };
+            let renderer = LineRenderer {
+                precision: Precision::Seconds,
+                points: &points,
+                message_id,
+                api,
+                device: "",
+                is_replayed: false,
+            };
             String::from_utf8(renderer.render(body.to_string().as_bytes())).unwrap()
         };
         let lines: Vec<_> = (1..).zip(bodies).map(render).collect();

@@ -79,6 +79,7 @@ impl Format for InfluxFormat {
             precision: self.precision,
             points: context.influx_points,
             message_id: context.message_id.cast_signed(),
+            is_replayed: message.is_replayed(),
             api: message.notification_path().api,
             device: &context.devices.external_id(&message),
         };

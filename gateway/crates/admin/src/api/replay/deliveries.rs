@@ -1,0 +1,171 @@
+//! `…/replay` of an output or a consumer: starts, shows and cancels the replay to it.
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_base::spec;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::error::ApiError;
+use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays, period_to_fill};
+use tidegate_engine::audit;
+use tidegate_engine::backlog::ReplayReceiver;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::request::PathParams;
+
+use super::period::plan;
+use crate::api::outputs::ROLE;
+use crate::api::outputs::handlers::{TAG, check_access, output_route};
+use crate::api::support::receivers::{Receiver, ReceiverPath, consumer_route};
+use crate::api::support::request_body::read_object;
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+/// The period of history to send.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReplayRequest {
+    /// The start: a date, a time, Unix time, or a duration before now such as `7d`.
+    pub from: String,
+    /// The end, which is not included. The default is `now`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Only returns what the replay would read.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What has been replayed to a receiver, and what could be.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ReceiverReplay {
+    /// The latest replay, unless it has been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<ReplayStatus>,
+    /// The period to replay for the messages that have expired or were dropped before the receiver got them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<GapPeriod>,
+    /// Why the receiver takes no replay, if it takes none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+}
+
+/// A period.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct GapPeriod {
+    /// The start.
+    #[schemars(extend("format" = "date-time"))]
+    pub from: String,
+    /// The end.
+    #[schemars(extend("format" = "date-time"))]
+    pub to: String,
+}
+
+/// The gap of a receiver, if a replay can fill it.
+pub(crate) fn fillable_gap(app: &AdminState, receiver: &ReplayReceiver) -> Option<GapPeriod> {
+    let missed = receiver.missed_period(app.clock.now_ms())?;
+    Replays::check_receiver(app, receiver).ok()?;
+    let period = period_to_fill(&ReplaySubject::of_topic(app, receiver.topic()), missed);
+    Some(GapPeriod { from: format_ms(period.start), to: format_ms(period.end) })
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    let add_methods =
+        |route: AdminRoute| route.get(get, describe_get).post(start, describe_start).delete(delete, describe_delete);
+    vec![add_methods(output_route("/replay")), add_methods(consumer_route("/replay"))]
+}
+
+fn replay_receiver(app: &AdminState, receiver: &Receiver) -> Result<ReplayReceiver, ApiError> {
+    let (topic, name) = match receiver {
+        Receiver::Output(output) => (&output.topic, &output.consumer),
+        Receiver::Consumer(list) => (list.topic.key(), &list.consumer),
+    };
+    let non_persistent = "This output reads a non-persistent queue, which cannot take a replay.";
+    ReplayReceiver::find(&app.topics, topic, name).ok_or_else(|| ApiError::unprocessable(non_persistent))
+}
+
+fn audit_kind(receiver: &Receiver) -> &'static str {
+    match receiver {
+        Receiver::Output(_) => "output",
+        Receiver::Consumer(_) => "consumer",
+    }
+}
+
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get the progress of the replay, and the period of missed messages")
+        .role(ROLE)
+        .response(200, "The replay and the gap.", schema::<ReceiverReplay>())
+        .errors(&[404, 422])
+}
+
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ReceiverPath>,
+) -> Result<Response, ApiError> {
+    let receiver = replay_receiver(&app, &Receiver::find(&app, &caller, &path)?)?;
+    Ok(ok(&ReceiverReplay {
+        replay: app.replays.status(&receiver),
+        gap: fillable_gap(&app, &receiver),
+        refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
+    }))
+}
+
+fn describe_start() -> Operation {
+    Operation::new(TAG, "Replay history to this receiver")
+        .description(
+            "The replay goes on in the background, also after a restart. The user also needs `ROLE_MEASUREMENT_READ` or \
+             `ROLE_EVENT_READ` for what the receiver's subscriptions select.",
+        )
+        .role(ROLE)
+        .body(schema::<ReplayRequest>())
+        .response(200, "The replay has started, or this was a dry run.", schema::<ReplayStatus>())
+        .errors(&[404, 409, 422, 429, 507])
+}
+
+async fn start(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ReceiverPath>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let found = Receiver::find(&app, &caller, &path)?;
+    if let Receiver::Output(output) = &found {
+        check_access(&app, &caller, &output.settings().target)?;
+    }
+    let receiver = replay_receiver(&app, &found)?;
+    let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
+    Replays::check_receiver(&app, &receiver)?;
+    let spec = plan(&app, &caller, receiver.topic(), &from, to.as_deref()).await?;
+    let planned = ReplayStatus { state: ReplayPhase::Planned, ..Progress::new(&spec).status(&spec) };
+    if dry_run {
+        audit::skip();
+        return Ok(ok(&planned));
+    }
+    audit::action("replay", audit_kind(&found), &receiver.name, || json!({"from": planned.from, "to": planned.to}));
+    Ok(ok(&Replays::start(&app.core, receiver, spec).await?))
+}
+
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Cancel the replay, or forget one that has ended")
+        .role(ROLE)
+        .empty_response(204, "The replay was deleted.")
+        .errors(&[404, 422, 507])
+}
+
+async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(path): PathParams<ReceiverPath>,
+) -> Result<Response, ApiError> {
+    let found = Receiver::find(&app, &caller, &path)?;
+    let receiver = replay_receiver(&app, &found)?;
+    audit::action("cancel-replay", audit_kind(&found), &receiver.name, || json!({}));
+    if !Replays::delete(&app, &receiver).await? {
+        return Err(ApiError::not_found("reliable-notification", format!("There is no replay to {}.", receiver.name)));
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

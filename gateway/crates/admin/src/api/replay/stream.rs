@@ -1,0 +1,154 @@
+//! `/tidegate/v1/topics/{persistence}/{topic}/replay`: history as a topic's consumers would get it, in one response.
+//!
+//! The next part is produced only when the connection has taken the previous one.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use hyper::Uri;
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_core::replay::{Progress, Replay, ReplayPhase, ReplayStatus, StepLimits};
+use tidegate_engine::delivery::ClaimedMessage;
+use tidegate_engine::output::plain_message::PlainMessage;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::write_json;
+use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
+
+use super::period::plan;
+use crate::api::live::topic_messages::{authorize, readable_topic};
+use crate::api::topics::TOPICS_PATH;
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+const MEDIA_TYPE: &str = "application/x-ndjson";
+const STREAM_LIMITS: StreamLimits = StreamLimits {
+    per_user: 2,
+    per_tenant: 3,
+    total: 4,
+    name: "replays into a response at once",
+    advice: "Try again when one has finished.",
+};
+const PART_LIMITS: StepLimits = StepLimits { messages: 4096, bytes: 512 << 10 };
+
+/// A line of the response that is no message.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct StatusLine {
+    /// The state after the messages before this line.
+    pub replay: ReplayStatus,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        HttpRoute::new(format!("{TOPICS_PATH}/{{persistence}}/{{topic}}/replay"))
+            .parameter(|| Parameter::shared("persistence"))
+            .parameter(|| Parameter::shared("topic"))
+            .get(get, describe_get)
+            .stateless(),
+    ]
+}
+
+fn describe_get() -> Operation {
+    let from = "The start: a date, a time, Unix time, or a duration before now such as `7d`.";
+    Operation::new("Topics", "Replay history through the subscriptions of a topic")
+        .description(
+            "Each line of the response is a message in the JSON form for consumers, or an object whose only field is \
+             `replay`, with a `ReplayStatus`. The first and the last line are of that kind, and the response is \
+             complete only if the last one has the state `finished`. The user also needs `ROLE_MEASUREMENT_READ` or \
+             `ROLE_EVENT_READ` for what the subscriptions select.",
+        )
+        .role(Role::Notification2Admin)
+        .role(Role::TidegateNotificationRead)
+        .parameter(Parameter::query("from", from).required())
+        .parameter(Parameter::query("to", "The end, which is not included. The default is `now`."))
+        .empty_response(200, "The messages, oldest first.")
+        .content(MEDIA_TYPE, schema::<String>())
+        .errors(&[404, 422, 429])
+}
+
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams((persistence, name)): PathParams<(String, String)>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    authorize(&caller.principal)?;
+    let topic = readable_topic(&caller.principal, &persistence, &name)?;
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["from", "to"])?;
+    let from = parameter(&query, "from").ok_or_else(|| InvalidInput::new("from", "is required, as in from=7d"))?;
+    let permit = app.replay_streams.acquire(&caller.principal, &STREAM_LIMITS)?;
+    let spec = plan(&app, &caller, &topic, from, parameter(&query, "to")).await?;
+    let progress = Progress::new(&spec);
+    let replay = Replay::open(&app.core, &topic.tenant, Arc::new(spec), progress).await?;
+    let mut first = Vec::new();
+    write_status(replay.status(), &mut first);
+    let parts = ResponseParts { app, tenant: topic.tenant.clone(), replay, _permit: permit };
+    let rest = stream::unfold(Some(parts), |parts| async { Some(parts?.next().await) });
+    let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, Infallible>(Bytes::from(part)));
+    let mut response = EndlessResponse::with_body(Body::from_stream(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+struct ResponseParts {
+    app: Arc<AdminState>,
+    tenant: Tenant,
+    replay: Box<Replay>,
+    _permit: StreamPermit,
+}
+
+impl ResponseParts {
+    /// Returns the messages of one step and the status after them, and itself if there are more.
+    async fn next(mut self) -> (Vec<u8>, Option<Self>) {
+        let before = self.replay.status();
+        let inventory = self.app.inventory.clone();
+        let tenant = self.tenant.clone();
+        let first_id = before.sent + 1;
+        let render = move |frames: Vec<Bytes>| {
+            let mut lines = Vec::new();
+            for (id, stored) in (first_id..).zip(frames) {
+                let message = ClaimedMessage { id, stored, delivery_count: 1 };
+                let json = PlainMessage::new(&message, &tenant, &*inventory).to_json();
+                // In valid JSON, a line break can only be white space.
+                lines.extend(json.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+                lines.push(b'\n');
+            }
+            lines
+        };
+        let mut lines;
+        (self.replay, lines) = match self.replay.step(PART_LIMITS, render).await {
+            Ok((replay, Ok(lines))) => (replay, lines),
+            Ok((_, Err(error))) | Err(error) => {
+                let error = format!("The replay has ended at {}: {error}", before.reached);
+                let mut line = Vec::new();
+                write_status(ReplayStatus { state: ReplayPhase::Failed, error: Some(error), ..before }, &mut line);
+                return (line, None);
+            }
+        };
+        let status = self.replay.status();
+        let is_running = status.state == ReplayPhase::Running;
+        write_status(status, &mut lines);
+        (lines, is_running.then_some(self))
+    }
+}
+
+fn write_status(replay: ReplayStatus, out: &mut Vec<u8>) {
+    write_json(&StatusLine { replay }, out);
+    out.push(b'\n');
+}

@@ -1,0 +1,63 @@
+//! Finds the output or the consumer that a route is about. Both kinds of receiver have the same routes, below
+//! `/tidegate/v1/consumers/{id}` and `/tidegate/v1/topics/persistent/{topic}/consumers/{consumer}`.
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::subscription::check_extended_name;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::dead_letters::ConsumerList;
+use tidegate_engine::output::Output;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::openapi::Parameter;
+use tidegate_server::http::routes::HttpRoute;
+
+use crate::api::outputs::ROLE;
+use crate::api::outputs::handlers::find;
+use crate::api::topics::TOPICS_PATH;
+use crate::{AdminRoute, AdminState};
+
+/// The path parameters. An output has an `id`, and a consumer a `topic` and a name.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReceiverPath {
+    id: Option<String>,
+    pub(crate) topic: String,
+    pub(crate) consumer: String,
+}
+
+pub(crate) enum Receiver {
+    Output(Arc<Output>),
+    Consumer(ConsumerList),
+}
+
+impl Receiver {
+    /// Also checks that the caller may manage the receiver.
+    pub(crate) fn find(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<Self, ApiError> {
+        match &path.id {
+            Some(id) => find(app, caller, id).map(Self::Output),
+            None => find_consumer(app, caller, path).map(Self::Consumer),
+        }
+    }
+}
+
+/// Checking the name excludes the queues of outputs and of NGSI-LD, which have other access rules.
+pub(crate) fn find_consumer(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<ConsumerList, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let key = TopicKey { tenant: tenant.clone(), name: path.topic.as_str().into(), non_persistent: false };
+    let is_output = |output: &Arc<Output>| *output.topic == key && *output.consumer == *path.consumer;
+    if key.owning_output().is_some() || app.outputs.list(tenant).iter().any(is_output) {
+        let message = "This is an output; use `tidegate output`, or the routes below /tidegate/v1/consumers.";
+        return Err(ApiError::not_found("reliable-notification", message));
+    }
+    let list = check_extended_name("topic", &path.topic).ok().and_then(|()| app.dead_letters.get(&key, &path.consumer));
+    list.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))
+}
+
+/// The route of the path `rest` below one consumer.
+pub(crate) fn consumer_route(rest: &str) -> AdminRoute {
+    HttpRoute::new(format!("{TOPICS_PATH}/persistent/{{topic}}/consumers/{{consumer}}{rest}"))
+        .parameter(|| Parameter::shared("topic"))
+        .parameter(|| Parameter::path("consumer", "The name of the consumer."))
+}

@@ -1,0 +1,271 @@
+//! Delivers one replay to a consumer or an output.
+//!
+//! Each batch is committed together with the position in history and the plugins' state, and is then offered to the
+//! receiver. The next one is read when the receiver has acknowledged it. So after a crash the plugins see no record
+//! twice, and the messages of the last batch come again with the ids that they had.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidegate_base::process::fault_points;
+use tidegate_engine::backlog::{ReplayBatch, ReplayReceiver, ReplayedMessage};
+use tidegate_engine::writer::Change;
+use tidegate_store::{Statement, WriteEffect};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::pace::Pace;
+use super::plan::{ReplaySpec, ReplaySubject, period_to_fill};
+use super::progress::{Outcome, Progress, ReplayPhase, ReplayStatus};
+use super::steps::{Replay, StepLimits};
+use super::stored;
+use crate::App;
+use crate::error::ApiError;
+
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// How often a waiting replay stores which messages have been acknowledged, and looks at its receiver.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after the store has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// When the gateway stops, how long to wait for the receiver's last acknowledgements, and how often to look.
+const STOP_TIMEOUT: Duration = Duration::from_millis(2500);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The latest replay to one receiver.
+pub(super) struct ReplayDelivery {
+    pub(super) id: u64,
+    pub(super) receiver: ReplayReceiver,
+    spec: Arc<ReplaySpec>,
+    state: Mutex<DeliveryState>,
+    pub(super) cancelled: CancellationToken,
+    /// Cancelled when no task works on the replay any more.
+    pub(super) ended: CancellationToken,
+}
+
+struct DeliveryState {
+    /// As it is stored.
+    progress: Progress,
+    /// The receiver has acknowledged at least this many of its results.
+    acknowledged: u64,
+    /// Why the replay is waiting for the store.
+    temporary_error: Option<String>,
+}
+
+/// Why the task ends before the receiver has got all results.
+enum Interruption {
+    /// The gateway is stopping, or the replay or its receiver has been deleted.
+    Ended,
+    Failed(String),
+}
+
+/// Why a receiver must not get a replay, if it must not.
+pub(super) fn refusal(app: &App, receiver: &ReplayReceiver) -> Option<String> {
+    let outputs = app.outputs.list(&receiver.topic().tenant);
+    let output = outputs.iter().find(|output| output.topic == *receiver.topic() && output.consumer == receiver.name)?;
+    Some(format!("History cannot be replayed to {}: {}.", receiver.name, output.settings().target.replay_refusal()?))
+}
+
+impl ReplayDelivery {
+    /// The receiver must already have the stored batch, if there is one.
+    pub(super) fn new(id: u64, receiver: ReplayReceiver, spec: ReplaySpec, progress: Progress) -> Arc<Self> {
+        let acknowledged = progress.results.saturating_sub(receiver.pending_count() as u64);
+        let ended = CancellationToken::new();
+        if progress.is_fully_acknowledged {
+            ended.cancel();
+        }
+        let state = Mutex::new(DeliveryState { progress, acknowledged, temporary_error: None });
+        Arc::new(Self { id, receiver, spec: Arc::new(spec), state, cancelled: CancellationToken::new(), ended })
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.ended.is_cancelled()
+    }
+
+    pub(super) fn status(&self) -> ReplayStatus {
+        let is_running = self.is_running();
+        let state = self.state.lock();
+        let status = state.progress.status(&self.spec);
+        if !is_running {
+            return status;
+        }
+        // The receiver gets a batch a moment before its progress is recorded here.
+        let sent = status.sent.saturating_sub(self.receiver.pending_count() as u64).max(state.acknowledged);
+        ReplayStatus {
+            state: ReplayPhase::Running,
+            sent,
+            receiver_offline: !self.receiver.is_connected(),
+            error: state.temporary_error.clone(),
+            ..status
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        self.state.lock().progress.clone()
+    }
+
+    pub(super) async fn run(self: Arc<Self>, app: Arc<App>) {
+        let _ended = self.ended.clone().drop_guard();
+        let error = match self.deliver(&app).await {
+            Ok(()) => None,
+            Err(Interruption::Failed(error)) => Some(error),
+            Err(Interruption::Ended) if app.stopping.is_cancelled() => return self.save_before_stop(&app).await,
+            Err(Interruption::Ended) => return self.receiver.withdraw(),
+        };
+        let _ = self.finish(&app, error).await;
+    }
+
+    async fn deliver(&self, app: &Arc<App>) -> Result<(), Interruption> {
+        self.wait_for_receiver(app).await?;
+        if self.progress().outcome.is_some() {
+            return Ok(());
+        }
+        let mut replay = self.open(app).await?;
+        let mut pace = Pace::new();
+        while replay.progress.outcome.is_none() {
+            self.check_receiver(app)?;
+            let limits = StepLimits { messages: pace.batch_messages(), bytes: MAX_BATCH_BYTES };
+            let batch;
+            (replay, batch) = self.unless_ended(app, replay.step(limits, to_batch)).await?.map_err(|error| {
+                if app.stopping.is_cancelled() { Interruption::Ended } else { Interruption::Failed(error.to_string()) }
+            })?;
+            let (messages, encoded) = match batch {
+                Ok(batch) => batch,
+                Err(error) => {
+                    self.wait_after(app, &error).await?;
+                    continue;
+                }
+            };
+            let count = messages.len();
+            let mut statements = replay.evaluator.save_state();
+            statements.push(stored::update(self.id, &replay.progress, encoded));
+            let batch = ReplayBatch { replay_id: self.id, receiver: self.receiver.clone(), messages };
+            fault_points::point("replay-evaluated");
+            self.commit(app, statements, (count > 0).then_some(batch)).await?;
+            let acknowledged = replay.progress.results - count as u64;
+            *self.state.lock() =
+                DeliveryState { progress: replay.progress.clone(), acknowledged, temporary_error: None };
+            fault_points::point("replay-committed");
+            let offered_at = Instant::now();
+            self.wait_for_receiver(app).await?;
+            self.state.lock().acknowledged = replay.progress.results;
+            if count > 0 {
+                pace.record(count, offered_at.elapsed());
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(&self, app: &Arc<App>) -> Result<Box<Replay>, Interruption> {
+        let opening = Replay::open(app, &self.receiver.topic().tenant, self.spec.clone(), self.progress());
+        let mut replay =
+            self.unless_ended(app, opening).await?.map_err(|error| Interruption::Failed(error.to_string()))?;
+        while let Err(error) = replay.evaluator.load_state(&app.store, self.id).await {
+            self.wait_after(app, &error.into()).await?;
+        }
+        Ok(replay)
+    }
+
+    async fn wait_for_receiver(&self, app: &App) -> Result<(), Interruption> {
+        let mut stored_count = self.receiver.pending_count();
+        while self.unless_ended(app, timeout(CHECK_INTERVAL, self.receiver.wait_until_acknowledged())).await?.is_err() {
+            self.check_receiver(app)?;
+            let pending = self.receiver.pending();
+            // An empty batch is left to the next commit, which may end the replay.
+            if (1..stored_count).contains(&pending.len()) {
+                stored_count = pending.len();
+                self.commit(app, vec![self.batch_statement(&pending)], None).await?;
+            }
+        }
+        self.check_receiver(app)
+    }
+
+    fn check_receiver(&self, app: &App) -> Result<(), Interruption> {
+        if !self.receiver.exists() {
+            return Err(Interruption::Ended);
+        }
+        refusal(app, &self.receiver).map_or(Ok(()), |reason| Err(Interruption::Failed(reason)))
+    }
+
+    fn batch_statement(&self, pending: &[ReplayedMessage]) -> Statement {
+        stored::update(self.id, &self.progress(), stored::encode_batch(pending))
+    }
+
+    /// Stores what the receiver has acknowledged, so that it gets nothing twice after a clean restart.
+    async fn save_before_stop(&self, app: &App) {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while self.receiver.is_connected() && self.receiver.pending_count() > 0 && Instant::now() < deadline {
+            sleep(STOP_CHECK_INTERVAL).await;
+        }
+        // After an error, the receiver gets the whole batch again.
+        let _ = app.writer.commit_bookkeeping(vec![self.batch_statement(&self.receiver.pending())]).await;
+    }
+
+    /// Stores the end. With an `error`, the receiver does not get the rest of its batch.
+    async fn finish(&self, app: &App, error: Option<String>) -> Result<(), Interruption> {
+        let mut progress = Progress { is_fully_acknowledged: true, ..self.progress() };
+        if let Some(error) = error {
+            progress.results -= self.receiver.pending_count() as u64;
+            self.receiver.withdraw();
+            progress.outcome = Some(Outcome::Failed(error));
+        }
+        let mut statements = vec![stored::update(self.id, &progress, Bytes::new()), stored::delete_state(self.id)];
+        if let Some(Outcome::Finished(_)) = progress.outcome
+            && let Some(missed) = self.receiver.missed_period(app.clock.now_ms())
+        {
+            let needed = period_to_fill(&ReplaySubject::of_topic(app, self.receiver.topic()), missed);
+            // The replay may have missed what arrived after its start.
+            let covered_until_ms = self.spec.period.end.min(self.spec.created_ms);
+            if self.spec.period.start <= needed.start && covered_until_ms >= needed.end {
+                statements.push(self.receiver.forget_missed_period(missed));
+            }
+        }
+        self.commit(app, statements, None).await?;
+        self.state.lock().progress = progress;
+        Ok(())
+    }
+
+    /// Tries until the store accepts the commit. A replay takes little space, so it also runs in a full store.
+    async fn commit(
+        &self,
+        app: &App,
+        statements: Vec<Statement>,
+        batch: Option<ReplayBatch>,
+    ) -> Result<(), Interruption> {
+        loop {
+            let change = Change {
+                effect: WriteEffect::Bookkeeping,
+                statements: statements.clone(),
+                only_appends: true,
+                replayed: batch.clone().map(Box::new),
+                ..Change::default()
+            };
+            match app.writer.commit(change).await {
+                Ok(()) => return Ok(()),
+                Err(error) => self.wait_after(app, &error.into()).await?,
+            }
+        }
+    }
+
+    async fn wait_after(&self, app: &App, error: &ApiError) -> Result<(), Interruption> {
+        self.state.lock().temporary_error = Some(error.to_string());
+        self.unless_ended(app, sleep(RETRY_DELAY)).await
+    }
+
+    async fn unless_ended<T>(&self, app: &App, work: impl Future<Output = T>) -> Result<T, Interruption> {
+        tokio::select! {
+            biased;
+            () = self.cancelled.cancelled() => Err(Interruption::Ended),
+            () = app.stopping.cancelled() => Err(Interruption::Ended),
+            result = work => Ok(result),
+        }
+    }
+}
+
+/// Numbers the frames, and also returns their stored form.
+fn to_batch(frames: Vec<Bytes>) -> (Arc<[ReplayedMessage]>, Bytes) {
+    let messages: Arc<[_]> = (0..).zip(frames).map(|(number, frame)| ReplayedMessage { number, frame }).collect();
+    let encoded = stored::encode_batch(&messages);
+    (messages, encoded)
+}

@@ -1,0 +1,30 @@
+//! Replay: stored measurements, events and states run through the subscriptions of one queue, for one receiver.
+//!
+//! ```text
+//! history ─▶ reader (pages in time order) ─▶ evaluator (copies of the plugins) ─▶ an HTTP response, or a consumer
+//! ```
+//!
+//! A replay only reads history. It never enters the pipeline, so rules, commands and current values cannot see it. All
+//! devices share one order, by time and then by arrival, so state that plugins share between devices develops as it did
+//! live, and one position is enough to resume.
+//!
+//! The work is done in short steps on a low-priority thread. Between two steps, a replay holds neither a thread nor a
+//! database snapshot.
+//!
+//! - [`Replay`] produces the results, and the caller sends them on.
+//! - [`Replays`] delivers them to consumers and outputs, at their pace and across restarts.
+
+mod delivery;
+mod history_page;
+mod history_reader;
+mod pace;
+mod plan;
+mod progress;
+mod registry;
+mod steps;
+mod stored;
+
+pub use self::plan::{ReplaySpec, ReplaySubject, period_to_fill};
+pub use self::progress::{Progress, ReplayPhase, ReplayStatus};
+pub use self::registry::Replays;
+pub use self::steps::{Replay, StepLimits};

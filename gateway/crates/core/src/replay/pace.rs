@@ -1,0 +1,58 @@
+//! Chooses how many replayed messages a receiver gets at a time.
+//!
+//! A live message waits behind at most one batch, so a batch should take little time. But a distant endpoint needs large
+//! batches to get anything done. So batches grow while they take less than twice as long as the quickest one so far.
+
+use std::time::Duration;
+
+const MAX_BATCH_MESSAGES: usize = 4096;
+/// A batch may always take this long.
+const ACCEPTABLE_TIME: Duration = Duration::from_millis(50);
+
+pub(super) struct Pace {
+    batch_messages: usize,
+    quickest: Duration,
+}
+
+impl Pace {
+    pub(super) fn new() -> Self {
+        Self { batch_messages: 1, quickest: Duration::MAX }
+    }
+
+    pub(super) fn batch_messages(&self) -> usize {
+        self.batch_messages
+    }
+
+    /// Records how long the receiver took to acknowledge a batch of `messages`.
+    pub(super) fn record(&mut self, messages: usize, time: Duration) {
+        self.quickest = self.quickest.min(time);
+        let target = ACCEPTABLE_TIME.max(self.quickest.saturating_mul(2));
+        let fitting = messages as f64 * target.div_duration_f64(time);
+        self.batch_messages = (fitting as usize).clamp(1, MAX_BATCH_MESSAGES.min(4 * self.batch_messages));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of the batches for a receiver that needs these times for each batch and for each message.
+    fn settled_size(pace: &mut Pace, per_batch: Duration, per_message: Duration) -> usize {
+        for _ in 0..30 {
+            let messages = pace.batch_messages();
+            pace.record(messages, per_batch + per_message * messages as u32);
+        }
+        pace.batch_messages()
+    }
+
+    #[test]
+    fn batches_are_large_only_where_that_costs_live_messages_little() {
+        let millis = Duration::from_millis;
+        assert_eq!(settled_size(&mut Pace::new(), millis(1), Duration::from_micros(1)), MAX_BATCH_MESSAGES);
+        assert_eq!(settled_size(&mut Pace::new(), millis(500), Duration::from_micros(10)), MAX_BATCH_MESSAGES);
+        assert_eq!(settled_size(&mut Pace::new(), millis(0), millis(200)), 2);
+        let mut pace = Pace::new();
+        assert_eq!(settled_size(&mut pace, millis(0), Duration::from_micros(1)), MAX_BATCH_MESSAGES);
+        assert_eq!(settled_size(&mut pace, millis(0), millis(12)), 4, "after the receiver has become slow");
+    }
+}

@@ -1,0 +1,222 @@
+//! What a replay will read, who may ask for it, and what history cannot give it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::message::{Action, Tenant};
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_engine::backlog::{MissedPeriod, TopicKey};
+use tidegate_engine::pipeline::SubscriptionSelector;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_plugin::{PluginInstance, World, digest};
+use tidegate_server::access::{Principal, Role};
+use tidegate_server::http::caller::Caller;
+
+use super::history_page::HistorySelection;
+use crate::App;
+use crate::api::Api;
+use crate::error::ApiError;
+use crate::subscriptions::subscription::Subscription;
+use crate::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
+
+/// With processors, a replay reads this far beyond its period, so that the windows at its end can close.
+pub(super) const LOOKAHEAD_MS: i64 = 3_600_000;
+/// A reading is queued a moment after its own time.
+const ARRIVAL_MARGIN_MS: i64 = 60_000;
+
+/// What a replay was asked for. It is stored, and never changes.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplaySpec {
+    /// In ms since the epoch.
+    pub period: Range<i64>,
+    pub(super) created_ms: i64,
+    /// The start of the links in the bodies.
+    pub(super) base_url: String,
+    /// Their ids, in ascending order.
+    pub(super) subscriptions: Vec<u64>,
+    /// See [`ReplaySubject::digest`].
+    pub(super) digest: String,
+    /// See [`ReplaySubject::processor_delay_ms`].
+    processor_delay_ms: i64,
+    /// The number of records in the period when the replay began.
+    pub(super) total: u64,
+    pub(super) notices: Vec<String>,
+}
+
+impl ReplaySpec {
+    /// Where a second replay must start if this one stops at `time_ms`, so that it includes the windows that were open.
+    pub(super) fn restart_time(&self, time_ms: i64) -> String {
+        format_ms((time_ms.min(self.period.end) - self.processor_delay_ms).max(self.period.start))
+    }
+}
+
+/// The subscriptions whose history is replayed, in the order of their ids.
+pub struct ReplaySubject {
+    pub(super) tenant: Tenant,
+    subscriptions: Vec<Arc<Subscription>>,
+    pub(super) routes: Vec<Arc<SubscriptionRoute>>,
+}
+
+impl ReplaySubject {
+    /// The subscriptions that feed a topic.
+    pub fn of_topic(app: &App, topic: &TopicKey) -> Self {
+        let feeds_topic = |subscription: &Subscription| {
+            *subscription.subscription == *topic.name && subscription.non_persistent == topic.non_persistent
+        };
+        let subscriptions = app.subscription_index.list(&topic.tenant, feeds_topic);
+        Self::of_ids(app, &topic.tenant, subscriptions.iter().map(|subscription| subscription.id))
+    }
+
+    /// Leaves out the subscriptions that have been deleted.
+    pub(super) fn of_ids(app: &App, tenant: &Tenant, ids: impl Iterator<Item = u64>) -> Self {
+        let find = |id| app.subscription_index.get(tenant, id).zip(app.routes.get(tenant, id));
+        let (subscriptions, routes) = ids.filter_map(find).unzip();
+        Self { tenant: tenant.clone(), subscriptions, routes }
+    }
+
+    fn plugins(&self) -> impl Iterator<Item = &PluginInstance> {
+        self.routes.iter().flat_map(|route| route.filters.iter().chain(&route.transforms))
+    }
+
+    fn processors(&self) -> impl Iterator<Item = &PluginInstance> {
+        self.plugins().filter(|instance| instance.plugin().world() == World::Processor)
+    }
+
+    /// How long after its own time a result can be emitted. An aggregate has the time at which its window began.
+    fn processor_delay_ms(&self) -> i64 {
+        let delay_ms = |processor: &PluginInstance| {
+            let settings: serde_json::Value = serde_json::from_str(processor.settings()).unwrap_or_default();
+            let seconds = |name: &str| settings[name].as_u64().and_then(|seconds| u32::try_from(seconds).ok());
+            match seconds("seconds") {
+                Some(length) => 1000 * (i64::from(length) + i64::from(seconds("graceSeconds").unwrap_or_default())),
+                None => LOOKAHEAD_MS,
+            }
+        };
+        self.processors().map(delay_ms).sum()
+    }
+
+    /// Whether a plugin is still being loaded after a start.
+    pub(super) fn is_loading(&self) -> bool {
+        self.plugins().any(PluginInstance::is_loading)
+    }
+
+    /// Changes with the selection and with the plugins, whose stored state would then no longer fit.
+    pub(super) fn digest(&self) -> String {
+        let describe = |subscription: &Arc<Subscription>| {
+            let Subscription { id, source, device, apis, include_states, .. } = &**subscription;
+            serde_json::json!([id, source, device, apis, include_states])
+        };
+        let selections: Vec<_> = self.subscriptions.iter().map(describe).collect();
+        let plugins: Vec<_> = self.plugins().map(PluginInstance::fingerprint).collect();
+        digest(serde_json::json!([selections, plugins]).to_string().as_bytes())
+    }
+
+    fn selects(&self, api: Api) -> bool {
+        self.subscriptions.iter().any(|found| found.frame_types(api, Action::Create, true).next().is_some())
+    }
+
+    /// Fails unless the subscriptions select a kind of data that can be replayed.
+    pub(super) fn check_selection(&self) -> Result<(), ApiError> {
+        if self.subscriptions.is_empty() {
+            let message = "No subscription feeds this queue. `tidegate subscription list` lists them.";
+            return Err(ApiError::not_found("reliable-notification", message));
+        }
+        if ![Api::Measurements, Api::Events, Api::States].into_iter().any(|api| self.selects(api)) {
+            let message = "Only measurements, events and states can be replayed, and this queue gets none of them.";
+            return Err(ApiError::unprocessable(message));
+        }
+        Ok(())
+    }
+
+    pub(super) fn history_selection(&self, app: &App) -> HistorySelection {
+        let only_source = |subscription: &Arc<Subscription>| match &subscription.device {
+            Some(device) => device.find(&app.inventory, &self.tenant),
+            None => subscription.source.filter(|_| !subscription.follows_children()),
+        };
+        let mut sources = self.subscriptions.iter().map(only_source);
+        let first = sources.next().flatten();
+        HistorySelection {
+            tenant: self.tenant.clone(),
+            source: first.filter(|_| sources.all(|source| source == first)),
+            has_measurements: self.selects(Api::Measurements),
+            has_events: self.selects(Api::Events),
+            has_states: self.selects(Api::States),
+        }
+    }
+
+    /// Matches messages as the pipeline does, but only with these subscriptions.
+    pub(super) fn selector(&self, app: &App) -> SubscriptionSelector {
+        let index = SubscriptionIndex::default();
+        for subscription in &self.subscriptions {
+            index.insert(&self.tenant, Subscription::clone(subscription));
+        }
+        build_selector(Arc::new(index), app.inventory.clone(), app.config.limits.ancestors)
+    }
+
+    /// A queue's consumers get new data without any role, but history needs the roles that the API demands for it.
+    fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
+        let roles = [
+            (Api::Measurements, Role::MeasurementRead),
+            (Api::States, Role::MeasurementRead),
+            (Api::Events, Role::EventRead),
+        ];
+        for (_, role) in roles.into_iter().filter(|(api, _)| self.selects(*api)) {
+            user.require(role)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller may replay `period`, and counts what that will read.
+    pub async fn plan(
+        &self,
+        app: &App,
+        caller: &Caller,
+        period: Range<i64>,
+        now_ms: i64,
+    ) -> Result<ReplaySpec, ApiError> {
+        self.check_selection()?;
+        self.authorize(&caller.principal)?;
+        app.deferred_data.commit(&self.tenant).await;
+        let selection = self.history_selection(app);
+        let counted = period.clone();
+        let (total, oldest_ms) = app.long_reads.read(move |snapshot| selection.count(snapshot, &counted)).await?;
+        Ok(ReplaySpec {
+            period,
+            created_ms: now_ms,
+            base_url: caller.base_url.clone(),
+            subscriptions: self.routes.iter().map(|route| route.id).collect(),
+            digest: self.digest(),
+            processor_delay_ms: self.processor_delay_ms(),
+            total,
+            notices: self.notices(oldest_ms),
+        })
+    }
+
+    fn notices(&self, oldest_ms: Option<i64>) -> Vec<String> {
+        let start = match oldest_ms {
+            Some(oldest_ms) => format!("The oldest record in this period is from {}.", format_ms(oldest_ms)),
+            None => "History has nothing for this period.".to_owned(),
+        };
+        let mut notices = vec![format!("{start} Transient, deleted and expired data cannot be replayed.")];
+        if [Api::Alarms, Api::Operations, Api::ManagedObjects, Api::Audit].into_iter().any(|api| self.selects(api)) {
+            notices.push("Alarms, operations, changes of devices and audit entries are not replayed.".to_owned());
+        }
+        if self.selects(Api::States) {
+            notices.push("History has only the changes of on/off and text values, not their repetitions.".to_owned());
+        }
+        if self.processors().next().is_some() {
+            let windows = "Only complete windows are sent: those that start in the period, and close at most an hour \
+                           after its end.";
+            notices.push(windows.to_owned());
+        }
+        notices
+    }
+}
+
+/// The period whose replay gives a receiver the messages that it has missed.
+pub fn period_to_fill(subject: &ReplaySubject, missed: MissedPeriod) -> Range<i64> {
+    let margin_ms = ARRIVAL_MARGIN_MS + subject.processor_delay_ms();
+    (missed.from_ms - margin_ms).max(0)..missed.to_ms
+}

@@ -1,0 +1,138 @@
+//! Starts, resumes and deletes the replays to consumers and outputs. Each receiver has at most one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use hyper::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
+use tidegate_base::process::supervisor::supervised;
+use tidegate_engine::backlog::ReplayReceiver;
+use tidegate_server::http::problem::{Problem, ProblemKind};
+
+use super::delivery::{ReplayDelivery, refusal};
+use super::plan::{ReplaySpec, ReplaySubject};
+use super::progress::{Outcome, Progress, ReplayStatus};
+use super::stored::{self, StoredReplay};
+use crate::App;
+use crate::error::ApiError;
+
+/// Limits on running replays, each of which keeps a page of history and its plugins in memory.
+const MAX_PER_TENANT: usize = 4;
+const MAX_IN_TOTAL: usize = 6;
+
+/// The latest replay of each receiver that has had one.
+#[derive(Default)]
+pub struct Replays {
+    /// By the id of the receiver.
+    deliveries: Mutex<BTreeMap<u64, Arc<ReplayDelivery>>>,
+    /// Held while a replay is started or deleted.
+    change_lock: tokio::sync::Mutex<()>,
+}
+
+impl Replays {
+    /// Continues the stored replays. Call this before consumers can connect, so that they get their messages in order.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn resume(app: &Arc<App>) -> sqlx::Result<()> {
+        for replay in stored::load_all(&app.store).await? {
+            let StoredReplay { id, topic, consumer, spec, mut progress, first_message, batch } = replay;
+            let Some(receiver) = ReplayReceiver::find(&app.topics, &topic, &consumer) else { continue };
+            match batch {
+                Some(messages) => receiver.offer(first_message, &messages),
+                None => {
+                    let error = "The stored messages are damaged. Check the disk, and start the replay again.";
+                    progress.outcome = Some(Outcome::Failed(error.to_owned()));
+                }
+            }
+            Self::activate(app, ReplayDelivery::new(id, receiver, spec, progress));
+        }
+        Ok(())
+    }
+
+    fn activate(app: &Arc<App>, delivery: Arc<ReplayDelivery>) {
+        app.replays.deliveries().insert(delivery.receiver.id, delivery.clone());
+        if delivery.is_running() {
+            app.tasks.spawn(supervised("replay", delivery.run(app.clone())));
+        }
+    }
+
+    /// Fails if the receiver must not get a replay, or gets no data that history has.
+    pub fn check_receiver(app: &App, receiver: &ReplayReceiver) -> Result<(), ApiError> {
+        if let Some(reason) = refusal(app, receiver) {
+            return Err(ApiError::unprocessable(reason));
+        }
+        ReplaySubject::of_topic(app, receiver.topic()).check_selection()
+    }
+
+    fn check_limits(app: &App, receiver: &ReplayReceiver) -> Result<(), ApiError> {
+        let deliveries = app.replays.deliveries();
+        if deliveries.get(&receiver.id).is_some_and(|delivery| delivery.is_running()) {
+            let message =
+                format!("A replay to {} is running. Wait until it has finished, or cancel it.", receiver.name);
+            return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
+        }
+        let running = || deliveries.values().filter(|delivery| delivery.is_running());
+        let of_tenant = running().filter(|delivery| delivery.receiver.topic().tenant == receiver.topic().tenant);
+        let (owner, limit) = if of_tenant.count() >= MAX_PER_TENANT {
+            ("tenant", MAX_PER_TENANT)
+        } else if running().count() >= MAX_IN_TOTAL {
+            ("gateway", MAX_IN_TOTAL)
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "A {owner} may have at most {limit} running replays. Wait for one, or cancel it; `tidegate status` lists them."
+        );
+        Err(Problem::new(ProblemKind::TooManyRequests, message).into())
+    }
+
+    /// Starts a replay, which replaces the receiver's finished or failed one.
+    pub fn start(
+        app: &Arc<App>,
+        receiver: ReplayReceiver,
+        spec: ReplaySpec,
+    ) -> BoxFuture<'_, Result<ReplayStatus, ApiError>> {
+        Box::pin(async move {
+            let _guard = app.replays.change_lock.lock().await;
+            Self::check_limits(app, &receiver)?;
+            let id = app.ids.allocate(spec.subscriptions.len() as u64, &app.writer).await?;
+            let progress = Progress::new(&spec);
+            let statements = vec![stored::delete(receiver.id), stored::insert(id, receiver.id, &spec, &progress)];
+            app.writer.commit_bookkeeping(statements).await?;
+            let delivery = ReplayDelivery::new(id, receiver, spec, progress);
+            let status = delivery.status();
+            Self::activate(app, delivery);
+            Ok(status)
+        })
+    }
+
+    /// Cancels a running replay, or forgets one that has ended. Returns false if the receiver has none.
+    pub async fn delete(app: &App, receiver: &ReplayReceiver) -> Result<bool, ApiError> {
+        let _guard = app.replays.change_lock.lock().await;
+        let Some(delivery) = app.replays.deliveries().get(&receiver.id).cloned() else { return Ok(false) };
+        app.writer.delete_rows(vec![stored::delete(receiver.id)]).await?;
+        delivery.cancelled.cancel();
+        delivery.ended.cancelled().await;
+        app.replays.deliveries().remove(&receiver.id);
+        Ok(true)
+    }
+
+    /// The status of the receiver's latest replay.
+    pub fn status(&self, receiver: &ReplayReceiver) -> Option<ReplayStatus> {
+        self.deliveries().get(&receiver.id).map(|delivery| delivery.status())
+    }
+
+    /// The latest replay of each receiver, of all tenants.
+    pub fn list(&self) -> Vec<(ReplayReceiver, ReplayStatus)> {
+        self.deliveries().values().map(|delivery| (delivery.receiver.clone(), delivery.status())).collect()
+    }
+
+    /// Leaves out the replays to deleted consumers. A trigger has deleted their rows.
+    fn deliveries(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ReplayDelivery>>> {
+        let mut deliveries = self.deliveries.lock();
+        deliveries.retain(|_, delivery| delivery.receiver.exists());
+        deliveries
+    }
+}

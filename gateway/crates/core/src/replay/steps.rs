@@ -1,0 +1,229 @@
+//! Produces the results of one replay, step by step.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised_thread;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator};
+use tidegate_engine::writer::WriteError;
+use tidegate_plugin::SourceDirectory as _;
+use tidegate_plugin::loading::compiler::lower_priority;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
+use tidegate_store::{StoreError, damaged_chunks};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::history_reader::{BatchLimits, HistoryReader, to_messages};
+use super::plan::{LOOKAHEAD_MS, ReplaySpec, ReplaySubject};
+use super::progress::{Outcome, Progress, ReplayStatus};
+use crate::App;
+use crate::error::ApiError;
+
+/// A step ends after this time, so that progress is reported and stored even if the filters drop everything.
+const STEP_TIME: Duration = Duration::from_secs(1);
+/// How often to check whether the plugins have been loaded.
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A step ends once its results approach one of these limits. A batch can exceed them.
+#[derive(Clone, Copy)]
+pub struct StepLimits {
+    /// The number of results.
+    pub messages: usize,
+    /// Their total size.
+    pub bytes: usize,
+}
+
+/// A replay that has been started or resumed.
+pub struct Replay {
+    app: Arc<App>,
+    spec: Arc<ReplaySpec>,
+    caller: Caller,
+    reader: HistoryReader,
+    pub(super) evaluator: ReplayEvaluator,
+    /// No record or timer from this time on is evaluated.
+    end_ms: i64,
+    pub(super) progress: Progress,
+}
+
+/// Why a step has ended early.
+enum StepError {
+    /// The next step can try again.
+    Temporary(ApiError),
+    Permanent(String),
+}
+
+impl From<StoreError> for StepError {
+    fn from(error: StoreError) -> Self {
+        Self::Temporary(error.into())
+    }
+}
+
+impl Replay {
+    /// Continues after `progress`. It waits for plugins that are still being loaded.
+    pub fn open<'a>(
+        app: &'a Arc<App>,
+        tenant: &'a Tenant,
+        spec: Arc<ReplaySpec>,
+        progress: Progress,
+    ) -> BoxFuture<'a, Result<Box<Self>, ApiError>> {
+        Box::pin(async move {
+            let find = || ReplaySubject::of_ids(app, tenant, spec.subscriptions.iter().copied());
+            while find().is_loading() {
+                tokio::time::sleep(LOAD_CHECK_INTERVAL).await;
+            }
+            let subject = find();
+            let evaluator =
+                ReplayEvaluator::new(&app.pipeline, &subject.routes, subject.selector(app), spec.period.clone())
+                    .map_err(|error| ApiError::unprocessable(format!("This cannot be replayed: {error}.")))?;
+            let lookahead_ms = if evaluator.has_processors() { LOOKAHEAD_MS } else { 0 };
+            let end_ms = spec.period.end.max(app.clock.now_ms().min(spec.period.end + lookahead_ms));
+            Ok(Box::new(Self {
+                app: app.clone(),
+                caller: Caller::internal(tenant, &spec.base_url),
+                reader: HistoryReader::new(subject.history_selection(app), progress.position(), end_ms),
+                spec,
+                evaluator,
+                end_ms,
+                progress,
+            }))
+        })
+    }
+
+    /// The status once the receiver has got all results so far.
+    pub fn status(&self) -> ReplayStatus {
+        self.progress.status(&self.spec)
+    }
+
+    /// Runs one step on a low-priority thread, and passes its results through `finish` there. The inner error is
+    /// temporary, and a later step can try again. Dropping the future ends the step and the replay.
+    ///
+    /// # Errors
+    /// Fails if the gateway is stopping, or cannot start a thread.
+    pub async fn step<T: Send + 'static>(
+        mut self: Box<Self>,
+        limits: StepLimits,
+        finish: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
+    ) -> Result<(Box<Self>, Result<T, ApiError>), ApiError> {
+        let runtime = Handle::current();
+        let stopping = self.app.stopping.clone();
+        let tracked = self.app.tasks.token();
+        let (mut sender, result) = oneshot::channel();
+        let work = move || {
+            let _tracked = tracked;
+            // If the system forbids this, the replay merely competes with the other threads.
+            let _ = lower_priority();
+            let frames = runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = stopping.cancelled() => None,
+                    () = sender.closed() => None,
+                    frames = self.collect(limits) => Some(frames),
+                }
+            });
+            if let Some(frames) = frames.filter(|_| !stopping.is_cancelled()) {
+                let _ = sender.send((self, frames.map(finish)));
+            }
+        };
+        std::thread::Builder::new()
+            .name("tidegate-replay".into())
+            .spawn(|| supervised_thread("replay", work))
+            .map_err(|error| Problem::unavailable(format!("The replay cannot start a thread: {error}.")))?;
+        result.await.map_err(|_| WriteError::Stopping.into())
+    }
+
+    async fn collect(&mut self, limits: StepLimits) -> Result<Vec<Bytes>, ApiError> {
+        let started = Instant::now();
+        let mut frames = Vec::new();
+        let mut bytes = 0;
+        let mut result = self.check_subscriptions();
+        // Stop at half the number, so that the last batches do not become tiny.
+        while result.is_ok()
+            && self.progress.outcome.is_none()
+            && 2 * frames.len() < limits.messages
+            && bytes < limits.bytes
+            && started.elapsed() < STEP_TIME
+        {
+            let count_before = frames.len();
+            result = self.advance(limits.messages - count_before, &mut frames).await;
+            bytes += frames[count_before..].iter().map(Bytes::len).sum::<usize>();
+        }
+        self.progress.results += frames.len() as u64;
+        self.progress.ignored_faults += self.evaluator.take_ignored_faults();
+        match result {
+            Err(StepError::Temporary(error)) if frames.is_empty() => return Err(error),
+            Err(StepError::Permanent(error)) => self.progress.outcome = Some(Outcome::Failed(error)),
+            Ok(()) | Err(StepError::Temporary(_)) => {}
+        }
+        Ok(frames)
+    }
+
+    fn check_subscriptions(&self) -> Result<(), StepError> {
+        let ids = self.spec.subscriptions.iter().copied();
+        if ReplaySubject::of_ids(&self.app, &self.caller.principal.tenant, ids).digest() == self.spec.digest {
+            return Ok(());
+        }
+        let restart = self.spec.restart_time(self.progress.position().time_ms);
+        Err(StepError::Permanent(format!(
+            "The selection or the plugins were changed or deleted meanwhile. Replay the rest from {restart}."
+        )))
+    }
+
+    /// Runs the timers that are due next, or else evaluates one batch.
+    async fn advance(&mut self, max_records: usize, frames: &mut Vec<Bytes>) -> Result<(), StepError> {
+        let next_ms = self.reader.next_time_ms(&self.app)?;
+        if next_ms.is_none() && !self.reader.is_at_end() {
+            self.progress.set_position(self.reader.position());
+            return Ok(());
+        }
+        // Timers never run ahead of the real clock, because their windows can still get readings.
+        let until_ms = next_ms.unwrap_or_else(|| self.end_ms.min(self.app.clock.now_ms()));
+        if self.evaluator.run_timers(until_ms, frames).await.map_err(|error| self.describe(error))? {
+            return Ok(());
+        }
+        if next_ms.is_none() {
+            self.progress.outcome = Some(Outcome::Finished(self.damage_notices()));
+            return Ok(());
+        }
+        let records = self.reader.take(&BatchLimits {
+            records: max_records.min(ReplayEvaluator::MAX_BATCH_MESSAGES),
+            end_ms: self.evaluator.next_tick_ms().unwrap_or(i64::MAX),
+            has_one_timestamp_per_device: self.evaluator.has_processors(),
+        });
+        let messages = to_messages(&self.app, &self.caller, &records);
+        self.evaluator.evaluate(&messages, frames).await.map_err(|error| self.describe(error))?;
+        let in_period = records.iter().filter(|record| record.position.time_ms < self.spec.period.end);
+        self.progress.read += in_period.count() as u64;
+        self.progress.set_position(self.reader.position());
+        Ok(())
+    }
+
+    fn describe(&self, error: EvaluationError) -> StepError {
+        let EvaluationError::Fault { plugin, time_ms, device, fault } = error else {
+            return StepError::Permanent(format!(
+                "The replay cannot continue after {}: {error}.",
+                self.status().reached
+            ));
+        };
+        let address = self.app.inventory.external_id(&self.caller.principal.tenant, device.as_str());
+        StepError::Permanent(format!(
+            "The plugin {plugin} failed for the device {} at {}: {fault}. Correct the plugin, and replay the rest \
+             from {}.",
+            address.unwrap_or_else(|| format!("id:{device}")),
+            format_ms(time_ms),
+            self.spec.restart_time(time_ms)
+        ))
+    }
+
+    fn damage_notices(&self) -> Vec<String> {
+        let mut chunks = damaged_chunks();
+        let tenant = &self.caller.principal.tenant;
+        chunks.retain(|chunk| chunk.overlaps(&self.spec.period) && self.app.inventory.exists(tenant, chunk.source()));
+        chunks.retain(|chunk| self.reader.selection.has_measurements_of(chunk.source()));
+        chunks.iter().map(|chunk| format!("Readings may be missing, because {chunk}.")).collect()
+    }
+}

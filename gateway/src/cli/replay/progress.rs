@@ -1,0 +1,83 @@
+//! What the commands say about a replay's start, progress and end.
+
+use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use tidegate_core::replay::{ReplayPhase, ReplayStatus};
+
+use crate::cli::terminal::{eprint, show_progress};
+
+/// How often progress is shown on a terminal, and how often it gets a line in a log.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports on standard error how a replay goes.
+pub(super) struct ProgressReport {
+    shown_notices: usize,
+    shown_at: Instant,
+    /// The length of the progress line that the terminal shows.
+    shown_width: usize,
+}
+
+impl ProgressReport {
+    /// Says how much the replay reads, and what it leaves out.
+    pub(super) fn begin(status: &ReplayStatus) -> Self {
+        let ReplayStatus { total, from, to, .. } = status;
+        eprint(&format!("history has {total} records from {from} to {to}"));
+        let mut report = Self { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
+        report.show_notices(status);
+        report
+    }
+
+    fn show_notices(&mut self, status: &ReplayStatus) {
+        for notice in status.notices.iter().skip(self.shown_notices) {
+            eprint(&format!("note: {notice}"));
+        }
+        self.shown_notices = status.notices.len();
+    }
+
+    pub(super) fn update(&mut self, status: &ReplayStatus) {
+        let is_terminal = io::stderr().is_terminal();
+        if self.shown_at.elapsed() < if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
+            return;
+        }
+        self.shown_at = Instant::now();
+        let line = progress_line(status);
+        if is_terminal {
+            self.shown_width = self.shown_width.max(line.len());
+            show_progress(&format!("{line:<0$}", self.shown_width));
+        } else {
+            eprint(&line);
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        show_progress(&" ".repeat(self.shown_width));
+    }
+
+    /// Returns the summary, or fails unless the replay has finished.
+    pub(super) fn end(mut self, status: &ReplayStatus) -> anyhow::Result<String> {
+        self.clear();
+        self.show_notices(status);
+        let ReplayStatus { read, sent, ignored_faults, .. } = status;
+        if *ignored_faults > 0 {
+            eprint(&format!("note: a plugin failed on {ignored_faults} messages, and onFault was applied to them"));
+        }
+        if status.state != ReplayPhase::Finished {
+            bail!("the replay has stopped after {sent} messages. {}", status.error.as_deref().unwrap_or_default());
+        }
+        Ok(format!("the replay has finished: {read} records read, {sent} messages sent"))
+    }
+}
+
+pub(super) fn progress_line(status: &ReplayStatus) -> String {
+    let ReplayStatus { read, total, sent, reached, .. } = status;
+    let percent = (100 * read).checked_div(*total).unwrap_or(100).min(100);
+    let waiting = match &status.error {
+        Some(error) => format!("; waiting for the store: {error}"),
+        None if status.receiver_offline => "; waiting, because the receiver is disconnected or paused".to_owned(),
+        None => String::new(),
+    };
+    format!("{percent} % read, up to {reached}; {sent} messages sent{waiting}")
+}
