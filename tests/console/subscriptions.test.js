@@ -1,4 +1,4 @@
-// A subscription for one device, and the dead letters of the program that reads it.
+// A subscription for one device, and the dead letters and replays of the program that reads it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,6 +20,7 @@ test("a subscription for a program", async (t) => {
   const measure = (value) => gateway.api("POST", "/measurement/measurements",
     { source: { id: device.id }, type: AWKWARD_TEXT, time: new Date().toISOString(), T: { T: { value } } });
   let address;
+  let worker;
 
   async function readSelection() {
     const { includeStates, onlyDevice, onlyDeviceIdType } = (await gateway.api("GET", SUBSCRIPTION)).tidegate;
@@ -95,7 +96,8 @@ test("a subscription for a program", async (t) => {
   await t.test("retries a dead letter once a client is connected, and discards another", async () => {
     await click("Retry all");
     await seeToast("0 messages went through; 2 left. Stopped: ");
-    const { values } = await connectWorker();
+    worker = await connectWorker();
+    const { values } = worker;
     await eventually("the backlog arrives", () => values.length === 2);
     await deadLetters.getByRole("button", { name: /^Retry the message/ }).first().click();
     await seeToast("Delivered the message.");
@@ -104,6 +106,43 @@ test("a subscription for a program", async (t) => {
     await deadLetters.getByRole("button", { name: /^Discard the message/ }).click();
     await confirm("Discard");
     await deadLetters.waitFor({ state: "detached" });
+  });
+
+  await t.test("replays history to a consumer, and cancels a replay that waits", async () => {
+    const replay = async () => {
+      await label("From").fill("1h");
+      await click("Replay");
+      await see(/History has 5 records/);
+      await confirm("Start");
+    };
+    await click("Replay history to worker");
+    await label("From").fill("soon");
+    await click("Replay");
+    await dialog.getByRole("alert").waitFor();
+    await replay();
+    await see("The replay has finished.", dialog);
+    assert.deepEqual(worker.values.slice(3), [31, 32, 33, 34]);
+    await checkPage(page, "replay-finished");
+
+    await worker.client.endAsync();
+    await replay();
+    await see(/disconnected or paused/, dialog);
+    await checkPage(page, "replay-running");
+    await click("Cancel the replay");
+    await see(/to this receiver alone/, dialog);
+    await click("Cancel");
+  });
+
+  await t.test("explains why a phone alert takes no replay", async () => {
+    const push = { uri: "https://push.example/alerts", format: "template", body: "{text}" };
+    const output = await gateway.api("POST", "/tidegate/v1/consumers",
+      { subscriber: "phone", apis: ["events"], paused: true, push });
+    await visit(page, `#/outputs/${output.id}`);
+    await click("Replay history");
+    await see(/old data would look new/, dialog);
+    await checkPage(page, "replay-refused");
+    await click("Close");
+    await visit(page, address);
   });
 
   await t.test("selects all devices after an edit that asks for it", async () => {

@@ -175,3 +175,11 @@ export function unusedName(name, existing) {
   for (let number = 2; existing.some((other) => other.name === candidate); number++) candidate = `${name}-${number}`;
   return candidate;
 }
+
+/**
+ * @param {{persistence: string, name: string}} queue
+ * @param {string} name
+ */
+export function consumerUrl(queue, name) {
+  return `/tidegate/v1${topicPath(queue)}` + path`/consumers/${name}`;
+}

@@ -12,6 +12,7 @@ import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
 import { describeUse, stepsOf } from "../lib/plugins.js";
 import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../lib/queues.js";
+import { showReplay } from "../lib/replay.js";
 import { NEARLY_FULL, OUTPUTS, canChange, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { siteFileButton } from "../lib/site-file.js";
@@ -213,6 +214,8 @@ async function renderDetail({ root, signal }, id) {
   const showWaiting = () => showWaitingMessages(output, { name: output.subscriber }, signal);
   const readsMessages = hasQueue(output) && (isAdmin || hasRole("TIDEGATE_NOTIFICATION_READ"));
   const waiting = readsMessages && button("Show waiting messages", showWaiting, { small: true });
+  const replay = isAdmin && hasQueue(output) &&
+    button("Replay history", () => showReplay(target, output.subscriber, signal), { small: true });
   fill(root,
     pageHeader(output.subscriber, {
       parent: ["Outputs", "#/outputs"],
@@ -234,7 +237,7 @@ async function renderDetail({ root, signal }, id) {
         ...factsOf(Object.values(OWN_QUEUE_FIELDS).flat(), output),
         ["Plugins", !isAdmin && stepsOf(output).map(({ use }) => describeUse(use)).join(", ")],
       ])),
-      card({ title: "Queue", actions: waiting }, queue)),
+      card({ title: "Queue", actions: (waiting || replay) && [waiting, replay] }, queue)),
     plugins?.usage,
     readsMessages && watchCard(queueOf(output), signal));
 }

@@ -1,21 +1,13 @@
 // The dead letters of a queue's consumers, and the action that turns a waiting message into one.
 
-import { path, request } from "../../lib/api.js";
+import { request } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { deadLetterCard } from "../../lib/held-messages.js";
 import { getWaitingMessages } from "../../lib/queues.js";
-import { canManageDelivery, topicPath } from "../../lib/resources.js";
+import { canManageDelivery, consumerUrl } from "../../lib/resources.js";
 import { button, codeBlock, confirmAction, facts, toast } from "../../lib/ui.js";
 
 /** @typedef {{persistence: string, name: string}} Queue */
-
-/**
- * @param {Queue} queue
- * @param {string} name
- */
-function consumerUrl(queue, name) {
-  return `/tidegate/v1${topicPath(queue)}` + path`/consumers/${name}`;
-}
 
 /**
  * @param {Queue} queue

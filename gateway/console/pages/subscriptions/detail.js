@@ -12,8 +12,10 @@ import { keepLoaded } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { ON_FAULT, stepsOf } from "../../lib/plugins.js";
 import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../../lib/queues.js";
+import { showReplay } from "../../lib/replay.js";
 import {
-  NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, getAll, getOutputsOf, getTopicOf, newOutputAddress, topicPath,
+  NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, consumerUrl, getAll, getOutputsOf, getTopicOf, newOutputAddress,
+  topicPath,
 } from "../../lib/resources.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
@@ -213,6 +215,7 @@ export async function renderDetail(page, key, chosen) {
   const siblings = feeding.filter(({ id }) => id !== subscription.id);
   const canReadMessages = hasRole("NOTIFICATION_2_ADMIN", "TIDEGATE_NOTIFICATION_READ");
   const canRemove = hasRole("NOTIFICATION_2_ADMIN", "TENANT_MANAGEMENT_ADMIN");
+  const canReplay = canManageDelivery() && subscription && key.persistence === "persistent";
   const summary = h("div", { class: "stack" });
   /** @type {any} */
   let topic;
@@ -222,6 +225,9 @@ export async function renderDetail(page, key, chosen) {
     canReadMessages && consumer.messages > 0 && button("Show messages", () =>
       showWaitingMessages(key, consumer, signal), { small: true, label: `Show messages for ${consumer.name}` }),
     !isOutput(consumer) && skipButton(key, consumer, signal, consumers.refresh),
+    canReplay && !isOutput(consumer) && button("Replay history", () =>
+      showReplay(consumerUrl(key, consumer.name), consumer.name, signal),
+    { small: true, label: `Replay history to ${consumer.name}` }),
     // An output is deleted on its own page, which says what else is lost.
     canRemove && !isOutput(consumer) && deleteButton({
       verb: ["Remove", "Removed"],
