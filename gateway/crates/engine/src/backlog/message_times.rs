@@ -7,8 +7,7 @@ use std::collections::VecDeque;
 
 /// Resolution of the times, until the list reaches `MAX_STEPS`.
 const STEP_MS: i64 = 1_000;
-/// Limit on entries, which take 16 bytes each. At the limit every other entry is dropped, which halves the resolution
-/// of old times.
+/// Limit on entries, which take 16 bytes each. At the limit they are merged into half as many, of equal length.
 const MAX_STEPS: usize = 1 << 17;
 
 /// Maps message ids to backlog time in ms.
@@ -18,6 +17,8 @@ pub(super) struct MessageTimes {
     steps: VecDeque<(u64, i64)>,
     /// When the newest step started.
     step_start_ms: i64,
+    /// The length of the merged steps, or 0 if there are none.
+    merged_step_ms: i64,
 }
 
 impl MessageTimes {
@@ -31,14 +32,37 @@ impl MessageTimes {
             }
         }
         if self.steps.len() >= MAX_STEPS {
-            let mut keep = false;
-            self.steps.retain(|_| {
-                keep = !keep;
-                !keep
-            });
+            self.merge_steps();
         }
         self.step_start_ms = ms;
         self.steps.push_back((id, ms));
+    }
+
+    /// Keeps the last step of each interval. The intervals are aligned powers of two, so that errors do not add up when
+    /// steps are merged again.
+    fn merge_steps(&mut self) {
+        let span_ms = self.newest_ms() - self.steps[0].1;
+        let interval_ms = (span_ms.cast_unsigned() / (MAX_STEPS as u64 / 2)).next_power_of_two().cast_signed();
+        let mut steps = Vec::from(std::mem::take(&mut self.steps));
+        steps.dedup_by(|later, earlier| {
+            let is_same_interval = later.1 / interval_ms == earlier.1 / interval_ms;
+            if is_same_interval {
+                *earlier = *later;
+            }
+            is_same_interval
+        });
+        self.steps = steps.into();
+        self.merged_step_ms = self.merged_step_ms.max(interval_ms);
+    }
+
+    /// How much later than the real time [`MessageTimes::time_of`] can be.
+    pub(super) fn max_error_ms(&self) -> i64 {
+        STEP_MS + self.merged_step_ms
+    }
+
+    /// A lower bound on the creation time of message `id`.
+    pub(super) fn earliest_time_of(&self, id: u64) -> Option<i64> {
+        Some(self.time_of(id)? - self.max_error_ms())
     }
 
     /// An upper bound on the creation time of message `id`. `None` if the id is newer than all recorded ones.
@@ -62,6 +86,9 @@ impl MessageTimes {
         let obsolete = self.steps.partition_point(|(last_id, _)| *last_id < id);
         // Keep the newest step, so that times never decrease.
         self.steps.drain(..obsolete.min(self.steps.len().saturating_sub(1)));
+        if self.steps.len() <= 1 {
+            self.merged_step_ms = 0;
+        }
     }
 }
 
@@ -88,14 +115,17 @@ mod tests {
     }
 
     #[test]
-    fn resolution_halves_at_the_limit() {
+    fn times_stay_accurate_through_a_week_of_messages() {
         let mut times = MessageTimes::default();
-        let count = MAX_STEPS as u64 + 1;
-        for id in 1..=count {
+        let ids = 1..=7 * 86_400_u64;
+        for id in ids.clone() {
             times.push(id, id.cast_signed() * STEP_MS);
+            assert!(times.steps.len() <= MAX_STEPS);
         }
-        assert_eq!(times.steps.len(), MAX_STEPS / 2 + 1);
-        assert_eq!(times.time_of(1), Some(2 * STEP_MS));
-        assert_eq!(times.time_of(count - 1), Some((count - 1).cast_signed() * STEP_MS));
+        assert!(times.max_error_ms() < 20_000, "{}", times.max_error_ms());
+        for id in ids.step_by(97) {
+            let bounds = times.earliest_time_of(id)..=times.time_of(id);
+            assert!(bounds.contains(&Some(id.cast_signed() * STEP_MS)), "{id}: {bounds:?}");
+        }
     }
 }
