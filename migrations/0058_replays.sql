@@ -15,6 +15,11 @@ CREATE TRIGGER replay_state AFTER DELETE ON replay BEGIN
   DELETE FROM plugin_state WHERE owner BETWEEN old.id AND old.last_owner;
 END;
 
--- When the messages that a consumer has missed were queued, in ms since the epoch. Both are 0 if it has missed none.
+-- The period of the messages that a consumer has missed, in ms since the epoch. Both are 0 if it has missed none.
 ALTER TABLE consumer ADD COLUMN missed_from INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE consumer ADD COLUMN missed_to INTEGER NOT NULL DEFAULT 0;
+
+-- By how many ms the times of the messages that were queued before offsets_until can lie behind or ahead of their queueing.
+ALTER TABLE topic ADD COLUMN behind INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE topic ADD COLUMN ahead INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE topic ADD COLUMN offsets_until INTEGER NOT NULL DEFAULT 0;

@@ -126,7 +126,7 @@ test("a subscription for a program", async (t) => {
 
     await worker.client.endAsync();
     await replay();
-    await see(/disconnected or paused/, dialog);
+    await see(/the consumer is not connected/, dialog);
     await checkPage(page, "replay-running");
     await click("Cancel the replay");
     await see(/to this receiver alone/, dialog);

@@ -1,7 +1,7 @@
 // The dialog that starts, shows and cancels the replay of history to an output or a consumer.
 
 import { get, request } from "./api.js";
-import { h } from "./dom.js";
+import { h, isolate } from "./dom.js";
 import { field, fields, form, input } from "./form.js";
 import { count, dateTime, number } from "./format.js";
 import { every } from "./live.js";
@@ -18,7 +18,8 @@ import { button, confirmAction, dialog, facts, meter, muted, notice, row } from 
  * @property {number} read
  * @property {number} sent
  * @property {number} ignoredFaults
- * @property {boolean} receiverOffline
+ * @property {number} deadLetters
+ * @property {string} [receiverProblem]
  * @property {string[]} notices
  * @property {string} [error]
  */
@@ -31,13 +32,14 @@ const periodText = ({ from, to }) => `${dateTime(from)} to ${dateTime(to)}`;
 
 /** @param {ReplayStatus} replay */
 function progress(replay) {
-  const { state, reached, total, read, sent, ignoredFaults, receiverOffline, notices, error } = replay;
+  const { state, reached, total, read, sent, ignoredFaults, deadLetters, receiverProblem, notices, error } = replay;
   return [
     state === "running" && [
       muted("The replay goes at the receiver's pace, also after you close this dialog."),
       meter(total > 0 ? read / total : 0, "info"),
     ],
-    receiverOffline && notice("warning", "The replay is waiting, because the receiver is disconnected or paused."),
+    receiverProblem && notice("warning", "The replay is waiting, because ", isolate(receiverProblem), "."),
+    deadLetters > 0 && notice("warning", `The receiver has ${count(deadLetters, "dead letter")}, which count as sent.`),
     state === "finished" && notice("good", "The replay has finished."),
     error && notice("bad", state === "failed" ? "The replay has stopped. " : "The replay is waiting. ", error),
     facts([

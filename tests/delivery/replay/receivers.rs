@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{CONSUMER_REPLAY, level, levels, start_replay, store_levels, subscribe_with_filter, wait_for_state};
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
 use crate::delivery::plain_consumers::{connect, named_device, reply};
-use crate::harness::{Consumer, Frame, Gateway, MockEndpoint, Mqtt5Login, PASSWORD, USER, eventually};
+use crate::harness::{Consumer, Frame, Gateway, MockEndpoint, MockReply, Mqtt5Login, PASSWORD, USER, eventually};
 use crate::rules::{MINUTE_MS, StoppedClock, wait_for_json};
 use crate::storage::history::{days_ago, post_all, reading};
 
@@ -26,7 +26,7 @@ async fn a_replay_waits_for_its_consumer_and_repeats_nothing_after_a_restart() {
     assert_fails(&gateway, "consumer replay me", "there is no replay");
     let printed = succeed(&gateway, "consumer replay me --from -7d --dry-run");
     assert!(printed.contains("history has 40 records") && printed.contains("nothing was sent"), "{printed}");
-    let offline = json!({"receiverOffline": true});
+    let offline = json!({"receiverProblem": "the consumer is not connected"});
     succeed(&gateway, "consumer replay me --from -7d --no-wait");
     wait_for_json(&gateway, CONSUMER_REPLAY, "/replay", &offline).await;
     assert_fails(&gateway, "consumer replay me --from -7d", "A replay to me is running");
@@ -59,6 +59,7 @@ async fn live_messages_pass_a_waiting_replay_and_cancelling_withdraws_it() {
     post_all(&gateway, &[reading(&valve, "level", days_ago(0), 100.0)]).await;
     assert_eq!(next_level(&mut client, "ack").await, 100.0);
 
+    wait_for_json(&gateway, CONSUMER_REPLAY, "/replay", &json!({"deadLetters": 1})).await;
     succeed(&gateway, "consumer replay me --cancel");
     assert_fails(&gateway, "consumer replay me --cancel", "There is no replay to me");
     client.close().await;
@@ -147,6 +148,46 @@ async fn status_gives_the_command_that_fills_the_gap_of_an_output() {
     assert_eq!((&bodies[0]["replayed"], pushed[0].header("tidegate-replayed")), (&json!(true), "true"));
     assert!(succeed(&gateway, "output replay db").contains("3 messages sent"));
     assert_eq!(command(&gateway).await, None);
+}
+
+#[tokio::test]
+async fn a_gap_includes_readings_that_arrived_late_or_early() {
+    let mut clock = StoppedClock::at("2027-01-05T12:00:30Z");
+    let mut gateway = clock.gateway().start().await;
+    let pump = named_device(&gateway, "pump").await;
+    succeed(&gateway, "subscription create hot");
+    gateway.put("/tidegate/v1/topics/persistent/hot", &json!({"ttlSeconds": 60})).await.expect(200);
+    connect(&gateway, "hot", "").await.close().await;
+    let now_ms = "2027-01-05T12:00:30Z".parse::<jiff::Timestamp>().unwrap().as_millisecond();
+    post_all(&gateway, &[-180, 0, 20].map(|minutes| reading(&pump, "level", now_ms + minutes * MINUTE_MS, 1.0))).await;
+    gateway.restart().await;
+    clock.advance(5 * MINUTE_MS);
+    let gap = json!({"from": "2027-01-05T08:59:00.000Z", "to": "2027-01-05T12:21:00.000Z"});
+    wait_for_json(&gateway, CONSUMER_REPLAY, "/gap", &gap).await;
+}
+
+#[tokio::test]
+async fn a_waiting_replay_names_the_error_of_its_output() {
+    let gateway = Gateway::with_config(PUSH_SETTINGS).await;
+    store_levels(&gateway, &named_device(&gateway, "pump").await, 2).await;
+    let endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(503));
+    succeed(&gateway, &format!("output create db --uri {} --format values", endpoint.url("/")));
+    succeed(&gateway, "output replay db --from 7d --no-wait");
+    let is_named =
+        async || succeed(&gateway, "output replay db --no-wait").contains("the output is failing").then_some(());
+    eventually("the progress names the error", is_named).await;
+}
+
+#[tokio::test]
+async fn deleting_the_subscription_stops_a_waiting_replay() {
+    let gateway = Gateway::shared().await;
+    store_levels(&gateway, &named_device(&gateway, "pump").await, 2).await;
+    succeed(&gateway, "subscription create hot");
+    connect(&gateway, "hot", "").await.close().await;
+    start_replay(&gateway, CONSUMER_REPLAY).await;
+    succeed(&gateway, "subscription delete hot");
+    assert_eq!(wait_for_state(&gateway, CONSUMER_REPLAY, "failed").await["sent"], 0);
 }
 
 #[tokio::test]

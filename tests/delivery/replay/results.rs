@@ -5,7 +5,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{CONSUMER_REPLAY, levels, start_replay, store_levels, stream, subscribe_with_filter, wait_for_state};
+use super::{
+    CONSUMER_REPLAY, levels, start_replay, store_levels, stream, stream_path, subscribe_with_filter, wait_for_state,
+};
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
 use crate::delivery::plain_consumers::{connect, named_device, reply};
 use crate::devices::inputs::create_input;
@@ -97,7 +99,7 @@ async fn replay_gives_what_a_live_consumer_got_sealed_unsealed_and_through_kills
     let live_state = succeed(&gateway, "plugin state hot");
     gateway.consumer("hot", "other").await.close().await;
     start_replay(&gateway, CONSUMER_REPLAY).await;
-    // A message that comes again must have the id and the content that it had before.
+    // A message that is delivered again must have the id and the content that it had before.
     let mut received = BTreeMap::new();
     let mut record = |message: &Value| {
         let id: u64 = message["id"].as_str().unwrap().parse().unwrap();
@@ -178,6 +180,17 @@ async fn the_rest_of_a_stopped_replay_includes_the_windows_that_were_open() {
     succeed(&gateway, "subscription update hot --reset filters");
     let (messages, _) = stream(&gateway, &format!("from={}", restart.trim_end_matches('.'))).await;
     assert_eq!(levels(&messages), [24.5]);
+}
+
+#[tokio::test]
+async fn large_results_make_the_batches_smaller() {
+    let gateway = Gateway::start().await;
+    store_levels(&gateway, &named_device(&gateway, "pump").await, 200).await;
+    fs::write(gateway.path("large.js"), "() => 'x'.repeat(200_000)").unwrap();
+    succeed(&gateway, "subscription create hot --transform large.js");
+    let text = gateway.get(&stream_path("from=7d")).await.expect(200).text();
+    let last_line = text.lines().next_back().unwrap();
+    assert!(last_line.contains(r#""state":"finished""#) && last_line.contains(r#""sent":200"#), "{last_line}");
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ impl ProgressReport {
     /// Says how much the replay reads, and what it leaves out.
     pub(super) fn begin(status: &ReplayStatus) -> Self {
         let ReplayStatus { total, from, to, .. } = status;
-        eprint(&format!("history has {total} records from {from} to {to}"));
+        eprint(&format!("history has {} from {from} to {to}", count(*total, "record")));
         let mut report = Self { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
         report.show_notices(status);
         report
@@ -60,24 +60,36 @@ impl ProgressReport {
     pub(super) fn end(mut self, status: &ReplayStatus) -> anyhow::Result<String> {
         self.clear();
         self.show_notices(status);
-        let ReplayStatus { read, sent, ignored_faults, .. } = status;
+        let ReplayStatus { read, sent, ignored_faults, dead_letters, .. } = status;
+        if *dead_letters > 0 {
+            let letters = count(*dead_letters, "dead letter");
+            eprint(&format!("note: the receiver has {letters}, which it has not accepted; they count as sent"));
+        }
         if *ignored_faults > 0 {
             eprint(&format!("note: a plugin failed on {ignored_faults} messages, and onFault was applied to them"));
         }
         if status.state != ReplayPhase::Finished {
-            bail!("the replay has stopped after {sent} messages. {}", status.error.as_deref().unwrap_or_default());
+            bail!(
+                "the replay has stopped after {}. {}",
+                count(*sent, "message"),
+                status.error.as_deref().unwrap_or_default()
+            );
         }
-        Ok(format!("the replay has finished: {read} records read, {sent} messages sent"))
+        Ok(format!("the replay has finished: {} read, {} sent", count(*read, "record"), count(*sent, "message")))
     }
 }
 
 pub(super) fn progress_line(status: &ReplayStatus) -> String {
     let ReplayStatus { read, total, sent, reached, .. } = status;
     let percent = (100 * read).checked_div(*total).unwrap_or(100).min(100);
-    let waiting = match &status.error {
-        Some(error) => format!("; waiting for the store: {error}"),
-        None if status.receiver_offline => "; waiting, because the receiver is disconnected or paused".to_owned(),
-        None => String::new(),
+    let waiting = match (&status.error, &status.receiver_problem) {
+        (Some(error), _) => format!("; waiting for the store: {error}"),
+        (None, Some(problem)) => format!("; waiting, because {problem}"),
+        (None, None) => String::new(),
     };
-    format!("{percent} % read, up to {reached}; {sent} messages sent{waiting}")
+    format!("{percent} % read, up to {reached}; {} sent{waiting}", count(*sent, "message"))
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

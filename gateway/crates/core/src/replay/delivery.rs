@@ -2,7 +2,7 @@
 //!
 //! Each batch is committed together with the position in history and the plugins' state, and is then offered to the
 //! receiver. The next one is read when the receiver has acknowledged it. So after a crash the plugins see no record
-//! twice, and the messages of the last batch come again with the ids that they had.
+//! twice, and the messages of the last batch are delivered again with the ids that they had.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidegate_base::process::fault_points;
 use tidegate_engine::backlog::{ReplayBatch, ReplayReceiver, ReplayedMessage};
+use tidegate_engine::output::Output;
 use tidegate_engine::writer::Change;
 use tidegate_store::{Statement, WriteEffect};
 use tokio::time::{Instant, sleep, timeout};
@@ -44,6 +45,7 @@ pub(super) struct ReplayDelivery {
     pub(super) ended: CancellationToken,
 }
 
+#[derive(Clone)]
 struct DeliveryState {
     /// As it is stored.
     progress: Progress,
@@ -60,11 +62,31 @@ enum Interruption {
     Failed(String),
 }
 
+fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
+    let mut outputs = app.outputs.list(&receiver.topic().tenant).into_iter();
+    outputs.find(|output| output.topic == *receiver.topic() && output.consumer == receiver.name)
+}
+
 /// Why a receiver must not get a replay, if it must not.
 pub(super) fn refusal(app: &App, receiver: &ReplayReceiver) -> Option<String> {
-    let outputs = app.outputs.list(&receiver.topic().tenant);
-    let output = outputs.iter().find(|output| output.topic == *receiver.topic() && output.consumer == receiver.name)?;
-    Some(format!("History cannot be replayed to {}: {}.", receiver.name, output.settings().target.replay_refusal()?))
+    let reason = find_output(app, receiver)?.settings().target.replay_refusal()?;
+    Some(format!("History cannot be replayed to {}: {reason}.", receiver.name))
+}
+
+/// Why a receiver takes no messages at the moment, if that is known.
+fn receiver_problem(app: &App, receiver: &ReplayReceiver) -> Option<String> {
+    match find_output(app, receiver) {
+        Some(output) if output.settings().paused => Some("the output is paused".to_owned()),
+        Some(output) => output.status.failures().last_error.map(|error| format!("the output is failing: {error}")),
+        None => (!receiver.is_connected()).then(|| "the consumer is not connected".to_owned()),
+    }
+}
+
+fn dead_letter_count(app: &App, receiver: &ReplayReceiver) -> u64 {
+    match find_output(app, receiver) {
+        Some(output) => output.dead_letters.totals().count,
+        None => app.dead_letters.get(receiver.topic(), &receiver.name).map_or(0, |list| list.letters.totals().count),
+    }
 }
 
 impl ReplayDelivery {
@@ -83,22 +105,18 @@ impl ReplayDelivery {
         !self.ended.is_cancelled()
     }
 
-    pub(super) fn status(&self) -> ReplayStatus {
+    pub(super) fn status(&self, app: &App) -> ReplayStatus {
         let is_running = self.is_running();
-        let state = self.state.lock();
-        let status = state.progress.status(&self.spec);
+        let DeliveryState { progress, acknowledged, temporary_error } = self.state.lock().clone();
+        let status =
+            ReplayStatus { dead_letters: dead_letter_count(app, &self.receiver), ..progress.status(&self.spec) };
         if !is_running {
             return status;
         }
         // The receiver gets a batch a moment before its progress is recorded here.
-        let sent = status.sent.saturating_sub(self.receiver.pending_count() as u64).max(state.acknowledged);
-        ReplayStatus {
-            state: ReplayPhase::Running,
-            sent,
-            receiver_offline: !self.receiver.is_connected(),
-            error: state.temporary_error.clone(),
-            ..status
-        }
+        let sent = status.sent.saturating_sub(self.receiver.pending_count() as u64).max(acknowledged);
+        let receiver_problem = receiver_problem(app, &self.receiver);
+        ReplayStatus { state: ReplayPhase::Running, sent, receiver_problem, error: temporary_error, ..status }
     }
 
     fn progress(&self) -> Progress {
@@ -185,6 +203,10 @@ impl ReplayDelivery {
         if !self.receiver.exists() {
             return Err(Interruption::Ended);
         }
+        let tenant = &self.receiver.topic().tenant;
+        if self.spec.subscriptions.iter().any(|id| app.subscription_index.get(tenant, *id).is_none()) {
+            return Err(Interruption::Failed("A subscription of the replay has been deleted.".to_owned()));
+        }
         refusal(app, &self.receiver).map_or(Ok(()), |reason| Err(Interruption::Failed(reason)))
     }
 
@@ -215,9 +237,8 @@ impl ReplayDelivery {
             && let Some(missed) = self.receiver.missed_period(app.clock.now_ms())
         {
             let needed = period_to_fill(&ReplaySubject::of_topic(app, self.receiver.topic()), missed);
-            // The replay may have missed what arrived after its start.
-            let covered_until_ms = self.spec.period.end.min(self.spec.created_ms);
-            if self.spec.period.start <= needed.start && covered_until_ms >= needed.end {
+            let ReplaySpec { period, created_ms, .. } = &*self.spec;
+            if period.start <= needed.start && missed.ends_before(period.end, *created_ms) {
                 statements.push(self.receiver.forget_missed_period(missed));
             }
         }

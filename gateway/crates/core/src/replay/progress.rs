@@ -64,12 +64,15 @@ pub struct ReplayStatus {
     pub total: u64,
     /// How many have been read.
     pub read: u64,
-    /// The number of messages that the receiver has got.
+    /// The number of messages that the receiver has got, or that have become dead letters.
     pub sent: u64,
     /// The number of messages that were dropped or passed on after a plugin's fault, because of `onFault`.
     pub ignored_faults: u64,
-    /// Whether a running replay is waiting for a consumer that is not connected, or an output that is paused.
-    pub receiver_offline: bool,
+    /// The number of the receiver's dead letters, which includes those of live messages.
+    pub dead_letters: u64,
+    /// Why the receiver of a running replay takes no messages at the moment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receiver_problem: Option<String>,
     /// What the replay leaves out.
     pub notices: Vec<String>,
     /// Why the replay has failed, or why a running one cannot continue at the moment.
@@ -110,7 +113,7 @@ impl Progress {
                 (ReplayPhase::Finished, None)
             }
         };
-        let reached_ms = if state == ReplayPhase::Finished { spec.period.end } else { self.last_position.0 };
+        let reached_ms = if state == ReplayPhase::Finished { spec.created_ms } else { self.last_position.0 };
         ReplayStatus {
             state,
             from: format_ms(spec.period.start),
@@ -120,7 +123,8 @@ impl Progress {
             read: self.read,
             sent: self.results,
             ignored_faults: self.ignored_faults,
-            receiver_offline: false,
+            dead_letters: 0,
+            receiver_problem: None,
             notices,
             error,
         }

@@ -102,7 +102,7 @@ impl Replays {
             let statements = vec![stored::delete(receiver.id), stored::insert(id, receiver.id, &spec, &progress)];
             app.writer.commit_bookkeeping(statements).await?;
             let delivery = ReplayDelivery::new(id, receiver, spec, progress);
-            let status = delivery.status();
+            let status = delivery.status(app);
             Self::activate(app, delivery);
             Ok(status)
         })
@@ -120,13 +120,15 @@ impl Replays {
     }
 
     /// The status of the receiver's latest replay.
-    pub fn status(&self, receiver: &ReplayReceiver) -> Option<ReplayStatus> {
-        self.deliveries().get(&receiver.id).map(|delivery| delivery.status())
+    pub fn status(app: &App, receiver: &ReplayReceiver) -> Option<ReplayStatus> {
+        let delivery = app.replays.deliveries().get(&receiver.id).cloned()?;
+        Some(delivery.status(app))
     }
 
     /// The latest replay of each receiver, of all tenants.
-    pub fn list(&self) -> Vec<(ReplayReceiver, ReplayStatus)> {
-        self.deliveries().values().map(|delivery| (delivery.receiver.clone(), delivery.status())).collect()
+    pub fn list(app: &App) -> Vec<(ReplayReceiver, ReplayStatus)> {
+        let deliveries: Vec<_> = app.replays.deliveries().values().cloned().collect();
+        deliveries.iter().map(|delivery| (delivery.receiver.clone(), delivery.status(app))).collect()
     }
 
     /// Leaves out the replays to deleted consumers. A trigger has deleted their rows.

@@ -26,6 +26,9 @@ use crate::error::ApiError;
 
 /// A step ends after this time, so that progress is reported and stored even if the filters drop everything.
 const STEP_TIME: Duration = Duration::from_secs(1);
+/// Batches start small, and grow until their results have this size, so that large results do not exhaust the memory.
+const BATCH_RESULT_BYTES: usize = 2 << 20;
+const FIRST_BATCH_RECORDS: usize = 8;
 /// How often to check whether the plugins have been loaded.
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,6 +50,7 @@ pub struct Replay {
     pub(super) evaluator: ReplayEvaluator,
     /// No record or timer from this time on is evaluated.
     end_ms: i64,
+    batch_records: usize,
     pub(super) progress: Progress,
 }
 
@@ -89,6 +93,7 @@ impl Replay {
                 spec,
                 evaluator,
                 end_ms,
+                batch_records: FIRST_BATCH_RECORDS,
                 progress,
             }))
         })
@@ -190,12 +195,16 @@ impl Replay {
             return Ok(());
         }
         let records = self.reader.take(&BatchLimits {
-            records: max_records.min(ReplayEvaluator::MAX_BATCH_MESSAGES),
+            records: max_records.min(self.batch_records),
             end_ms: self.evaluator.next_tick_ms().unwrap_or(i64::MAX),
             has_one_timestamp_per_device: self.evaluator.has_processors(),
         });
         let messages = to_messages(&self.app, &self.caller, &records);
+        let count_before = frames.len();
         self.evaluator.evaluate(&messages, frames).await.map_err(|error| self.describe(error))?;
+        let largest = frames[count_before..].iter().map(Bytes::len).max().unwrap_or(1);
+        let max_growth = ReplayEvaluator::MAX_BATCH_MESSAGES.min(2 * self.batch_records);
+        self.batch_records = (BATCH_RESULT_BYTES / largest).clamp(1, max_growth);
         let in_period = records.iter().filter(|record| record.position.time_ms < self.spec.period.end);
         self.progress.read += in_period.count() as u64;
         self.progress.set_position(self.reader.position());

@@ -53,6 +53,7 @@ mod replayed_messages;
 mod shared_quota;
 mod staged_batch;
 mod statistics;
+mod time_offsets;
 mod topic;
 mod topic_key;
 mod topic_log;
@@ -99,6 +100,8 @@ pub struct TopicMessage {
     /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
     /// message, this is the untransformed original.
     pub body: Bytes,
+    /// The time of its data, if a replay can send the message again.
+    pub time_ms: Option<i64>,
     /// Set if the message is held for later evaluation.
     pub held: Option<HeldMetadata>,
     /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this

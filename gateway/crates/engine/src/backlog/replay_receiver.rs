@@ -128,7 +128,7 @@ impl ReplayReceiver {
         });
     }
 
-    /// When the messages that the consumer has missed were queued, unless that is long before `now_ms`.
+    /// The period of the messages that the consumer has missed, unless it is long before `now_ms`.
     pub fn missed_period(&self, now_ms: i64) -> Option<MissedPeriod> {
         self.with_state(|state| state.missed_period).flatten().filter(|period| period.is_recent(now_ms))
     }

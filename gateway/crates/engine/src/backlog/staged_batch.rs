@@ -1,6 +1,7 @@
 //! A batch being prepared for commit: the messages that it appends, its changes to topics and consumers, and the
 //! resulting rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -15,6 +16,7 @@ use super::missed_messages::{MissReason, MissedMessages};
 use super::missed_period::MissedPeriod;
 use super::quota_errors::{MissedTopics, QuotaExceeded};
 use super::replay_receiver::ReplayBatch;
+use super::time_offsets::TimeOffsets;
 use super::topic::Topic;
 use super::topic_key::TopicKey;
 use super::topic_log::TopicLog;
@@ -53,6 +55,8 @@ pub(crate) struct StagedBatch {
     pub(super) gap_id: Option<u64>,
     /// They get the ids after those of `appended` and `gap_id`.
     pub(crate) replay_batches: Vec<ReplayBatch>,
+    /// By topic id. `seal` adds the offsets of the topic's older messages to those of the batch.
+    pub(super) time_offsets: BTreeMap<i64, (Arc<Topic>, TimeOffsets)>,
     /// The periods that have grown, with their topics and consumers.
     pub(super) missed_periods: Vec<(Arc<Topic>, Box<str>, MissedPeriod)>,
 }
@@ -111,6 +115,25 @@ impl StagedBatch {
 
     pub(super) fn topic_update(&mut self, topic: &Arc<Topic>) -> &mut TopicUpdate {
         self.topic_updates.entry(topic.id).or_insert_with(|| TopicUpdate::new(topic))
+    }
+
+    pub(super) fn add_time_offsets(&mut self, topic: &Arc<Topic>, offsets: TimeOffsets) {
+        let (_, staged) = self.time_offsets.entry(topic.id).or_insert_with(|| (topic.clone(), offsets));
+        *staged = staged.merge(offsets);
+    }
+
+    fn seal_time_offsets(&mut self, topics: &TopicRegistry) {
+        for (topic, offsets) in self.time_offsets.values_mut() {
+            let (stored, oldest_id) = {
+                let log = topic.log();
+                (log.time_offsets, log.oldest_id())
+            };
+            let oldest_ms = oldest_id.and_then(|id| topics.times().earliest_time_of(id));
+            *offsets = stored.update(*offsets, topics.to_wall_ms(oldest_ms.unwrap_or(self.transaction.now_ms)));
+            if *offsets != stored {
+                self.transaction.statements.push(offsets.save_statement(topic.id));
+            }
+        }
     }
 
     /// Returns the consumer's staged changes, starting from its current state.
@@ -180,6 +203,7 @@ impl StagedBatch {
         for (topic, messages) in std::mem::take(&mut self.skipped).into_values() {
             self.topic_update(&topic).skipped = messages;
         }
+        self.seal_time_offsets(topics);
         let topic_updates = std::mem::take(&mut self.topic_updates);
         topic_updates
             .values()
@@ -240,6 +264,7 @@ impl StagedBatch {
         let parked_gap = Gap { reason: MissReason::Parked, missed: update.messages, first_ms: now_ms, last_ms: now_ms };
         let skipped =
             (update.skipped > 0).then_some(Gap { reason: MissReason::Full, missed: update.skipped, ..parked_gap });
+        let offsets = self.time_offsets.get(&topic.id).map_or(log.time_offsets, |(_, offsets)| *offsets);
         for (name, consumer) in &mut log.consumers {
             let consumer_update = self.consumer_updates.get(&consumer.id);
             let is_parked = consumer.parked
@@ -251,10 +276,12 @@ impl StagedBatch {
                 .map(|missed| topics.gap_for(missed))
                 .chain((parked_miss_messages && is_parked).then_some(parked_gap));
             let Some(gap) = gaps.chain(skipped).reduce(Gap::merge) else { continue };
-            if let Some(period) = MissedPeriod::widen(consumer.missed_period, gap.first_ms, gap.last_ms) {
+            let first_ms = gap.first_ms - topics.times().max_error_ms();
+            let period = MissedPeriod::new(first_ms, gap.last_ms, offsets).including(consumer.missed_period);
+            if consumer.missed_period.map(MissedPeriod::stored_part) != Some(period.stored_part()) {
                 self.transaction.statements.push(period.save_statement(consumer.id));
-                self.missed_periods.push((topic.clone(), name.clone(), period));
             }
+            self.missed_periods.push((topic.clone(), name.clone(), period));
             if !sends_gaps {
                 continue;
             }

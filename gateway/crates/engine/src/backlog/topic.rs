@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
+use super::time_offsets::TimeOffsets;
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
 use super::topic_settings::{OnFull, TopicPolicy};
 use crate::backlog::rate_meter::RateMeter;
@@ -43,6 +44,7 @@ impl Topic {
             delivered: RateMeter::new(now),
             consumers: FastHashMap::default(),
             drops: DropStatistics::default(),
+            time_offsets: TimeOffsets::default(),
             parked_count: 0,
             departed: BTreeMap::new(),
         };

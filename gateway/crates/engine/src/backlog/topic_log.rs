@@ -8,6 +8,7 @@ use tidegate_base::telemetry::messages_dropped;
 use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
 use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
+use super::time_offsets::TimeOffsets;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{Cursor, MessageRef, Slot};
@@ -46,6 +47,7 @@ pub(super) struct TopicLog {
     pub(super) appended: RateMeter,
     pub(super) delivered: RateMeter,
     pub(super) drops: DropStatistics,
+    pub(super) time_offsets: TimeOffsets,
     pub(super) consumers: Consumers,
     /// Number of parked consumers.
     pub(super) parked_count: usize,

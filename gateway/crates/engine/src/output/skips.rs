@@ -79,7 +79,8 @@ impl SkipReason {
             Self::NotAnObject | Self::NoValues => {
                 "use the format raw, which sends any body, or keep the message's fields in the transform's result"
             }
-            Self::UnsupportedKind | Self::Deletion | Self::Gap => {
+            Self::Gap => "they only report missed messages, and `tidegate status` shows the replay that sends those",
+            Self::UnsupportedKind | Self::Deletion => {
                 "to receive such messages, use an output without a format or batches"
             }
             Self::Loop => "send to a topic or URL outside the input's filter",

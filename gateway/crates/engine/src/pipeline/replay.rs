@@ -305,7 +305,14 @@ impl ReplayEvaluator {
         let mut joiner = StateJoiner::default();
         for routed in passed {
             let body = encode_replayed_message(&routed.message, &routed.kind, routed.content_type.as_deref());
-            let message = TopicMessage { topic: routed.route.topic.clone(), slot: 0, body, held: None, missed: None };
+            let message = TopicMessage {
+                topic: routed.route.topic.clone(),
+                slot: 0,
+                body,
+                time_ms: None,
+                held: None,
+                missed: None,
+            };
             if routed.route.extension.joins_states {
                 joiner.add(routed, message, &mut messages, |frame| frame.len() < self.pipeline.limits.frame_bytes);
             } else {

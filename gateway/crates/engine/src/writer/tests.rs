@@ -81,7 +81,14 @@ pub(super) fn key(name: &str) -> Arc<TopicKey> {
 }
 
 pub(super) fn message(topic: &Arc<TopicKey>, len: usize) -> TopicMessage {
-    TopicMessage { topic: topic.clone(), slot: 7, body: Bytes::from(vec![b'x'; len]), held: None, missed: None }
+    TopicMessage {
+        topic: topic.clone(),
+        slot: 7,
+        body: Bytes::from(vec![b'x'; len]),
+        time_ms: None,
+        held: None,
+        missed: None,
+    }
 }
 
 pub(super) fn held(subscription: u64) -> HeldMetadata {

@@ -108,7 +108,7 @@ async fn get(
 ) -> Result<Response, ApiError> {
     let receiver = replay_receiver(&app, &Receiver::find(&app, &caller, &path)?)?;
     Ok(ok(&ReceiverReplay {
-        replay: app.replays.status(&receiver),
+        replay: Replays::status(&app, &receiver),
         gap: fillable_gap(&app, &receiver),
         refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
     }))

@@ -24,6 +24,9 @@ pub(super) async fn plan(
     let now_ms = app.clock.now_ms() + 1;
     let parse = |name, text| parse_bound(text, &zone, now_ms).map_err(|reason| InvalidInput::new(name, reason));
     let period = parse("from", from)?..parse("to", to.unwrap_or("now"))?;
+    if period.is_empty() && to.is_none() {
+        return Err(InvalidInput::new("from", format!("{} is in the future", format_ms(period.start))).into());
+    }
     if period.is_empty() {
         let reason = format!("{} must be after `from`, which is {}", format_ms(period.end), format_ms(period.start));
         return Err(InvalidInput::new("to", reason).into());

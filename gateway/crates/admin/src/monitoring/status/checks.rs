@@ -23,7 +23,7 @@ use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
-use super::replay_checks::{check_gaps, check_replays};
+use super::replay_checks::{check_replays, describe_gaps};
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
@@ -104,7 +104,9 @@ pub(super) fn collect_status(
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
     sections.push(StatusSection::new("replays", check_replays(app, tenant_filter, &endpoints.outputs, &names)));
-    sections.push(StatusSection::new("replays", check_gaps(app, &endpoints.outputs, &names)));
+    for gap in describe_gaps(app, &endpoints.outputs, &names) {
+        sections.push(StatusSection::new("replays", (gap, Vec::<StatusProblem>::new())));
+    }
     sections
         .push(StatusSection::new("plugins", check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names)));
     if let Some(SharedChecks { usage }) = shared {

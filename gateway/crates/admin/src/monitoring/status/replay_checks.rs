@@ -1,7 +1,7 @@
 //! The lines of the status about replays, and about the gaps that a replay could fill.
 
 use tidegate_base::message::Tenant;
-use tidegate_core::replay::{ReplayPhase, ReplayStatus};
+use tidegate_core::replay::{ReplayPhase, ReplayStatus, Replays};
 use tidegate_engine::backlog::ReplayReceiver;
 
 use super::display_names::{DisplayNames, consumer_subject};
@@ -32,7 +32,7 @@ pub(super) fn check_replays(
 ) -> (String, Vec<StatusProblem>) {
     let mut running = Vec::new();
     let mut problems = Vec::new();
-    for (receiver, ReplayStatus { state, read, total, reached, error, .. }) in app.replays.list() {
+    for (receiver, ReplayStatus { state, read, total, error, .. }) in Replays::list(app) {
         let topic = receiver.topic();
         if tenant.is_some_and(|tenant| *tenant != topic.tenant) {
             continue;
@@ -42,7 +42,7 @@ pub(super) fn check_replays(
         if error.is_some() {
             let command = command(&receiver, outputs);
             let condition = if state == ReplayPhase::Failed { "stopped" } else { "waiting for the store" };
-            let text = format!("to {name}: {condition} at {reached}; `{command}` says why, and --cancel removes it");
+            let text = format!("to {name}: {condition}; `{command}` says why, and --cancel removes it");
             let subject = format!("replay to the {subject}");
             problems.push(StatusProblem::about(subject, &names.of_tenant(&topic.tenant), "failing", text));
         } else if state == ReplayPhase::Running {
@@ -54,11 +54,7 @@ pub(super) fn check_replays(
 
 /// Gives the commands that fill the gaps of outputs. A gap is no problem of its own: its cause has been reported, and
 /// the user may not want it filled.
-pub(super) fn check_gaps(
-    app: &AdminState,
-    outputs: &[OutputHealth],
-    names: &DisplayNames<'_>,
-) -> (String, Vec<StatusProblem>) {
+pub(super) fn describe_gaps(app: &AdminState, outputs: &[OutputHealth], names: &DisplayNames<'_>) -> Vec<String> {
     let describe = |output: &OutputHealth| {
         let receiver = ReplayReceiver::find(&app.topics, &output.topic, &output.consumer)?;
         let GapPeriod { from, to } = fillable_gap(app, &receiver)?;
@@ -71,5 +67,5 @@ pub(super) fn check_gaps(
         let more = gaps.drain(MAX_LISTED_ITEMS..).count();
         gaps.push(format!("and {more} more"));
     }
-    (gaps.join("; "), Vec::new())
+    gaps
 }

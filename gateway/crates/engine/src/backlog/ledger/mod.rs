@@ -17,6 +17,7 @@ use super::missed_messages::MissReason;
 use super::quota_enforcement::{ReclaimError, StageError};
 use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
+use super::time_offsets::TimeOffsets;
 use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, TopicLog, body_len};
 use super::topic_registry::TopicRegistry;
@@ -118,6 +119,7 @@ impl Ledger {
         messages: &[TopicMessage],
         skip_full: bool,
     ) -> Result<(), StageError> {
+        self.stage_time_offsets(staged, messages);
         // Fast path without allocations: the messages of most requests go to one topic, and fit.
         if let [first, rest @ ..] = messages
             && !first.topic.non_persistent
@@ -180,6 +182,20 @@ impl Ledger {
         Ok(())
     }
 
+    fn stage_time_offsets(&self, staged: &mut StagedBatch, messages: &[TopicMessage]) {
+        let now_ms = self.topics.wall_ms();
+        let mut previous = None;
+        for TopicMessage { topic: key, time_ms, .. } in messages.iter().filter(|message| !message.topic.non_persistent)
+        {
+            let Some(offsets) = time_ms.and_then(|time_ms| TimeOffsets::of_message(time_ms, now_ms)) else { continue };
+            if previous.replace((key, offsets)) != Some((key, offsets))
+                && let Some(topic) = self.topics.get(key)
+            {
+                staged.add_time_offsets(&topic, offsets);
+            }
+        }
+    }
+
     /// Stages one message without checking the quota.
     fn stage_message(
         &self,
@@ -216,6 +232,15 @@ impl Ledger {
     pub(crate) fn release(&mut self, topic: &Arc<Topic>, releases: Vec<HeldRelease>) -> StagedBatch {
         let mut staged = self.stage();
         let mut released = Vec::with_capacity(releases.len());
+        // A released message is queued anew, and so is late by the time for which it was held.
+        let held_since_ms =
+            releases.iter().map(|release| release.id).min().and_then(|id| self.topics.times().time_of(id));
+        let now_ms = staged.transaction.now_ms;
+        let delay_ms = now_ms - held_since_ms.unwrap_or(now_ms).min(now_ms);
+        let wall_ms = self.topics.wall_ms();
+        if let Some(offsets) = TimeOffsets::of_message(wall_ms - delay_ms, wall_ms) {
+            staged.add_time_offsets(topic, offsets);
+        }
         for HeldRelease { id, body } in releases {
             let Some(slot) = topic.log().held.get(id).map(|entry| entry.slot) else { continue };
             if released.last() != Some(&id) {
@@ -304,6 +329,9 @@ impl Ledger {
         for batch in staged.replay_batches {
             batch.receiver.offer(self.next_id, &batch.messages);
             self.next_id += batch.id_count();
+        }
+        for (topic, offsets) in staged.time_offsets.into_values() {
+            topic.log().time_offsets = offsets;
         }
         for (topic, name, period) in staged.missed_periods {
             if let Some(consumer) = topic.log().consumers.get_mut(&name) {

@@ -13,6 +13,7 @@ use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::backlog::held_messages::HeldEntry;
 use crate::backlog::missed_period::MissedPeriod;
 use crate::backlog::shared_quota::SharedQuota;
+use crate::backlog::time_offsets::TimeOffsets;
 use crate::backlog::topic::Topic;
 use crate::backlog::topic_key::TopicKey;
 use crate::backlog::topic_log::TopicEntry;
@@ -42,7 +43,7 @@ impl Ledger {
             registry.load(write_connection).await?;
             let topics = TopicRegistry::new(registry, clock);
             let topics_by_row_id = load_topics(write_connection, &topics).await?;
-            let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
+            let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id, topics.wall_ms()).await?;
             let mut garbage = Vec::new();
             next_id_floor =
                 next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
@@ -72,13 +73,16 @@ async fn load_topics(
     write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
 ) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
-    let rows = sqlx::query("SELECT id, tenant, name FROM topic").fetch_all(write_connection.connection()).await?;
+    let sql = "SELECT id, tenant, name, behind, ahead, offsets_until FROM topic";
+    let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
     let mut topics_by_row_id = HashMap::new();
     for row in rows {
         let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
         let key = TopicKey { tenant, name, non_persistent: false };
         let policy = topics.configured_policy(&key);
         let topic = Arc::new(Topic::new(row.try_get(0)?, Arc::new(key), policy));
+        topic.log().time_offsets =
+            TimeOffsets { behind_ms: row.try_get(3)?, ahead_ms: row.try_get(4)?, until_ms: row.try_get(5)? };
         topics_by_row_id.insert(topic.id, topic.clone());
         topics.insert(topic);
     }
@@ -89,6 +93,7 @@ async fn load_topics(
 async fn load_consumers(
     write_connection: &mut WriteConnection,
     topics: &HashMap<i64, Arc<Topic>>,
+    now_ms: i64,
 ) -> Result<u64, StoreError> {
     let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to
                FROM consumer JOIN cursor ON consumer = id";
@@ -103,7 +108,7 @@ async fn load_consumers(
         let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
         consumer.stats.last_ack_ms = row.try_get(5)?;
         consumer.parked = row.try_get(6)?;
-        consumer.missed_period = MissedPeriod::from_stored(row.try_get(7)?, row.try_get(8)?);
+        consumer.missed_period = MissedPeriod::from_stored(row.try_get(7)?, row.try_get(8)?, now_ms);
         log.parked_count += usize::from(consumer.parked);
     }
     for (topic, name, id, gap) in gap_messages::load(write_connection).await? {
