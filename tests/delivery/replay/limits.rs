@@ -38,7 +38,7 @@ async fn mistakes_in_a_request_are_named() {
         ("to=now", "is required"),
         ("from=soon", "from"),
         ("from=1d&to=2d", "must be after `from`"),
-        ("from=2999-01-01", "is in the future"),
+        ("from=2200-01-01", "is in the future"),
         ("from=1d&until=now", "until"),
     ] {
         gateway.get(&stream_path(query)).await.expect_error(422, reason);

@@ -1,6 +1,7 @@
 //! Replays to consumers and outputs.
 
 use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{CONSUMER_REPLAY, level, levels, start_replay, store_levels, subscribe_with_filter, wait_for_state};
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
@@ -99,6 +100,12 @@ async fn a_change_of_the_plugins_fails_the_replay_until_it_is_removed() {
     let first = client.next_json().await.unwrap();
     succeed(&gateway, "subscription update hot --reset filters");
     reply(&mut client, "ack", &first).await;
+    // The batch that was read ahead is still delivered.
+    let _acknowledging = AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            next_level(&mut client, "ack").await;
+        }
+    }));
     wait_for_state(&gateway, CONSUMER_REPLAY, "failed").await;
     assert_fails(&gateway, "consumer replay me", "Replay the rest from");
     let (is_healthy, status, _) = gateway.run(&["status"], "");

@@ -1,7 +1,7 @@
 //! Delivers one replay to a consumer or an output.
 //!
 //! Each batch is committed together with the position in history and the plugins' state, and is then offered to the
-//! receiver. The next one is read when the receiver has acknowledged it. So after a crash the plugins see no record
+//! receiver. The next one is committed when the receiver has acknowledged it. So after a crash the plugins see no record
 //! twice, and the messages of the last batch are delivered again with the ids that they had.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use tidegate_store::{Statement, WriteEffect};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::background::run_at_low_priority;
 use super::pace::Pace;
 use super::plan::{ReplaySpec, ReplaySubject, period_to_fill};
 use super::progress::{Outcome, Progress, ReplayPhase, ReplayStatus};
@@ -139,40 +140,67 @@ impl ReplayDelivery {
         if self.progress().outcome.is_some() {
             return Ok(());
         }
-        let mut replay = self.open(app).await?;
         let mut pace = Pace::new();
-        while replay.progress.outcome.is_none() {
-            self.check_receiver(app)?;
-            let limits = StepLimits { messages: pace.batch_messages(), bytes: MAX_BATCH_BYTES };
-            let batch;
-            (replay, batch) = self.unless_ended(app, replay.step(limits, to_batch)).await?.map_err(|error| {
-                if app.stopping.is_cancelled() { Interruption::Ended } else { Interruption::Failed(error.to_string()) }
-            })?;
-            let (messages, encoded) = match batch {
-                Ok(batch) => batch,
+        let limits = |pace: &Pace| StepLimits { messages: pace.batch_messages(), bytes: MAX_BATCH_BYTES };
+        let mut next_step = Some(self.open(app).await?.step(limits(&pace)));
+        while let Some(step) = next_step.take() {
+            let (mut replay, frames) = self.finish_work(app, step).await?;
+            match frames {
+                Ok(frames) => {
+                    let statements = replay.evaluator.save_state();
+                    let progress = replay.progress.clone();
+                    next_step = progress.outcome.is_none().then(|| replay.step(limits(&pace)));
+                    self.send(app, frames, statements, progress, &mut pace).await?;
+                }
                 Err(error) => {
                     self.wait_after(app, &error).await?;
-                    continue;
+                    self.check_receiver(app)?;
+                    next_step = Some(replay.step(limits(&pace)));
                 }
-            };
-            let count = messages.len();
-            let mut statements = replay.evaluator.save_state();
-            statements.push(stored::update(self.id, &replay.progress, encoded));
-            let batch = ReplayBatch { replay_id: self.id, receiver: self.receiver.clone(), messages };
-            fault_points::point("replay-evaluated");
-            self.commit(app, statements, (count > 0).then_some(batch)).await?;
-            let acknowledged = replay.progress.results - count as u64;
-            *self.state.lock() =
-                DeliveryState { progress: replay.progress.clone(), acknowledged, temporary_error: None };
-            fault_points::point("replay-committed");
-            let offered_at = Instant::now();
-            self.wait_for_receiver(app).await?;
-            self.state.lock().acknowledged = replay.progress.results;
-            if count > 0 {
-                pace.record(count, offered_at.elapsed());
             }
         }
         Ok(())
+    }
+
+    /// Commits the results of a step with the plugins' state, and waits until the receiver has acknowledged them.
+    async fn send(
+        &self,
+        app: &App,
+        frames: Vec<Bytes>,
+        mut statements: Vec<Statement>,
+        progress: Progress,
+        pace: &mut Pace,
+    ) -> Result<(), Interruption> {
+        let count = frames.len();
+        let (messages, encoded) =
+            self.finish_work(app, run_at_low_priority(app, async move || to_batch(frames))).await?;
+        statements.push(stored::update(self.id, &progress, encoded));
+        let batch = ReplayBatch { replay_id: self.id, receiver: self.receiver.clone(), messages };
+        fault_points::point("replay-evaluated");
+        let started = Instant::now();
+        self.commit(app, statements, (count > 0).then_some(batch)).await?;
+        let commit_time = started.elapsed();
+        let results = progress.results;
+        *self.state.lock() = DeliveryState { progress, acknowledged: results - count as u64, temporary_error: None };
+        fault_points::point("replay-committed");
+        let offered_at = Instant::now();
+        self.wait_for_receiver(app).await?;
+        self.state.lock().acknowledged = results;
+        if count > 0 {
+            pace.record(count, commit_time, offered_at.elapsed());
+        }
+        Ok(())
+    }
+
+    /// Waits for work that runs in the background.
+    async fn finish_work<T>(
+        &self,
+        app: &App,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, Interruption> {
+        self.unless_ended(app, work).await?.map_err(|error| {
+            if app.stopping.is_cancelled() { Interruption::Ended } else { Interruption::Failed(error.to_string()) }
+        })
     }
 
     async fn open(&self, app: &Arc<App>) -> Result<Box<Replay>, Interruption> {

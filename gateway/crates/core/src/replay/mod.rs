@@ -8,12 +8,13 @@
 //! devices share one order, by time and then by arrival, so state that plugins share between devices develops as it did
 //! live, and one position is enough to resume.
 //!
-//! The work is done in short steps on a low-priority thread. Between two steps, a replay holds neither a thread nor a
-//! database snapshot.
+//! The work is done in short steps on a low-priority thread. The next step runs while the results of one are sent. A
+//! replay that then waits for its receiver holds neither a thread nor a database snapshot.
 //!
 //! - [`Replay`] produces the results, and the caller sends them on.
 //! - [`Replays`] delivers them to consumers and outputs, at their pace and across restarts.
 
+mod background;
 mod delivery;
 mod history_page;
 mod history_reader;
@@ -24,7 +25,8 @@ mod registry;
 mod steps;
 mod stored;
 
+pub use self::background::run_at_low_priority;
 pub use self::plan::{ReplaySpec, ReplaySubject, period_to_fill};
 pub use self::progress::{Progress, ReplayPhase, ReplayStatus};
 pub use self::registry::Replays;
-pub use self::steps::{Replay, StepLimits};
+pub use self::steps::{Replay, RunningStep, StepLimits};

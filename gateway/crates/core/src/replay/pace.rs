@@ -2,33 +2,42 @@
 //!
 //! A live message waits behind at most one batch, so a batch should take little time. But a distant endpoint needs large
 //! batches to get anything done. So batches grow while they take less than twice as long as the quickest one so far.
+//! With a fast disk and a nearby receiver, large batches gain nothing, so their size is also limited by what a batch costs.
 
 use std::time::Duration;
 
 const MAX_BATCH_MESSAGES: usize = 4096;
+/// The limit if a batch has almost no fixed cost. Smaller batches would wear the disk.
+const CHEAP_BATCH_MESSAGES: usize = 1024;
+/// How many messages a millisecond of fixed cost justifies.
+const MESSAGES_PER_MS: u128 = 128;
 /// A batch may always take this long.
 const ACCEPTABLE_TIME: Duration = Duration::from_millis(50);
 
 pub(super) struct Pace {
     batch_messages: usize,
     quickest: Duration,
+    quickest_commit: Duration,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { batch_messages: 1, quickest: Duration::MAX }
+        Self { batch_messages: 1, quickest: Duration::MAX, quickest_commit: Duration::MAX }
     }
 
     pub(super) fn batch_messages(&self) -> usize {
         self.batch_messages
     }
 
-    /// Records how long the receiver took to acknowledge a batch of `messages`.
-    pub(super) fn record(&mut self, messages: usize, time: Duration) {
+    /// Records how long a batch of `messages` took to commit, and how long the receiver took to acknowledge it.
+    pub(super) fn record(&mut self, messages: usize, commit_time: Duration, time: Duration) {
+        self.quickest_commit = self.quickest_commit.min(commit_time);
         self.quickest = self.quickest.min(time);
         let target = ACCEPTABLE_TIME.max(self.quickest.saturating_mul(2));
         let fitting = messages as f64 * target.div_duration_f64(time);
-        self.batch_messages = (fitting as usize).clamp(1, MAX_BATCH_MESSAGES.min(4 * self.batch_messages));
+        let justified = (self.quickest + self.quickest_commit).as_millis() * MESSAGES_PER_MS;
+        let limit = (justified as usize).clamp(CHEAP_BATCH_MESSAGES, MAX_BATCH_MESSAGES);
+        self.batch_messages = (fitting as usize).clamp(1, limit.min(4 * self.batch_messages));
     }
 }
 
@@ -40,7 +49,7 @@ mod tests {
     fn settled_size(pace: &mut Pace, per_batch: Duration, per_message: Duration) -> usize {
         for _ in 0..30 {
             let messages = pace.batch_messages();
-            pace.record(messages, per_batch + per_message * messages as u32);
+            pace.record(messages, Duration::ZERO, per_batch + per_message * messages as u32);
         }
         pace.batch_messages()
     }
@@ -48,11 +57,16 @@ mod tests {
     #[test]
     fn batches_are_large_only_where_that_costs_live_messages_little() {
         let millis = Duration::from_millis;
-        assert_eq!(settled_size(&mut Pace::new(), millis(1), Duration::from_micros(1)), MAX_BATCH_MESSAGES);
+        assert_eq!(settled_size(&mut Pace::new(), millis(1), Duration::from_micros(1)), CHEAP_BATCH_MESSAGES);
         assert_eq!(settled_size(&mut Pace::new(), millis(500), Duration::from_micros(10)), MAX_BATCH_MESSAGES);
         assert_eq!(settled_size(&mut Pace::new(), millis(0), millis(200)), 2);
         let mut pace = Pace::new();
-        assert_eq!(settled_size(&mut pace, millis(0), Duration::from_micros(1)), MAX_BATCH_MESSAGES);
+        assert_eq!(settled_size(&mut pace, millis(0), Duration::from_micros(1)), CHEAP_BATCH_MESSAGES);
         assert_eq!(settled_size(&mut pace, millis(0), millis(12)), 4, "after the receiver has become slow");
+        let mut on_slow_disk = Pace::new();
+        for _ in 0..10 {
+            on_slow_disk.record(on_slow_disk.batch_messages(), millis(32), millis(1));
+        }
+        assert_eq!(on_slow_disk.batch_messages(), MAX_BATCH_MESSAGES);
     }
 }

@@ -6,18 +6,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
-use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator};
-use tidegate_engine::writer::WriteError;
 use tidegate_plugin::SourceDirectory as _;
-use tidegate_plugin::loading::compiler::lower_priority;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::problem::Problem;
 use tidegate_store::{StoreError, damaged_chunks};
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
+use super::background::run_at_low_priority;
 use super::history_reader::{BatchLimits, HistoryReader, to_messages};
 use super::plan::{LOOKAHEAD_MS, ReplaySpec, ReplaySubject};
 use super::progress::{Outcome, Progress, ReplayStatus};
@@ -40,6 +35,9 @@ pub struct StepLimits {
     /// Their total size.
     pub bytes: usize,
 }
+
+/// Resolves to the replay and the results of its step. The inner error is temporary, and a later step can try again.
+pub type RunningStep = BoxFuture<'static, Result<(Box<Replay>, Result<Vec<Bytes>, ApiError>), ApiError>>;
 
 /// A replay that has been started or resumed.
 pub struct Replay {
@@ -104,41 +102,13 @@ impl Replay {
         self.progress.status(&self.spec)
     }
 
-    /// Runs one step on a low-priority thread, and passes its results through `finish` there. The inner error is
-    /// temporary, and a later step can try again. Dropping the future ends the step and the replay.
-    ///
-    /// # Errors
-    /// Fails if the gateway is stopping, or cannot start a thread.
-    pub async fn step<T: Send + 'static>(
-        mut self: Box<Self>,
-        limits: StepLimits,
-        finish: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
-    ) -> Result<(Box<Self>, Result<T, ApiError>), ApiError> {
-        let runtime = Handle::current();
-        let stopping = self.app.stopping.clone();
-        let tracked = self.app.tasks.token();
-        let (mut sender, result) = oneshot::channel();
-        let work = move || {
-            let _tracked = tracked;
-            // If the system forbids this, the replay merely competes with the other threads.
-            let _ = lower_priority();
-            let frames = runtime.block_on(async {
-                tokio::select! {
-                    biased;
-                    () = stopping.cancelled() => None,
-                    () = sender.closed() => None,
-                    frames = self.collect(limits) => Some(frames),
-                }
-            });
-            if let Some(frames) = frames.filter(|_| !stopping.is_cancelled()) {
-                let _ = sender.send((self, frames.map(finish)));
-            }
-        };
-        std::thread::Builder::new()
-            .name("tidegate-replay".into())
-            .spawn(|| supervised_thread("replay", work))
-            .map_err(|error| Problem::unavailable(format!("The replay cannot start a thread: {error}.")))?;
-        result.await.map_err(|_| WriteError::Stopping.into())
+    /// Starts one step in the background. Dropping the returned future ends the step and the replay.
+    pub fn step(mut self: Box<Self>, limits: StepLimits) -> RunningStep {
+        let app = self.app.clone();
+        Box::pin(run_at_low_priority(&app, async move || {
+            let frames = self.collect(limits).await;
+            (self, frames)
+        }))
     }
 
     async fn collect(&mut self, limits: StepLimits) -> Result<Vec<Bytes>, ApiError> {

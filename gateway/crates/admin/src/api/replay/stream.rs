@@ -1,6 +1,6 @@
 //! `/tidegate/v1/topics/{persistence}/{topic}/replay`: history as a topic's consumers would get it, in one response.
 //!
-//! The next part is produced only when the connection has taken the previous one.
+//! The replay runs at most one step ahead of the connection.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,7 +18,9 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_core::replay::{Progress, Replay, ReplayPhase, ReplayStatus, StepLimits};
+use tidegate_core::replay::{
+    Progress, Replay, ReplayPhase, ReplayStatus, RunningStep, StepLimits, run_at_low_priority,
+};
 use tidegate_engine::delivery::ClaimedMessage;
 use tidegate_engine::output::plain_message::PlainMessage;
 use tidegate_server::access::Role;
@@ -96,8 +98,10 @@ async fn get(
     let progress = Progress::new(&spec);
     let replay = Replay::open(&app.core, &topic.tenant, Arc::new(spec), progress).await?;
     let mut first = Vec::new();
-    write_status(replay.status(), &mut first);
-    let parts = ResponseParts { app, tenant: topic.tenant.clone(), replay, _permit: permit };
+    let status = replay.status();
+    write_status(status.clone(), &mut first);
+    let step = replay.step(PART_LIMITS);
+    let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, _permit: permit };
     let rest = stream::unfold(Some(parts), |parts| async { Some(parts?.next().await) });
     let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, Infallible>(Bytes::from(part)));
     let mut response = EndlessResponse::with_body(Body::from_stream(body));
@@ -109,42 +113,52 @@ async fn get(
 struct ResponseParts {
     app: Arc<AdminState>,
     tenant: Tenant,
-    replay: Box<Replay>,
+    /// The status after the parts so far.
+    status: ReplayStatus,
+    step: RunningStep,
     _permit: StreamPermit,
 }
 
 impl ResponseParts {
     /// Returns the messages of one step and the status after them, and itself if there are more.
     async fn next(mut self) -> (Vec<u8>, Option<Self>) {
-        let before = self.replay.status();
+        let mut lines = self.next_messages().await.unwrap_or_else(|error| {
+            self.status.state = ReplayPhase::Failed;
+            self.status.error = Some(format!("The replay has ended at {}: {error}", self.status.reached));
+            Vec::new()
+        });
+        write_status(self.status.clone(), &mut lines);
+        (lines, (self.status.state == ReplayPhase::Running).then_some(self))
+    }
+
+    async fn next_messages(&mut self) -> Result<Vec<u8>, ApiError> {
+        let (replay, frames) = (&mut self.step).await?;
+        let frames = frames?;
+        let status = replay.status();
+        if status.state == ReplayPhase::Running {
+            self.step = replay.step(PART_LIMITS);
+        }
         let inventory = self.app.inventory.clone();
         let tenant = self.tenant.clone();
-        let first_id = before.sent + 1;
-        let render = move |frames: Vec<Bytes>| {
+        let first_id = self.status.sent + 1;
+        let render = async move || {
             let mut lines = Vec::new();
             for (id, stored) in (first_id..).zip(frames) {
                 let message = ClaimedMessage { id, stored, delivery_count: 1 };
                 let json = PlainMessage::new(&message, &tenant, &*inventory).to_json();
                 // In valid JSON, a line break can only be white space.
-                lines.extend(json.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+                if json.contains('\n') || json.contains('\r') {
+                    lines.extend_from_slice(json.replace(['\n', '\r'], " ").as_bytes());
+                } else {
+                    lines.extend_from_slice(json.as_bytes());
+                }
                 lines.push(b'\n');
             }
             lines
         };
-        let mut lines;
-        (self.replay, lines) = match self.replay.step(PART_LIMITS, render).await {
-            Ok((replay, Ok(lines))) => (replay, lines),
-            Ok((_, Err(error))) | Err(error) => {
-                let error = format!("The replay has ended at {}: {error}", before.reached);
-                let mut line = Vec::new();
-                write_status(ReplayStatus { state: ReplayPhase::Failed, error: Some(error), ..before }, &mut line);
-                return (line, None);
-            }
-        };
-        let status = self.replay.status();
-        let is_running = status.state == ReplayPhase::Running;
-        write_status(status, &mut lines);
-        (lines, is_running.then_some(self))
+        let lines = run_at_low_priority(&self.app, render).await?;
+        self.status = status;
+        Ok(lines)
     }
 }
 
