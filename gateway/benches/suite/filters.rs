@@ -14,7 +14,7 @@ use crate::http_client::{HttpClient, get, head};
 use crate::load::Load;
 use crate::report::{Report, Row, Target, log_progress};
 use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, now};
-use crate::scenario::{SUBSCRIPTION, SUBSCRIPTIONS, create_device, create_token};
+use crate::scenario::{SUBSCRIPTION, create_device, create_token, subscribe_with_plugins};
 use crate::stats::median;
 use crate::websocket_consumer::{BackgroundConsumer, ConsumerSocket};
 
@@ -127,7 +127,7 @@ fn measure_many_deadbands(binary: &GatewayBinary, report: &mut Report) -> Result
     for number in 0..DEADBAND_SUBSCRIPTIONS {
         let name = format!("band{number}");
         let deadband = json!({"plugin": "deadband", "settings": {"value": "level", "band": 1_000 + number}});
-        subscribe(&mut client, &name, &json!({"filters": [deadband]}))?;
+        subscribe_with_plugins(&mut client, &name, &json!({"filters": [deadband]}))?;
         // Plugins run only for a queue with a consumer.
         ConsumerSocket::connect(subject.gateway.http, &create_token(&mut client, &name, "bench")?)?.close()?;
     }
@@ -144,12 +144,6 @@ fn measure_many_deadbands(binary: &GatewayBinary, report: &mut Report) -> Result
         ..Row::default()
     });
     Ok(())
-}
-
-fn subscribe(client: &mut HttpClient, name: &str, plugins: &Value) -> Result<Value> {
-    let filter = json!({"apis": ["measurements"]});
-    let request = json!({"context": "tenant", "subscription": name, "subscriptionFilter": filter, "tidegate": plugins});
-    client.create(SUBSCRIPTIONS, &request)
 }
 
 fn upload(client: &mut HttpClient, method: &str, path: &str, media_type: &str, body: &str) -> Result<()> {
@@ -180,7 +174,7 @@ impl Subject {
             (0..codes).try_for_each(|code| writeln!(table, "c{code:06},Hall {}", code % 10))?;
             upload(&mut client, "PUT", "/tidegate/v1/tables/codes", "text/csv", &table)?;
         }
-        subscribe(&mut client, SUBSCRIPTION, plugins)?;
+        subscribe_with_plugins(&mut client, SUBSCRIPTION, plugins)?;
         let sent = Arc::new(SendTimes::new());
         let token = create_token(&mut client, SUBSCRIPTION, "bench")?;
         let consumer = BackgroundConsumer::connect(gateway.http, &token, sent.clone())?;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::http_client::HttpClient;
 
@@ -34,6 +34,13 @@ impl Scenario {
         let token = create_token(&mut client, SUBSCRIPTION, "bench")?;
         Ok(Self { devices, token })
     }
+}
+
+/// Creates a subscription to all measurements. `plugins` is its field `tidegate`.
+pub(crate) fn subscribe_with_plugins(client: &mut HttpClient, name: &str, plugins: &Value) -> Result<Value> {
+    let filter = json!({"apis": ["measurements"]});
+    let request = json!({"context": "tenant", "subscription": name, "subscriptionFilter": filter, "tidegate": plugins});
+    client.create(SUBSCRIPTIONS, &request)
 }
 
 /// Creates a token for a consumer.

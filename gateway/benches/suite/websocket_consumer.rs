@@ -165,7 +165,12 @@ fn write_frame(out: &mut Vec<u8>, opcode: u8, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// A consumer on its own thread that acknowledges every message.
+fn is_replayed(frame: &[u8]) -> bool {
+    let mut headers = frame.split(|byte| *byte == b'\n').take_while(|line| !line.is_empty());
+    headers.any(|line| line == b"replayed:true")
+}
+
+/// A consumer on its own thread that acknowledges every message, and records those that are not replayed.
 pub(crate) struct BackgroundConsumer {
     thread: Option<JoinHandle<()>>,
     pub(crate) inbox: Inbox,
@@ -180,7 +185,11 @@ impl BackgroundConsumer {
         let consume = move || {
             let mut outcome = Ok(());
             while outcome.is_ok() && !flag.load(Ordering::Relaxed) {
-                outcome = socket.read_and_ack(|frame, now| shared.lock().record(frame, &sent, now));
+                outcome = socket.read_and_ack(|frame, now| {
+                    if !is_replayed(frame) {
+                        shared.lock().record(frame, &sent, now);
+                    }
+                });
             }
             shared.set_outcome(outcome);
         };

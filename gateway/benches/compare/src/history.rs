@@ -5,6 +5,7 @@
 pub(crate) mod data_sets;
 mod fleet;
 pub(crate) mod influxdb;
+pub(crate) mod replay;
 pub(crate) mod sealing;
 pub(crate) mod sizes;
 pub(crate) mod store;

@@ -16,7 +16,8 @@ use crate::inbox::Inbox;
 use crate::peer::NATS;
 use crate::process::ChildGuard;
 use crate::requests::{RequestTemplate, SendTimes};
-use crate::system::{self, System};
+use crate::system::{self, Selection, System};
+use crate::tenths::WATCHED_VALUES;
 use crate::testbed::Testbed;
 
 const STREAM: &str = "measurements";
@@ -37,10 +38,20 @@ pub(crate) struct JetStream {
     publisher: Context,
     inboxes: Vec<Inbox>,
     payloads: Arc<[RequestTemplate]>,
+    selection: Selection,
 }
 
 impl JetStream {
     pub(crate) fn start(testbed: &Testbed<'_>, consumers: usize, flush: FlushPolicy) -> Result<Self> {
+        Self::start_with(testbed, consumers, flush, Selection::All)
+    }
+
+    /// Each consumer gets and acknowledges all messages, and records only its tenth.
+    pub(crate) fn start_filtering(testbed: &Testbed<'_>) -> Result<Self> {
+        Self::start_with(testbed, WATCHED_VALUES.len(), FlushPolicy::Default, Selection::Tenths)
+    }
+
+    fn start_with(testbed: &Testbed<'_>, consumers: usize, flush: FlushPolicy, selection: Selection) -> Result<Self> {
         let dir = testbed.new_path();
         let runtime = testbed.runtime.handle();
         let sync_setting = match flush {
@@ -57,16 +68,16 @@ impl JetStream {
             let config = stream::Config { name: STREAM.into(), storage: StorageType::File, ..Default::default() };
             publisher.create_stream(config).await?;
             for (number, inbox) in inboxes.iter().enumerate() {
-                consume(&url, number, inbox.clone(), testbed.sent.clone()).await?;
+                consume(&url, number, selection, inbox.clone(), testbed.sent.clone()).await?;
             }
             anyhow::Ok(publisher)
         })?;
-        Ok(Self { server, runtime: runtime.clone(), publisher, inboxes, payloads: system::payloads() })
+        Ok(Self { server, runtime: runtime.clone(), publisher, inboxes, payloads: selection.payloads(), selection })
     }
 }
 
 /// Creates a consumer, and spawns a task that records and acknowledges its messages.
-async fn consume(url: &str, number: usize, inbox: Inbox, sent: Arc<SendTimes>) -> Result<()> {
+async fn consume(url: &str, number: usize, selection: Selection, inbox: Inbox, sent: Arc<SendTimes>) -> Result<()> {
     let stream = jetstream::new(async_nats::connect(url).await?).get_stream(STREAM).await?;
     let config = pull::Config {
         durable_name: Some(format!("consumer{number}")),
@@ -78,7 +89,9 @@ async fn consume(url: &str, number: usize, inbox: Inbox, sent: Arc<SendTimes>) -
         let outcome: Result<()> = async {
             while let Some(message) = messages.next().await {
                 let message = message?;
-                inbox.lock().record(&message.payload, &sent, Instant::now());
+                if selection == Selection::All || WATCHED_VALUES[number].is_too_high(&message.payload) {
+                    inbox.lock().record(&message.payload, &sent, Instant::now());
+                }
                 message.ack().await.map_err(|error| anyhow!(error))?;
             }
             Ok(())
@@ -96,6 +109,10 @@ impl System for JetStream {
 
     fn inboxes(&self) -> Vec<&Inbox> {
         self.inboxes.iter().collect()
+    }
+
+    fn selection(&self) -> Selection {
+        self.selection
     }
 
     fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64> {

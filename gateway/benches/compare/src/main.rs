@@ -5,6 +5,7 @@
 mod admin_requests;
 mod builds;
 mod executables;
+mod filtered;
 mod flash_wear;
 mod history;
 mod influx;
@@ -28,6 +29,7 @@ mod slow_disk;
 mod suite_sections;
 mod system;
 mod table;
+mod tenths;
 mod testbed;
 mod tidegate_http;
 mod tidegate_mqtt;

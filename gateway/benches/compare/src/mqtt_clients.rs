@@ -13,7 +13,7 @@ use crate::inbox::Inbox;
 use crate::mqtt_brokers::Broker;
 use crate::process::ChildGuard;
 use crate::requests::{RequestTemplate, SendTimes};
-use crate::system::{self, IN_FLIGHT, System};
+use crate::system::{self, IN_FLIGHT, Selection, System};
 use crate::testbed::Testbed;
 
 pub(crate) struct Login {
@@ -30,32 +30,33 @@ pub(crate) struct MqttSystem {
     topic: &'static str,
     payloads: Arc<[RequestTemplate]>,
     inboxes: Vec<Inbox>,
+    selection: Selection,
 }
 
 impl MqttSystem {
-    /// Connects a publisher for `topic`, and consumers that subscribe to `filter`.
+    /// Connects a publisher for `topic`, and consumers, each of which has a login and a topic filter.
     pub(crate) fn connect(
         testbed: &Testbed<'_>,
         broker: Broker,
         topic: &'static str,
-        consumers: Vec<Login>,
-        filter: &str,
+        consumers: Vec<(Login, String)>,
+        selection: Selection,
     ) -> Result<Self> {
         testbed.runtime.block_on(async {
             let mut inboxes = Vec::new();
-            for login in consumers {
+            for (login, filter) in consumers {
                 let inbox = Inbox::default();
                 let (received, sent) = (inbox.clone(), testbed.sent.clone());
                 let record = move |payload: &[u8]| {
                     received.lock().record(payload, &sent, Instant::now());
                     Ok(())
                 };
-                consume(broker.address, login, filter, inbox.clone(), record).await?;
+                consume(broker.address, login, &filter, inbox.clone(), record).await?;
                 inboxes.push(inbox);
             }
             let publisher = connect_publisher(broker.address, broker.login("publisher")).await?;
             let runtime = testbed.runtime.handle().clone();
-            Ok(Self { broker, runtime, publisher, topic, payloads: system::payloads(), inboxes })
+            Ok(Self { broker, runtime, publisher, topic, payloads: selection.payloads(), inboxes, selection })
         })
     }
 }
@@ -67,6 +68,10 @@ impl System for MqttSystem {
 
     fn inboxes(&self) -> Vec<&Inbox> {
         self.inboxes.iter().collect()
+    }
+
+    fn selection(&self) -> Selection {
+        self.selection
     }
 
     fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64> {

@@ -11,8 +11,8 @@ use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
-    executables, flash_wear, history, influx, inputs, latency, measurements, modbus, opcua, outputs, page, rules,
-    sites, suite_sections, topics,
+    executables, filtered, flash_wear, history, influx, inputs, latency, measurements, modbus, opcua, outputs, page,
+    rules, sites, suite_sections, topics,
 };
 
 pub(crate) struct Part {
@@ -29,7 +29,7 @@ const INFLUX: &str = "influx";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 20] = [
+static PARTS: [Part; 23] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
@@ -45,6 +45,9 @@ static PARTS: [Part; 20] = [
     Part { name: "influx-panels", group: INFLUX, peers: &[&INFLUXDB], measure: influx::panels::measure },
     Part { name: "influx-import", group: INFLUX, peers: &[], measure: influx::import::measure },
     Part { name: "measurements", group: DELIVERY, peers: &[&NATS], measure: measurements::measure },
+    Part { name: "filter", group: DELIVERY, peers: &[], measure: filtered::measure_path },
+    Part { name: "tenths", group: DELIVERY, peers: &[&NATS], measure: filtered::measure_tenths },
+    Part { name: "replay", group: DELIVERY, peers: &[], measure: history::replay::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },
     Part { name: "sites", group: DELIVERY, peers: &[], measure: sites::measure },
     Part { name: "resources", group: SUITE, peers: &[], measure: suite_sections::measure_resources },

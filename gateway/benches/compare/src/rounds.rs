@@ -79,12 +79,13 @@ impl<'a> Comparison<'a> {
         Ok(results)
     }
 
-    /// Publishes for `duration`, and waits until every consumer has received every message exactly once.
+    /// Publishes for `duration`, and waits until every consumer has received each of its messages exactly once.
     fn run_round(&self, system: &dyn System, disk: Disk, duration: Duration) -> Result<RoundResult> {
         let servers = system.processes();
         let server_ids: Vec<u32> = servers.iter().map(ChildGuard::id).collect();
         let server_cpu = || servers.iter().map(ChildGuard::total_cpu).sum::<Result<Duration>>();
         let written = || servers.iter().map(ChildGuard::written_bytes).sum::<Result<u64>>();
+        let wanted_count = |consumer, count| system.selection().wanted_count(consumer, count, &self.testbed.sent);
         flush_disks()?;
         self.testbed.sent.clear();
         let written_before = written()?;
@@ -93,8 +94,8 @@ impl<'a> Comparison<'a> {
         let ((count, elapsed), flushes) = self.testbed.run.slow_disk.run(disk, &server_ids, || {
             let started = Instant::now();
             let count = system.publish(&self.testbed.sent, duration)?;
-            for inbox in system.inboxes() {
-                inbox.wait(count, DRAIN_TIMEOUT)?;
+            for (consumer, inbox) in system.inboxes().into_iter().enumerate() {
+                inbox.wait(wanted_count(consumer, count), DRAIN_TIMEOUT)?;
             }
             Ok((count, started.elapsed()))
         })?;
@@ -104,8 +105,8 @@ impl<'a> Comparison<'a> {
         let client_cpu = micros_per_message(process::cpu(OWN_THREADS).saturating_sub(client_cpu_before));
         let written_bytes = (written()? - written_before) as f64 / count as f64;
         let mut latencies = Vec::new();
-        for inbox in system.inboxes() {
-            latencies.extend(inbox.take(count)?.delays);
+        for (consumer, inbox) in system.inboxes().into_iter().enumerate() {
+            latencies.extend(inbox.take(wanted_count(consumer, count))?.delays);
         }
         Ok(RoundResult {
             rate: count as f64 / elapsed.as_secs_f64(),

@@ -13,6 +13,7 @@ use crate::inbox::Inbox;
 use crate::load::Schedule;
 use crate::process::ChildGuard;
 use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
+use crate::tenths;
 
 /// The number of unacknowledged publications, which is the same for every system.
 pub(crate) const IN_FLIGHT: usize = 256;
@@ -27,16 +28,41 @@ pub(crate) trait System {
     fn processes(&self) -> &[ChildGuard];
     /// One inbox per consumer. A consumer acknowledges each message that it records.
     fn inboxes(&self) -> Vec<&Inbox>;
+    fn selection(&self) -> Selection {
+        Selection::All
+    }
     /// Publishes for `duration`, waits for the acknowledgements, and returns the number of publications.
     fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64>;
 }
 
-/// The message payloads, which are the same as the bodies of the POSTs to the gateway.
-pub(crate) fn payloads() -> Arc<[RequestTemplate]> {
-    let time = now();
-    let payload =
-        |(device, type_): (usize, &&str)| RequestTemplate::new(body(&(1000 + device).to_string(), type_, &time).into());
-    (0..DEVICES).zip(TYPES.iter().cycle()).map(payload).collect()
+/// Which messages each consumer of a system wants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    /// See [`tenths`].
+    Tenths,
+}
+
+impl Selection {
+    /// The message payloads, which are the same as the bodies of the POSTs to the gateway.
+    pub(crate) fn payloads(self) -> Arc<[RequestTemplate]> {
+        if self == Self::Tenths {
+            return tenths::payloads();
+        }
+        let time = now();
+        let payload = |(device, type_): (usize, &&str)| {
+            RequestTemplate::new(body(&(1000 + device).to_string(), type_, &time).into())
+        };
+        (0..DEVICES).zip(TYPES.iter().cycle()).map(payload).collect()
+    }
+
+    /// How many of the `count` messages of a round the consumer with this index must get.
+    pub(crate) fn wanted_count(self, consumer: usize, count: u64, sent: &SendTimes) -> u64 {
+        match self {
+            Self::All => count,
+            Self::Tenths => tenths::wanted_count(consumer, count, sent),
+        }
+    }
 }
 
 /// One request with a numbered measurement for each of `sources`.

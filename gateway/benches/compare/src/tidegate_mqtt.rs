@@ -6,6 +6,7 @@ use crate::http_client::HttpClient;
 use crate::mqtt_brokers::Broker;
 use crate::mqtt_clients::{Login, MqttSystem};
 use crate::scenario::{SUBSCRIPTION, Scenario, create_token};
+use crate::system::Selection;
 use crate::testbed::Testbed;
 
 /// Queues the message, but does not store the measurement. This is the closest to what NATS does.
@@ -21,9 +22,8 @@ pub(crate) fn start(testbed: &Testbed<'_>, consumers: usize, topic: &'static str
     let consumer = |number| {
         let client_id = format!("consumer{number}");
         let token = create_token(&mut client, SUBSCRIPTION, &client_id)?;
-        Ok(Login { client_id, credentials: Some((String::new(), token)) })
+        Ok((Login { client_id, credentials: Some((String::new(), token)) }, format!("notification2/{SUBSCRIPTION}")))
     };
     let consumers = (0..consumers).map(consumer).collect::<Result<_>>()?;
-    let filter = format!("notification2/{SUBSCRIPTION}");
-    MqttSystem::connect(testbed, Broker::from_gateway(gateway)?, topic, consumers, &filter)
+    MqttSystem::connect(testbed, Broker::from_gateway(gateway)?, topic, consumers, Selection::All)
 }

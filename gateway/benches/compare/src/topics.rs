@@ -11,6 +11,7 @@ use crate::report::Target;
 use crate::rounds::{Comparison, Rounds, SystemResult, results_row};
 use crate::slow_disk::Disk;
 use crate::stats::median;
+use crate::system::Selection;
 use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
@@ -85,6 +86,7 @@ pub(crate) fn add_offline_session(testbed: &Testbed<'_>, broker: &Broker) -> Res
 
 /// Connects one publisher, and persistent sessions that subscribe to its topic.
 pub(crate) fn connect(testbed: &Testbed<'_>, broker: Broker, sessions: usize) -> Result<MqttSystem> {
-    let consumers = (0..sessions).map(|number| broker.login(&format!("consumer{number}"))).collect();
-    MqttSystem::connect(testbed, broker, TOPIC, consumers, TOPIC)
+    let consumers =
+        (0..sessions).map(|number| (broker.login(&format!("consumer{number}")), TOPIC.to_owned())).collect();
+    MqttSystem::connect(testbed, broker, TOPIC, consumers, Selection::All)
 }

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
@@ -15,6 +16,7 @@ use super::fleet::{DeviceMessage, Fleet};
 use crate::admin_requests::exchange;
 use crate::gateway::{Gateway, USER};
 use crate::http_client::{HttpClient, post};
+use crate::report::log_progress;
 use crate::scenario::create_device;
 use crate::testbed::Testbed;
 
@@ -75,6 +77,23 @@ impl<'a> HistoryStore<'a> {
             })?;
         }
         Ok(())
+    }
+
+    /// Starts the gateway, and stops it once it has these days, all sealed.
+    pub(super) fn add_sealed_days(&self, days: Range<usize>, days_per_compaction: usize) -> Result<()> {
+        let gateway = self.start()?;
+        for first in days.clone().step_by(days_per_compaction) {
+            let end = days.end.min(first + days_per_compaction);
+            let started = Instant::now();
+            self.fill_concurrently(&gateway, first..end)?;
+            let ingest = started.elapsed();
+            self.compact(&gateway, end - first)?;
+            log_progress(&format!(
+                "history: {end} days, ingest {ingest:.1?}, sealing {:.1?}",
+                started.elapsed() - ingest
+            ));
+        }
+        gateway.stop()
     }
 
     fn post_all(&self, gateway: &Gateway, messages: &[DeviceMessage]) -> Result<()> {

@@ -1,7 +1,6 @@
 //! Reads from a sealed year with 100 million values, beside InfluxDB and beside a tenth of that year.
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -66,9 +65,9 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let first_value = Fleet { data: ROOM.generate(), devices: 1, values_per_message: 1, ..*fleet };
     let influx = InfluxDb::start_with(&testbed, &first_value, days)?;
     let store = HistoryStore::create(&testbed, fleet)?;
-    add_sealed_days(&store, 0..fewer_days)?;
+    store.add_sealed_days(0..fewer_days, DAYS_PER_COMPACTION)?;
     let small_store = store.copy()?;
-    add_sealed_days(&store, fewer_days..days)?;
+    store.add_sealed_days(fewer_days..days, DAYS_PER_COMPACTION)?;
     influx.wait_until_compacted()?;
     flush_disks()?;
 
@@ -84,19 +83,6 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
         compare_times("lookup by id", [large.lookups()?, small.lookups()?], MAX_SLOWDOWN)?,
         export,
     ])
-}
-
-fn add_sealed_days(store: &HistoryStore<'_>, days: Range<usize>) -> Result<()> {
-    let gateway = store.start()?;
-    for first in days.clone().step_by(DAYS_PER_COMPACTION) {
-        let end = days.end.min(first + DAYS_PER_COMPACTION);
-        let started = Instant::now();
-        store.fill_concurrently(&gateway, first..end)?;
-        let ingest = started.elapsed();
-        store.compact(&gateway, end - first)?;
-        log_progress(&format!("year: {end} days, ingest {ingest:.1?}, sealing {:.1?}", started.elapsed() - ingest));
-    }
-    gateway.stop()
 }
 
 /// Fails unless both servers return the same numbers.
