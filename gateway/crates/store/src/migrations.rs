@@ -107,7 +107,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 56] = [
+    const RELEASED: [(i64, &str); 57] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -164,5 +164,6 @@ mod tests {
         (55, "487654b18c21"),
         (56, "45d3c2ddb1f6"),
         (57, "39e5933c2dc3"),
+        (58, "f95c57582537"),
     ];
 }

@@ -166,7 +166,10 @@ pub(super) const TABLES: [TableSpec; 81] = [
     table("topic_setting", "topic settings", ANY),
     table("tenant_setting", "topic settings of tenants", ANY),
     // `cursor` has the same column types, but a JSON array in place of the name.
-    TableSpec { recognizes: |values| !starts_with(&values[2], "["), ..table("consumer", "consumers", ANY) },
+    TableSpec {
+        recognizes: |values| !starts_with(&values[2], "[") && !is_stream_partition(values),
+        ..table("consumer", "consumers", ANY)
+    },
     TableSpec {
         recognizes: |values| starts_with(&values[2], "["),
         ..table(
@@ -207,7 +210,7 @@ pub(super) const TABLES: [TableSpec; 81] = [
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
     TableSpec { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
-    table("stream_partition", "stream partitions", ANY),
+    TableSpec { recognizes: is_stream_partition, ..table("stream_partition", "stream partitions", ANY) },
     TableSpec { is_binary: true, ..table("stream_record", "stream records", ANY) },
     TableSpec { is_binary: true, ..table("stream_latest", "latest values of streams", ANY) },
     table("stream_superseded", "marks of superseded stream records", ANY),
@@ -355,6 +358,11 @@ pub(super) const UNREPORTED: [TableSpec; 5] = [
 
 fn starts_with(value: &Value, prefix: &str) -> bool {
     matches!(value, Value::Text(text) if text.starts_with(prefix))
+}
+
+/// `consumer` has the same column types, but a time in place of the partition's number.
+fn is_stream_partition(values: &[Value]) -> bool {
+    matches!(values, [_, _, _, Value::Integer(0..=4096), _, _, _])
 }
 
 fn is_uri(value: &Value) -> bool {
