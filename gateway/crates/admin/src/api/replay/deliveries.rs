@@ -132,12 +132,13 @@ async fn start(
     PathParams(path): PathParams<ReceiverPath>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    caller.require(ROLE)?;
+    let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
     let found = Receiver::find(&app, &caller, &path)?;
     if let Receiver::Output(output) = &found {
         check_access(&app, &caller, &output.settings().target)?;
     }
     let receiver = replay_receiver(&app, &found)?;
-    let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
     Replays::check_receiver(&app, &receiver)?;
     let spec = plan(&app, &caller, receiver.topic(), &from, to.as_deref()).await?;
     let planned = ReplayStatus { state: ReplayPhase::Planned, ..Progress::new(&spec).status(&spec) };
