@@ -88,7 +88,7 @@ async fn first_five_minutes_show_a_temperature() {
 #[ignore = "needs programs that .ci/run installs"]
 async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
     let [create_input, publish_first, _] = blocks(section(README, "The first five minutes"), "sh");
-    let [subscribe, publish, receive] = blocks(section(README, "Subscribe with a filter plugin"), "sh");
+    let [subscribe, publish, receive, replay] = blocks(section(README, "Subscribe with a filter plugin"), "sh");
     let mut terminal = Terminal::open().await;
     terminal.paste(&[create_input, publish_first, subscribe, publish].concat());
 
@@ -98,6 +98,7 @@ async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
     // Messages arrive in order, so the colder reading would be printed if it had passed the filter.
     let printed = terminal.paste(receive);
     assert!(printed.contains(r#""value":28.5"#), "{printed}");
+    assert_eq!(terminal.paste(replay), printed);
     assert_eq!(terminal.paste("tidegate consumers 2>&1"), "there are no consumers\n");
 }
 
@@ -106,7 +107,8 @@ async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
 async fn guide_consumer_receives_over_websocket_mqtt_and_http() {
     let mut endpoint = MockEndpoint::start().await;
     let page = CONSUMERS_PAGE.replace("127.0.0.1:9000", &endpoint.addr.to_string());
-    let [subscribe, publish, listen, receive_mqtt, create_output, clean_up] = blocks(&page, "sh");
+    let [subscribe, publish, listen, receive_mqtt, print_history, replay, create_output, clean_up] =
+        blocks(&page, "sh");
     let [create_input] = blocks(section(TUTORIAL, "3. Create an input"), "sh");
     let terminal = Terminal::open().await;
     terminal.paste(&[create_input, subscribe].concat());
@@ -118,8 +120,14 @@ async fn guide_consumer_receives_over_websocket_mqtt_and_http() {
     terminal.paste(&publish.replace("21.5", "22.5"));
     terminal.paste_until(receive_mqtt, r#""values":{"temperature":22.5}"#).await;
 
-    terminal.paste(&[publish.replace("21.5", "23.5").as_str(), create_output].concat());
-    while endpoint.next().await.json()["temperature"]["temperature"]["value"] != 23.5 {}
+    assert_eq!(terminal.paste(print_history).lines().count(), 2);
+
+    terminal.paste(&[replay, &publish.replace("21.5", "23.5"), create_output].concat());
+    let mut missing = vec![21.5, 22.5, 23.5];
+    while !missing.is_empty() {
+        let body = endpoint.next().await.json();
+        missing.retain(|value| body["temperature"]["temperature"]["value"] != *value);
+    }
 
     terminal.paste(clean_up);
     let leftovers = terminal.paste("tidegate subscriptions 2>&1\ntidegate consumers 2>&1");
