@@ -1,5 +1,6 @@
 //! The running process: its environment, data directory, memory and tasks.
 
+pub mod background;
 pub mod cpu_clock;
 pub mod current_process;
 pub mod data_dir;

@@ -3,6 +3,7 @@
 //! The scan of the rows drives the merge: the sealed measurements that precede a row are visited before it. So a read
 //! that ends within the newest rows decodes no chunk.
 
+use tidegate_base::process::background::give_way;
 use tidegate_store::chunk::{MAX_ROWS, Position};
 use tidegate_store::{Snapshot, StoreError};
 
@@ -44,6 +45,7 @@ pub(crate) fn read_page(
     let mut wants_more = true;
     // One extra measurement shows whether there is a next page.
     locate(snapshot, selection.clone(), offset, size + 1, &mut |located| {
+        give_way();
         count += 1;
         match located {
             _ if count > size => return Ok(false),
@@ -61,6 +63,7 @@ pub(crate) fn read_page(
     sealed_rows.sort_unstable_by_key(|sealed| sealed.chunk);
     let mut rebuilder = RowRebuilder::default();
     while wants_more && let Some(sealed) = sealed_rows.pop() {
+        give_way();
         if let Some(measurement) = rebuilder.rebuild(snapshot, sealed)? {
             wants_more = visit(measurement)?;
         }

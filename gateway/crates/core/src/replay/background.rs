@@ -1,8 +1,8 @@
 //! Runs the work of replays on threads that give way to live messages.
 
+use tidegate_base::process::background::lower_priority;
 use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_engine::writer::WriteError;
-use tidegate_plugin::loading::compiler::lower_priority;
 use tidegate_server::http::problem::Problem;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

@@ -64,8 +64,7 @@ enum Interruption {
 }
 
 fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
-    let mut outputs = app.outputs.list(&receiver.topic().tenant).into_iter();
-    outputs.find(|output| output.topic == *receiver.topic() && output.consumer == receiver.name)
+    app.outputs.of_consumer(receiver.topic(), &receiver.name)
 }
 
 /// Why a receiver must not get a replay, if it must not.
@@ -75,16 +74,16 @@ pub(super) fn refusal(app: &App, receiver: &ReplayReceiver) -> Option<String> {
 }
 
 /// Why a receiver takes no messages at the moment, if that is known.
-fn receiver_problem(app: &App, receiver: &ReplayReceiver) -> Option<String> {
-    match find_output(app, receiver) {
+fn receiver_problem(receiver: &ReplayReceiver, output: Option<&Output>) -> Option<String> {
+    match output {
         Some(output) if output.settings().paused => Some("the output is paused".to_owned()),
         Some(output) => output.status.failures().last_error.map(|error| format!("the output is failing: {error}")),
         None => (!receiver.is_connected()).then(|| "the consumer is not connected".to_owned()),
     }
 }
 
-fn dead_letter_count(app: &App, receiver: &ReplayReceiver) -> u64 {
-    match find_output(app, receiver) {
+fn dead_letter_count(app: &App, receiver: &ReplayReceiver, output: Option<&Output>) -> u64 {
+    match output {
         Some(output) => output.dead_letters.totals().count,
         None => app.dead_letters.get(receiver.topic(), &receiver.name).map_or(0, |list| list.letters.totals().count),
     }
@@ -109,14 +108,15 @@ impl ReplayDelivery {
     pub(super) fn status(&self, app: &App) -> ReplayStatus {
         let is_running = self.is_running();
         let DeliveryState { progress, acknowledged, temporary_error } = self.state.lock().clone();
-        let status =
-            ReplayStatus { dead_letters: dead_letter_count(app, &self.receiver), ..progress.status(&self.spec) };
+        let output = find_output(app, &self.receiver);
+        let dead_letters = dead_letter_count(app, &self.receiver, output.as_deref());
+        let status = ReplayStatus { dead_letters, ..progress.status(&self.spec) };
         if !is_running {
             return status;
         }
         // The receiver gets a batch a moment before its progress is recorded here.
         let sent = status.sent.saturating_sub(self.receiver.pending_count() as u64).max(acknowledged);
-        let receiver_problem = receiver_problem(app, &self.receiver);
+        let receiver_problem = receiver_problem(&self.receiver, output.as_deref());
         ReplayStatus { state: ReplayPhase::Running, sent, receiver_problem, error: temporary_error, ..status }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use tidegate_base::message::{Action, Message};
+use tidegate_base::process::background::give_way;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_engine::pipeline::PastMessage;
 use tidegate_server::http::caller::Caller;
@@ -129,6 +130,7 @@ pub(super) fn to_messages(app: &App, caller: &Caller, records: &[Record]) -> Vec
         let mut sources_with_states = Vec::new();
         let mut push = |message| messages.push(PastMessage { time_ms, message });
         for Record { source, data, .. } in of_time {
+            give_way();
             match data {
                 RecordData::Event(event) => push(event_message(app, caller, event)),
                 RecordData::Measurement(measurement) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const MAX_BATCH_MESSAGES: usize = 4096;
 /// The limit if a batch has almost no fixed cost. Smaller batches would wear the disk.
-const CHEAP_BATCH_MESSAGES: usize = 1024;
+const CHEAP_BATCH_MESSAGES: usize = 256;
 /// How many messages a millisecond of fixed cost justifies.
 const MESSAGES_PER_MS: u128 = 128;
 /// A batch may always take this long.

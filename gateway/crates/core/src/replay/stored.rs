@@ -11,11 +11,15 @@ use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use sqlx::SqlitePool;
+use tidegate_base::process::background::give_way;
 use tidegate_engine::backlog::{ReplayedMessage, TopicKey};
 use tidegate_store::{Statement, Value};
 
 use super::plan::ReplaySpec;
 use super::progress::Progress;
+
+/// Each write to the encoder has a fixed cost, and other threads wait for its end.
+const COMPRESSION_STEP_BYTES: usize = 32 << 10;
 
 pub(super) struct StoredReplay {
     pub(super) id: u64,
@@ -77,14 +81,19 @@ pub(super) fn encode_batch(messages: &[ReplayedMessage]) -> Bytes {
     if messages.is_empty() {
         return Bytes::new();
     }
-    let mut plain = Vec::new();
-    for ReplayedMessage { number, frame } in messages {
-        plain.extend(number.to_be_bytes());
-        plain.extend(u32::try_from(frame.len()).expect("invariant: frames are limited").to_be_bytes());
-        plain.extend_from_slice(frame);
-    }
     let compress = || -> io::Result<Vec<u8>> {
         let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+        let mut plain = Vec::new();
+        for ReplayedMessage { number, frame } in messages {
+            plain.extend(number.to_be_bytes());
+            plain.extend(u32::try_from(frame.len()).expect("invariant: frames are limited").to_be_bytes());
+            plain.extend_from_slice(frame);
+            if plain.len() >= COMPRESSION_STEP_BYTES {
+                encoder.write_all(&plain)?;
+                plain.clear();
+                give_way();
+            }
+        }
         encoder.write_all(&plain)?;
         encoder.finish()
     };

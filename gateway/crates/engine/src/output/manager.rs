@@ -267,6 +267,13 @@ impl OutputManager {
             .collect()
     }
 
+    /// The output that is this consumer of a topic, if it is one.
+    #[must_use]
+    pub fn of_consumer(&self, topic: &TopicKey, consumer: &str) -> Option<Arc<Output>> {
+        let is_wanted = |output: &&Arc<Output>| *output.topic == *topic && *output.consumer == *consumer;
+        self.consumers().values().filter(is_wanted).find(|output| output.is_subscribed()).cloned()
+    }
+
     /// The outputs of all tenants, oldest first.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Output>> {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use sqlx::SqlitePool;
 use tidegate_base::message::{Message, SourceId};
 use tidegate_base::notification_frame::encode_replayed_message;
+use tidegate_base::process::background::give_way;
 use tidegate_base::time::timestamps;
 use tidegate_plugin::{PluginFault, PluginInstance, ReplayInstances};
 use tidegate_store::{Statement, StoreError};
@@ -189,6 +190,7 @@ impl ReplayEvaluator {
         let mut routed = Vec::with_capacity(batch.len());
         let mut routed_bytes = 0;
         for PastMessage { time_ms, message } in batch {
+            give_way();
             // The messages of one time count as one request, so that a measurement and its states can be joined.
             if times_ms.last() != Some(time_ms) {
                 times_ms.push(*time_ms);
@@ -304,6 +306,7 @@ impl ReplayEvaluator {
         let mut messages = Vec::with_capacity(passed.len());
         let mut joiner = StateJoiner::default();
         for routed in passed {
+            give_way();
             let body = encode_replayed_message(&routed.message, &routed.kind, routed.content_type.as_deref());
             let message = TopicMessage {
                 topic: routed.route.topic.clone(),

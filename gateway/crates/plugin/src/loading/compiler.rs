@@ -12,6 +12,7 @@ use std::time::Instant;
 use metrics::Counter;
 use nix::sys::resource::{Resource, setrlimit};
 use tidegate_base::config::PluginEngine;
+use tidegate_base::process::background::lower_priority;
 use tidegate_base::process::machine::memory_limit;
 use wasmtime::Engine;
 
@@ -23,9 +24,6 @@ use crate::{PluginError, PluginId, PluginLimits};
 /// The hidden subcommand that the child runs.
 pub const CHILD_COMMAND: &str = "compile-plugin";
 
-/// The niceness of work with a low priority.
-#[cfg(target_os = "linux")]
-const NICE: i32 = 10;
 /// The child exits with this code after writing an error message.
 const EXIT_CODE_REJECTED: i32 = 1;
 
@@ -192,20 +190,4 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
     let engine = create_engine(&PluginLimits { stack_bytes, engine: backend, ..PluginLimits::default() })
         .map_err(|error: PluginError| error.to_string())?;
     io::stdout().write_all(&precompile(&engine, &wasm)?).map_err(to_message)
-}
-
-/// Lowers the priority of this thread, and of the threads that it starts later.
-#[cfg(target_os = "linux")]
-pub fn lower_priority() -> io::Result<()> {
-    #[allow(unsafe_code, reason = "no dependency wraps nice(2)")]
-    // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
-    // setpriority(2), "BUGS".
-    let priority = unsafe { libc::nice(NICE) };
-    if priority == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// Keeps the priority, because on other systems `nice` would slow down the whole process.
-#[cfg(not(target_os = "linux"))]
-pub fn lower_priority() -> io::Result<()> {
-    Ok(())
 }

@@ -8,13 +8,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
 use tidegate_base::message::SourceId;
+use tidegate_base::process::background::lower_priority;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::poll_batch::PollBatch;
 use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
 use crate::host::functions::{CallBatch, CallInput as _};
 use crate::host::wasi;
-use crate::loading::compiler::lower_priority;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::InstanceCache;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags};
+use tidegate_base::process::background::give_way;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +38,7 @@ impl Snapshot {
     /// # Errors
     /// [`StoreError::Interrupted`] if the read has used up its time, or if nobody waits for its result any more.
     pub fn check_time(&self) -> Result<(), StoreError> {
+        give_way();
         if self.timer.has_time_left() && !self.abandoned.is_cancelled() { Ok(()) } else { Err(StoreError::Interrupted) }
     }
 }

@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::process::background::give_way;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::replay::{
@@ -144,6 +145,7 @@ impl ResponseParts {
         let render = async move || {
             let mut lines = Vec::new();
             for (id, stored) in (first_id..).zip(frames) {
+                give_way();
                 let message = ClaimedMessage { id, stored, delivery_count: 1 };
                 let json = PlainMessage::new(&message, &tenant, &*inventory).to_json();
                 // In valid JSON, a line break can only be white space.

@@ -46,8 +46,7 @@ impl Receiver {
 pub(crate) fn find_consumer(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<ConsumerList, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let key = TopicKey { tenant: tenant.clone(), name: path.topic.as_str().into(), non_persistent: false };
-    let is_output = |output: &Arc<Output>| *output.topic == key && *output.consumer == *path.consumer;
-    if key.owning_output().is_some() || app.outputs.list(tenant).iter().any(is_output) {
+    if key.owning_output().is_some() || app.outputs.of_consumer(&key, &path.consumer).is_some() {
         let message = "This is an output; use `tidegate output`, or the routes below /tidegate/v1/consumers.";
         return Err(ApiError::not_found("reliable-notification", message));
     }
