@@ -8,14 +8,28 @@ use super::{JsonField, JsonLimits};
 
 /// Returns the fields if the text is exactly one object, without escapes and within the limits.
 pub(super) fn parse_fields<'a>(text: &'a str, limits: &JsonLimits) -> Option<Vec<JsonField<'a>>> {
-    let bytes = text.as_bytes();
     let mut fields = Vec::with_capacity(8);
-    let depth = limits.depth.checked_sub(1)?;
-    let end = object_end(bytes, skip_whitespace(bytes, 0), depth, |name, value| {
-        fields.push(JsonField { name: text[name.0 + 1..name.1 - 1].into(), raw: &text[value.0..value.1] });
+    let is_plain = visit_plain_fields(text, limits.depth, |name, raw| {
+        fields.push(JsonField { name: name.into(), raw });
         fields.len() <= limits.fields
-    })?;
-    (skip_whitespace(bytes, end) == bytes.len()).then_some(fields)
+    });
+    is_plain.then_some(fields)
+}
+
+/// Calls `visit` with the name and the raw value of each field, until that returns false. Returns whether the text is
+/// exactly one object, without escapes and within `max_depth`, and all its fields were visited.
+#[inline]
+pub fn visit_plain_fields<'a>(
+    text: &'a str,
+    max_depth: usize,
+    mut visit: impl FnMut(&'a str, &'a str) -> bool,
+) -> bool {
+    let bytes = text.as_bytes();
+    let Some(depth) = max_depth.checked_sub(1) else { return false };
+    let end = object_end(bytes, skip_whitespace(bytes, 0), depth, |name, value| {
+        visit(&text[name.0 + 1..name.1 - 1], &text[value.0..value.1])
+    });
+    end.is_some_and(|end| skip_whitespace(bytes, end) == bytes.len())
 }
 
 type ByteSpan = (usize, usize);

@@ -24,6 +24,7 @@ use std::borrow::Cow;
 use memchr::memchr;
 
 pub use self::compare::compare_numbers;
+pub use self::fast_path::visit_plain_fields;
 pub(crate) use self::fields::JsonFieldReader;
 pub use self::fields::{JsonField, JsonFields, first_duplicate, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};

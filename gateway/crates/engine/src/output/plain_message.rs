@@ -84,7 +84,9 @@ impl PlainMessage {
         if *is_replayed {
             write_field("replayed", "true", &mut fields);
         }
-        format!("{{{}}}", String::from_utf8_lossy(&fields))
+        fields.insert(0, b'{');
+        fields.push(b'}');
+        String::from_utf8(fields).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
     }
 
     /// The object, or the bytes that a transform has returned.

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use tidegate_base::json::{JsonLimits, visit_plain_fields};
 
 /// The value at a pointer.
 #[derive(Debug, PartialEq)]
@@ -20,8 +21,8 @@ pub(crate) enum PointerValue<'a> {
     Json(&'a str),
 }
 
-/// RFC 6901 pointers that are resolved together in one pass, regardless of their number and depth. Text is only read
-/// again if one pointer leads into the value of another.
+/// RFC 6901 pointers that are resolved together. The work does not depend on their number and depth, unless one pointer
+/// leads into the value of another.
 #[derive(Default)]
 pub(crate) struct PointerSet {
     count: usize,
@@ -63,11 +64,24 @@ impl PointerSet {
         let start = found.len();
         found.resize_with(start + self.count, || PointerValue::Missing);
         let found = &mut found[start..];
-        if let Ok(text) = std::str::from_utf8(json)
-            && lookup(&self.root, text.trim_ascii(), found).is_err()
-        {
+        let Ok(text) = std::str::from_utf8(json) else { return };
+        if self.find_in_plain_object(text, found) {
+            return;
+        }
+        found.fill_with(|| PointerValue::Missing);
+        if lookup(&self.root, text.trim_ascii(), found).is_err() {
             found.fill_with(|| PointerValue::Missing);
         }
+    }
+
+    /// Skips the other fields of a typical body faster than `serde_json` does. Returns false for any other text.
+    fn find_in_plain_object<'a>(&self, text: &'a str, found: &mut [PointerValue<'a>]) -> bool {
+        self.root.pointer_indices.is_empty()
+            && visit_plain_fields(text, JsonLimits::default().depth, |name, raw| {
+                let Some(node) = self.root.child_by_name(name) else { return true };
+                node.clear_results(found);
+                lookup(node, raw, found).is_ok()
+            })
     }
 }
 
