@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+use flowsdk::mqtt_serde::mqttv3::connect::MqttConnect;
 use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
 
 use crate::Plan;
-use crate::gateway::{Gateway, GatewayBinary};
+use crate::gateway::{Gateway, GatewayBinary, PASSWORD, USER};
 use crate::load::{Load, LoadResult};
-use crate::mqtt_consumer::log_in;
+use crate::mqtt_consumer::{CONNACK, expect, send_connect};
 use crate::report::{Report, Row, log_progress};
 use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
 use crate::scenario::Scenario;
@@ -119,7 +120,10 @@ impl RunningBuild {
 
     /// Publishes at QoS 1 on one connection.
     fn publish(&self, mode: &str, in_flight: usize) -> Result<LoadResult> {
-        let mut stream = log_in(self.gateway.mqtt.context("the gateway has no MQTT listener")?, "producer")?;
+        let address = self.gateway.mqtt.context("the gateway has no MQTT listener")?;
+        // Each round connects again, and starts with a clean session.
+        let mut stream = send_connect(address, MqttConnect::new("producer".to_owned(), 0, true), USER, PASSWORD)?;
+        expect(&mut stream, CONNACK)?;
         let topic = format!("{}measurement/measurements/create", if mode == "TRANSIENT" { "t/" } else { "" });
         let payload = body(&self.devices[0], TYPES[0], &now()).into_bytes();
         let packet = |id| {

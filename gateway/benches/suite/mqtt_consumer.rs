@@ -61,7 +61,7 @@ pub(crate) fn read_packet(stream: &mut impl Read) -> Result<(u8, Vec<u8>)> {
 }
 
 /// Opens an MQTT connection with this client id.
-pub(crate) fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
+fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
     log_in_with(to, id, USER, PASSWORD)
 }
 
