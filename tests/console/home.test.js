@@ -115,6 +115,12 @@ test("the first page", async (t) => {
     await pinned.locator(".chart-line").waitFor();
     const problems = await page.locator(".overview-problems li").allTextContents();
     assert.match(problems[0], /^inside: FrostCritical · inside.*Show 4 alarms$/);
+    await see("4 open alarms");
+    await label("Find a device").fill("inside");
+    await see("4 alarms", card("inside"));
+    await checkPage(page, "home-alarms");
+    await label("Find a device").fill("");
+    await see("Page 1 of 42");
     await page.getByText("shed is offline.").click();
     await click("Next");
     await see("Page 2 of 42");

@@ -11,6 +11,7 @@ import { DEVICES } from "../../lib/resources.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { button, muted, row, timeAgo } from "../../lib/ui.js";
 import { awaitsApproval, problemsCard, statusProblems } from "../overview/health.js";
+import { loadOpenAlarms } from "./alarms.js";
 
 /** @import { Problem } from "../overview/health.js" */
 
@@ -20,19 +21,11 @@ const MAX_DISMISSED = 100;
 const TONES = ["bad", "warning", "info"];
 
 /**
+ * @param {import("./alarms.js").OpenAlarms} open
  * @param {number} limit
- * @param {AbortSignal} signal
- * @returns {Promise<Problem[]>}
+ * @returns {Problem[]}
  */
-async function alarmProblems(limit, signal) {
-  const query = { resolved: false, pageSize: limit, withTotalElements: true };
-  const load = (severity = "") => get("/alarm/alarms", { ...query, severity }, signal);
-  const total = (await load()).statistics.totalElements;
-  // The API sorts by time, and new warnings must not hide an older critical alarm.
-  const alarms = [];
-  for (const severity of Object.keys(SEVERITIES)) {
-    if (alarms.length < Math.min(total, limit)) alarms.push(...(await load(severity)).alarms);
-  }
+function alarmProblems({ alarms, total }, limit) {
   return alarms.slice(0, limit).map(({ id, severity, status, text, source, time }) => ({
     key: `alarm ${id} ${severity}`,
     symbol: "alarm",
@@ -73,6 +66,7 @@ export function attentionSection(signal) {
   let problems = [];
   /** @type {string[]} */
   let dismissed = [];
+  let alarmCount = 0;
 
   function load() {
     try {
@@ -92,7 +86,8 @@ export function attentionSection(signal) {
       // They stay dismissed until the user leaves the page.
     }
     const open = problems.filter(({ key }) => !dismissed.includes(key));
-    patch(element, problemsCard(open, (key) => show([...dismissed, key])), dismissed.length > 0 &&
+    const total = alarmCount > 0 && h("a", { href: "#/alarms" }, count(alarmCount, "open alarm"));
+    patch(element, problemsCard(open, (key) => show([...dismissed, key]), total), dismissed.length > 0 &&
       row(button(`Show ${count(dismissed.length, "dismissed problem")}`, () => show([]), { kind: "quiet", small: true })));
   }
 
@@ -101,12 +96,14 @@ export function attentionSection(signal) {
     // Another tab may have dismissed something.
     load();
     const alarmLimit = SHOWN + dismissed.filter((key) => key.startsWith("alarm ")).length;
-    /** @type {[import("../overview/types.js").Overview, Problem[], Problem[]]} */
-    const [overview, alarms, offline] = await Promise.all([
+    /** @type {[import("../overview/types.js").Overview, import("./alarms.js").OpenAlarms, Problem[]]} */
+    const [overview, open, offline] = await Promise.all([
       get("/tidegate/v1/overview", {}, signal),
-      hasRole("ALARM_READ") ? alarmProblems(alarmLimit, signal) : [],
+      loadOpenAlarms(signal),
       hasRole("INVENTORY_READ") ? offlineProblems(signal) : [],
     ]);
+    const alarms = alarmProblems(open, alarmLimit);
+    alarmCount = open.total;
     // Approvals have their own notice.
     if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !awaitsApproval(check));
     // A problem alarm repeats the sentence of the status, which has the details.

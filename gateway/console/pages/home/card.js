@@ -1,9 +1,9 @@
 // The card of one device on Home.
 
 import { path } from "../../lib/api.js";
-import { deviceLink, deviceName } from "../../lib/devices.js";
+import { SEVERITIES, deviceLink, deviceName } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
-import { number } from "../../lib/format.js";
+import { count, number } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, timeAgo } from "../../lib/ui.js";
@@ -60,8 +60,9 @@ function selectShown(main) {
  * @param {any} device
  * @param {import("./readings.js").ShowReading} show
  * @param {() => void} choose Opens the choice of pins.
+ * @param {any[]} alarms Its open alarms, the worst first.
  */
-export function deviceCard(device, show, choose) {
+export function deviceCard(device, show, choose, alarms) {
   const readings = readingsOf(device);
   const all = readings.filter(({ hidden }) => !hidden);
   const main = all.filter(({ isDiagnostic }) => !isDiagnostic);
@@ -74,11 +75,15 @@ export function deviceCard(device, show, choose) {
   const isActive = !isOffline && shown.some(({ value, quality }) => value === true && !quality);
   const hasLowBattery = readings.some(({ name, unit, value }) =>
     /battery/i.test(name) && unit === "%" && Number(value) <= LOW_BATTERY_PERCENT);
+  const alarmTone = alarms.length > 0 && SEVERITIES[alarms[0].severity];
+  const warning = alarmTone
+    ? badge(count(alarms.length, "alarm"), alarmTone)
+    : hasLowBattery && badge("Low battery", "warning");
   return h("li", { class: `card home-device ${isOffline ? "home-offline" : ""}`, "data-key": device.objectId },
-    h("header", { class: isActive ? "good" : "neutral" },
+    h("header", { class: alarmTone || (isActive ? "good" : "neutral") },
       icon(symbolOf(device, main)),
       h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, modelOf(device))),
-      isOffline ? badge("Offline", "bad") : hasLowBattery && badge("Low battery", "warning"),
+      isOffline ? badge("Offline", "bad") : warning,
       all.length > 0 && hasRole("INVENTORY_ADMIN") &&
         button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
     h("div", { class: "home-values" },

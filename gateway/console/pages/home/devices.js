@@ -13,6 +13,7 @@ import { button, card, emptyState, linkButton } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
 import { areaHeading } from "../devices/common.js";
 import { usersPath } from "../users/form.js";
+import { loadOpenAlarms } from "./alarms.js";
 import { deviceCard } from "./card.js";
 import { pinnedCharts } from "./charts.js";
 import { PINS, choosePins, pinnedSection } from "./pins.js";
@@ -62,15 +63,16 @@ async function noDevices(search, signal) {
 async function loadSite(search, currentPage, signal) {
   // A search also finds hidden devices.
   const filter = { search, visible: !search, byArea: true };
-  /** @type {[{pins: import("./pins.js").Pin[]}, {devices: any[], statistics: any}]} */
-  const [{ pins }, { devices: listed, statistics }] = await Promise.all([
+  /** @type {[{pins: import("./pins.js").Pin[]}, {devices: any[], statistics: any}, {alarms: any[]}]} */
+  const [{ pins }, { devices: listed, statistics }, { alarms }] = await Promise.all([
     get(PINS, {}, signal),
     get(DEVICES, { ...filter, currentPage, pageSize: PAGE_SIZE, withTotalElements: true }, signal),
+    loadOpenAlarms(signal),
   ]);
   const ids = pins.map(({ objectId }) => objectId).filter((id) => !listed.some(({ objectId }) => objectId === id));
   const others = ids.length > 0 ? (await get(DEVICES, { ids: ids.join(), pageSize: ids.length }, signal)).devices : [];
   const empty = listed.length === 0 && await noDevices(search, signal);
-  return { pins, listed, devices: [...listed, ...others], total: statistics.totalElements, empty };
+  return { pins, listed, alarms, devices: [...listed, ...others], total: statistics.totalElements, empty };
 }
 
 /** @param {import("../../lib/page.js").Page} page */
@@ -79,7 +81,7 @@ export async function deviceSections({ query, signal }) {
   let page = 1;
   let lastRequest = 0;
   /** @type {Awaited<ReturnType<typeof loadSite>>} */
-  let site = { pins: [], listed: [], devices: [], total: 0, empty: false };
+  let site = { pins: [], listed: [], alarms: [], devices: [], total: 0, empty: false };
   const show = readingView(signal, draw);
   const pinned = pinnedSection(signal, show, draw, refresh);
   const heading = h("h2");
@@ -115,7 +117,8 @@ export async function deviceSections({ query, signal }) {
     site.listed.forEach((device, index, devices) => {
       const title = areaHeading(device, index, devices);
       if (title || index === 0) groups.push({ title, cards: [] });
-      groups.at(-1)?.cards.push(deviceCard(device, show, choose(device.objectId)));
+      const alarms = site.alarms.filter(({ source }) => source.id === device.objectId);
+      groups.at(-1)?.cards.push(deviceCard(device, show, choose(device.objectId), alarms));
     });
     pinned.draw(site.pins, site.devices);
     toolbar.hidden = site.total === 0 && !search;
