@@ -1,5 +1,6 @@
 //! Rules in a running gateway.
 
+mod addresses;
 mod administration;
 mod bad_days;
 mod deferred_readings;
@@ -101,13 +102,13 @@ pub(crate) async fn wait_for_alarm(gateway: &Gateway, kind: &str, expected: &Val
 }
 
 /// Posts one number through Cumulocity's API.
-fn post_number(gateway: &Gateway, device: &str, name: &str, number: u64, time: Timestamp) -> TestRequest {
+pub(crate) fn post_number(gateway: &Gateway, device: &str, name: &str, number: u64, time: Timestamp) -> TestRequest {
     let series = json!({name: {"value": number}});
     gateway.post_measurement(&json!({"source": {"id": device}, "type": "test", "time": time.to_string(), name: series}))
 }
 
 /// The next message must be this one.
-async fn expect_message(client: &mut Mqtt5Client, topic: &str, payload: &str) {
+pub(crate) async fn expect_message(client: &mut Mqtt5Client, topic: &str, payload: &str) {
     let message = client.receive().await;
     assert_eq!((message.topic_name.as_str(), str::from_utf8(&message.payload).unwrap()), (topic, payload));
 }
@@ -120,7 +121,7 @@ async fn create_plug_input(gateway: &Gateway) {
 }
 
 /// A client for all devices of [`create_plug_input`].
-async fn connect_devices(gateway: &Gateway) -> Mqtt5Client {
+pub(crate) async fn connect_devices(gateway: &Gateway) -> Mqtt5Client {
     let mut client = connect(gateway, "devices").await;
     assert_eq!(client.subscribe("down/#", 1).await, 1);
     client

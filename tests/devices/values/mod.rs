@@ -2,8 +2,10 @@
 
 mod discrete_values;
 mod first_page;
+mod model;
 mod pinned_charts;
 mod settings;
+mod times;
 mod watching;
 
 use serde_json::{Value, json};
@@ -95,7 +97,7 @@ async fn newest_reading_wins_across_deletions_and_restarts() {
 }
 
 #[tokio::test]
-async fn rare_value_is_found_behind_more_rows_than_one_request_reads() {
+async fn rare_value_is_current_behind_many_rows_after_a_kill_and_a_deletion() {
     let mut gateway = Gateway::start().await;
     let id = create_device(&gateway, "Meter", SERIAL, "meter").await;
     send(&gateway, &id, "battery", 90, 1).await;
@@ -104,20 +106,13 @@ async fn rare_value_is_found_behind_more_rows_than_one_request_reads() {
     for _ in 0..55 {
         gateway.post(MEASUREMENTS, &batch).await.expect(201);
     }
-    gateway.restart().await;
-
-    let first = get_device(&gateway, "meter").await;
-    assert_eq!(first["incomplete"], true);
-    assert_eq!(first["values"], json!({"power": {"value": 5, "unit": "u", "time": time(30)}}));
+    gateway.kill9();
+    gateway.start_process().await;
     assert_eq!(numbers(&gateway, "meter").await, json!({"power": 5, "battery": 80}));
 
-    // A back-dated reading lands among the rows that were already searched.
     send(&gateway, &id, "battery", 70, 3).await;
-    let last = get_device(&gateway, "meter").await;
-    assert_eq!(last["values"]["battery"]["value"], 70);
-    assert_eq!(last.get("incomplete"), None);
-
-    // A rule reads its values only once, so it must not stop where a request would.
+    let spike = send(&gateway, &id, "battery", 999, 4).await;
+    gateway.delete(&spike).await.expect(204);
     let rule =
         json!({"values": {"b": "meter/battery"}, "when": "b < 10", "then": [{"publish": "low", "payload": "1"}]});
     put_rule(&gateway, "low", &rule).await.expect(201);

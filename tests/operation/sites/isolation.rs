@@ -6,6 +6,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::{LINK, MockSite, SITES, count, device};
+use crate::devices::inputs::{connect, create_input, held_messages, holding, publish, register_device};
 use crate::harness::{Gateway, MqttClient, PASSWORD, basic_auth, eventually};
 
 #[tokio::test]
@@ -39,13 +40,15 @@ async fn key_works_only_on_the_link_and_only_until_it_is_revoked() {
 #[tokio::test]
 async fn site_reaches_only_its_own_devices() {
     let centre = Gateway::start().await;
-    let north = MockSite::enrol(&centre, "north").await;
-    let south = MockSite::enrol(&centre, "south").await;
     // A user has created the device in advance, as a Cumulocity uplink does.
     centre.add_user("edge", "box", "ROLE_INVENTORY_CREATE").await;
     let body = json!({"c8y_IsDevice": {}, "externalIds": [{"type": "c8y_Serial", "externalId": "north:device:pump"}]});
     let pump = centre.post("/inventory/managedObjects", &body).user("box", PASSWORD).await.expect(201).json();
     let id = pump["id"].as_str().unwrap();
+    let alias = json!({"type": "c8y_Serial", "externalId": "south:device:alias"});
+    centre.post(&format!("/identity/globalIds/{id}/externalIds"), &alias).await.expect(201);
+    let north = MockSite::enrol(&centre, "north").await;
+    let south = MockSite::enrol(&centre, "south").await;
     north.reading(&centre, "pump", "flow").await.expect(204);
     centre.delete(&format!("/inventory/managedObjects/{id}")).user("box", PASSWORD).await.expect(403);
 
@@ -54,14 +57,39 @@ async fn site_reaches_only_its_own_devices() {
         south.data(&centre, address, "measurements", &forged).await.expect(204);
         assert_eq!(device(&centre, &format!("south:device:{address}")).await["name"], format!("south: {address}"));
     }
-    let alias = json!({"type": "c8y_Serial", "externalId": "south:device:alias"});
-    centre.post(&format!("/identity/globalIds/{id}/externalIds"), &alias).await.expect(201);
     for (address, reason) in
         [("alias", "another site's"), ("", "empty"), ("a\0", "U+0000"), (&"x".repeat(250), "longer")]
     {
         south.reading(&centre, address, "flow").await.expect_error(422, reason);
     }
     assert_eq!(count(&centre, "north:device:pump", "measurement").await, 1);
+}
+
+#[tokio::test]
+async fn only_an_enrolled_site_uses_its_prefix() {
+    let mut centre = Gateway::start().await;
+    let north = MockSite::enrol(&centre, "north").await;
+    north.reading(&centre, "pump", "flow").await.expect(204);
+    centre.kill9();
+    centre.start_process().await;
+
+    let refusal = "reserved for the site north";
+    let meter = json!({"type": "mac", "externalId": "north:device:meter"});
+    let object = json!({"externalIds": [meter]});
+    centre.post("/inventory/managedObjects", &object).await.expect_error(422, refusal);
+    let own = register_device(&centre, "Own", "own").await;
+    centre.post(&format!("/identity/globalIds/{own}/externalIds"), &meter).await.expect_error(422, refusal);
+
+    let decoder = json!({"plugin": "json", "settings": {"device": "{1}"}});
+    create_input(&centre, "sensors", &holding(json!({"topic": "sensors/+", "decoder": decoder}))).await;
+    let mut client = connect(&centre, "sensor").await;
+    publish(&mut client, "sensors/north:device:pump", r#"{"flow":99}"#).await;
+    let held = eventually("the message is held", async || held_messages(&centre, "sensors").await.pop()).await;
+    assert!(held.to_string().contains(refusal), "{held}");
+    assert_eq!(count(&centre, "north:device:pump", "measurement").await, 1);
+
+    centre.delete(&north.path("")).await.expect(204);
+    centre.post("/inventory/managedObjects", &object).await.expect(201);
 }
 
 #[tokio::test]

@@ -133,7 +133,7 @@ pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format
 }
 
 /// Replaces the database of a stopped gateway. In `rows`, `HASH` stands for the hash of the administrator's password.
-async fn write_database(gateway: &Gateway, format: i64, rows: &str) {
+pub(crate) async fn write_database(gateway: &Gateway, format: i64, rows: &str) {
     let mut database = gateway.database().await;
     let hash: String =
         sqlx::query_scalar("SELECT hash FROM user WHERE name = 'admin'").fetch_one(&mut database).await.unwrap();

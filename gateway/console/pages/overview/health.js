@@ -173,12 +173,13 @@ function problemItem({ key, symbol, tone, sentence, details, action: [text = "",
 /**
  * @param {Problem[]} problems
  * @param {(key: string) => void} [dismiss]
+ * @param {HTMLElement | false} [actions] Shown beside the title.
  */
-export function problemsCard(problems, dismiss) {
+export function problemsCard(problems, dismiss, actions) {
   const list = (/** @type {Problem[]} */ some) =>
     h("ul", { class: "plain overview-problems" }, some.map((problem) => problemItem(problem, dismiss)));
   const rest = problems.slice(MAX_OPEN_PROBLEMS);
-  return problems.length > 0 && card({ title: "What needs attention", class: "overview-attention" },
+  return problems.length > 0 && card({ title: "What needs attention", actions, class: "overview-attention" },
     list(problems.slice(0, MAX_OPEN_PROBLEMS)),
     rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
 }

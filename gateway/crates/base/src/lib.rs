@@ -20,6 +20,7 @@ pub mod media_type;
 pub mod message;
 pub mod net;
 pub mod notification_frame;
+pub mod problems;
 pub mod process;
 pub mod random;
 pub mod raw_message;

@@ -29,6 +29,9 @@ pub fn is_historical(kind: &str) -> bool {
     kind == "tidegate_Historical"
 }
 
+/// A reading whose time is ahead of the gateway's clock by no more than this counts as one of the present.
+pub const MAX_AHEAD_MS: i64 = 60_000;
+
 /// One value that a device has reported, of any type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Reading<'a> {

@@ -10,6 +10,7 @@
 //! - [`devices`] and [`subscriptions`]: the registry, and the selection of messages.
 //! - [`measurements`], [`events`], [`alarms`], [`operations`] and [`discrete`]: the kinds of device data.
 //!   [`mixed_batch`] stores several kinds in one commit.
+//! - [`current_values`]: what each device reports now, and what the time of a reading means.
 //! - [`history`] and [`history_query`]: the sealing of old measurements, and queries over time.
 //!   [`value_deletion`] deletes readings of one value.
 //! - [`replay`]: runs history through the plugins of subscriptions, for one receiver.
@@ -30,6 +31,7 @@ use tidegate_server::http::shared_state::{HandlerState, SharedState};
 use tokio::sync::{SetOnce, broadcast};
 
 use self::blob_store::BlobStore;
+use self::current_values::CurrentValues;
 use self::devices::availability::AvailabilityMonitor;
 use self::devices::connections::DeviceConnections;
 use self::devices::deferred_data::DeferredData;
@@ -38,7 +40,6 @@ use self::devices::hierarchy::InventoryIndex;
 use self::devices::settings::SettingsIndex;
 use self::error::ApiError;
 use self::history::lock::History;
-use self::measurements::current_values::CurrentValues;
 use self::operations::executor::CommandExecutor;
 use self::range_counts::RangeCounts;
 use self::replay::Replays;
@@ -50,6 +51,7 @@ use self::subscriptions::subscription_index::SubscriptionIndex;
 pub mod alarms;
 pub mod api;
 pub mod blob_store;
+pub mod current_values;
 pub mod device_data;
 pub mod devices;
 pub mod discrete;

@@ -2,6 +2,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -15,10 +16,12 @@ use tidegate_store::{FeedEntry, FeedValues, WriteEffect};
 
 use super::App;
 use super::alarms::transaction::AlarmTransaction;
+use super::current_values::retained;
+use super::current_values::source_clocks::DatedReading;
 use super::device_data::ingest::{add_to_request, react_unstored};
-use super::device_data::object::NewObject;
+use super::device_data::object::{NewObject, Timing};
 use super::devices::managed_object::ManagedObject;
-use super::devices::{retained_values, storage};
+use super::devices::storage;
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
 use super::discrete::messages::StateMessages;
 use super::error::ApiError;
@@ -67,6 +70,7 @@ pub fn store_objects<'a: 'f, 'f>(
 ) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
     Box::pin(async move {
         let tenant = &caller.principal.tenant;
+        classify_times(app, &mut objects, reports);
         let checked = match origin {
             BatchOrigin::Decoded | BatchOrigin::Previewed(_) => ranges::enforce(app, tenant, &mut objects, reports),
             BatchOrigin::Posted => Vec::new(),
@@ -81,7 +85,7 @@ pub fn store_objects<'a: 'f, 'f>(
         let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
         let mut observed = observer.observe(tenant, &mut reported(&objects, reports));
         observed.retain(|report| !preview.has_seen(report.arrival.sequence));
-        stage_retained(&mut objects, reports, &mut change);
+        let has_retained = stage_retained(&mut objects, reports, &mut change);
         record_activity(app, &objects, reports);
         let (mut request, decided) = preview.take_request(change);
         let reaction = match decided {
@@ -89,6 +93,9 @@ pub fn store_objects<'a: 'f, 'f>(
             None => react(app, tenant, observed, &mut request).await?,
         };
         let unwritten = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
+        if has_retained {
+            app.current_values.note_change(tenant, None);
+        }
         Ok(StoredBatch { object_count, checked, unwritten })
     })
 }
@@ -104,6 +111,7 @@ pub fn preview_values<'a>(
 ) -> BoxFuture<'a, Result<(), ApiError>> {
     Box::pin(async move {
         let observer = app.observer().ok_or(WriteError::Stopping)?;
+        classify_times(app, &mut objects, &mut reports);
         ranges::enforce(app, tenant, &mut objects, &mut reports);
         let observed = observer.observe(tenant, &mut reported(&objects, &reports));
         let mut request = ProcessingOptions::skipping_full_topics().into_request();
@@ -127,10 +135,30 @@ pub async fn show_unstored(
     mut reports: Vec<(u64, DiscreteReport)>,
 ) {
     let Some(observer) = app.value_observer.wait().await.upgrade() else { return };
+    classify_times(app, &mut objects, &mut reports);
     ranges::enforce(app, tenant, &mut objects, &mut reports);
     record_activity(app, &objects, &reports);
     let observed = observer.observe(tenant, &mut reported(&objects, &reports));
     react_unstored(app, tenant, observed).await;
+}
+
+/// Decides what the times of the readings mean.
+fn classify_times(app: &App, objects: &mut [(u64, ParsedObject)], reports: &mut [(u64, DiscreteReport)]) {
+    let numbers = objects.iter_mut().filter_map(|(device, object)| match object {
+        ParsedObject::Measurement(new) if new.has_live_numbers() => Some(DatedReading {
+            device: *device,
+            series: new.series_hash,
+            time_ms: new.time_ms,
+            arrival: &mut new.arrival,
+        }),
+        _ => None,
+    });
+    let states = reports.iter_mut().map(|(device, report)| {
+        let series = foldhash::fast::FixedState::default().hash_one(report.values.first().map(|(name, _)| name));
+        DatedReading { device: *device, series, time_ms: report.time_ms, arrival: &mut report.arrival }
+    });
+    // Of two readings with one time, the clocks learn from the later one. Numbers are in nearly every message.
+    app.current_values.clocks.classify(states.chain(numbers), app.topics.to_wall_ms(0));
 }
 
 fn record_activity(app: &App, objects: &[(u64, ParsedObject)], reports: &[(u64, DiscreteReport)]) {
@@ -138,16 +166,23 @@ fn record_activity(app: &App, objects: &[(u64, ParsedObject)], reports: &[(u64, 
     app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
 }
 
-/// Adds the values that skip the history to `change`, and removes their measurements from `objects`.
-fn stage_retained(objects: &mut Vec<(u64, ParsedObject)>, reports: &[(u64, DiscreteReport)], change: &mut Change) {
-    let retained = reported(objects, reports).filter(|(_, values)| values.skips_history());
-    let statements = retained_values::statements(retained);
-    if !statements.is_empty() {
+/// Adds the values that skip the history to `change`, and removes their measurements from `objects`. Returns whether
+/// there are any.
+fn stage_retained(
+    objects: &mut Vec<(u64, ParsedObject)>,
+    reports: &[(u64, DiscreteReport)],
+    change: &mut Change,
+) -> bool {
+    let skipping = reported(objects, reports).filter(|(_, values)| values.skips_history());
+    let statements = retained::statements(skipping);
+    let has_retained = !statements.is_empty();
+    if has_retained {
         change.statements.extend(statements);
         change.effect = WriteEffect::Grows;
         change.only_appends = false;
     }
     objects.retain(|(_, object)| !matches!(object, ParsedObject::Measurement(new) if new.arrival.skips_history));
+    has_retained
 }
 
 fn with_history(reports: &[(u64, DiscreteReport)]) -> impl Iterator<Item = &(u64, DiscreteReport)> {
@@ -188,7 +223,9 @@ pub fn store_reaction<'a>(
 
 fn live_measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
     objects.iter().filter_map(|(device, object)| match object {
-        ParsedObject::Measurement(new) if !is_historical(&new.kind) => Some((*device, new)),
+        ParsedObject::Measurement(new) if !is_historical(&new.kind) && new.arrival.timing != Timing::Forecast => {
+            Some((*device, new))
+        }
         _ => None,
     })
 }
@@ -199,10 +236,11 @@ pub fn reported<'a>(
     reports: &'a [(u64, DiscreteReport)],
 ) -> impl Iterator<Item = (u64, ReportedValues<'a>)> {
     let numbers = live_measurements(objects).map(|(device, new)| (device, ReportedValues::Measurement(new)));
-    numbers.chain(reports.iter().map(|(device, report)| (*device, ReportedValues::Discrete(report))))
+    let states = reports.iter().map(|(device, report)| (*device, ReportedValues::Discrete(report)));
+    numbers.chain(states.filter(|(_, values)| !values.is_forecast()))
 }
 
-async fn commit<'a>(
+pub(crate) async fn commit<'a>(
     app: &Arc<App>,
     caller: &Caller,
     mut request: PipelineRequest,
@@ -245,9 +283,9 @@ async fn commit<'a>(
     }
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
     let unwritten = discrete.finish().among(reports);
-    app.current_values.feed().offer(&all_reports.iter().map(|(source, report)| {
-        let values = FeedValues::Discrete(report.values.clone());
-        (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
+    app.current_values.feed().offer(&all_reports.iter().filter_map(|(source, report)| {
+        let time_ms = report.arrival.current_ms(report.time_ms)?;
+        Some((tenant, FeedEntry { source: *source, time_ms, values: FeedValues::Discrete(report.values.clone()) }))
     }));
     Ok(unwritten)
 }

@@ -11,8 +11,8 @@ use tidegate_base::reading::{Reading, ReadingValue, StoredReadings};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 
-pub use super::device_data::object::Arrival;
 use super::device_data::object::NewObject;
+pub use super::device_data::object::{Arrival, Timing};
 use super::discrete::cache::DiscreteReport;
 use super::error::ApiError;
 use super::parsed_object::ParsedObject;
@@ -40,13 +40,18 @@ impl ReportedValues<'_> {
         self.arrival().skips_history
     }
 
-    /// When the values were measured, in ms since the epoch.
+    pub(super) fn is_forecast(self) -> bool {
+        self.arrival().timing == Timing::Forecast
+    }
+
+    /// When the values were measured, in ms since the epoch by the gateway's clock.
     #[must_use]
     pub fn time_ms(self) -> i64 {
-        match self {
+        let dated_ms = match self {
             Self::Measurement(measurement) => measurement.time_ms,
             Self::Discrete(report) => report.time_ms,
-        }
+        };
+        self.arrival().current_ms(dated_ms).unwrap_or(dated_ms)
     }
 
     /// Calls `visit` with every reading, in the sender's order.
@@ -202,6 +207,9 @@ pub trait ValueObserver: Send + Sync {
 
     /// Called after a client has acknowledged or cleared an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
+
+    /// Whether a rule reads or sets a value of the device with this external id. A rule with `*` uses every address.
+    fn uses_address(&self, tenant: &Tenant, address: &str) -> bool;
 
     /// Called between the commit and the sending of a command from a user or an uplink.
     fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue);

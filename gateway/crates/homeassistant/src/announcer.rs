@@ -6,10 +6,10 @@ use std::time::Duration;
 use tidegate_base::message::Tenant;
 use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::Reconnection;
+use tidegate_core::error::ApiError;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::kinds::home_assistant::{HomeAssistantConfig, PendingWithdrawal};
-use tidegate_engine::writer::DEFERRED_INTERVAL;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::HomeAssistantContext;
 use crate::inbox::{Inbox, Issuer};
@@ -19,8 +19,8 @@ use crate::record::{Destination, Record};
 use crate::snapshot::{Snapshot, SnapshotReader};
 use crate::topics::Topics;
 
-/// The time allowed for a deferred commit, which is several flushes of an SD card.
-const COMMIT_DURATION: Duration = Duration::from_millis(100);
+/// The pause after publishing changed values, which bounds the messages for a device that reports many times a second.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Announcer<'a> {
     pub(crate) context: &'a HomeAssistantContext,
@@ -75,15 +75,15 @@ impl Announcer<'_> {
         let is_announcing = matches!(self.job, Job::Announce(_));
         let mut link = Link::open(app, tenant, (config, topics), inbox, is_announcing).await?;
         let mut ledger = Ledger::new(link.withdrawal_grace());
+        let mut watcher = app.current_values.watch(tenant);
+        // The first snapshot has all devices.
+        watcher.next().await;
         loop {
             let mut snapshot = Snapshot::default();
             if is_announcing {
                 let published = ledger.published(&self.record.topics);
                 let reader = SnapshotReader { context, tenant, config, topics, published };
-                snapshot = link.serve_during(reader.read()).await?.map_err(|error| {
-                    let reason = format!("the current values cannot be read: {}", error.message);
-                    ClientFailure::new(ClientFailureKind::Unavailable, reason)
-                })?;
+                snapshot = link.serve_during(reader.read()).await?.map_err(|error| to_failure(&error))?;
             }
             inbox.set_targets(std::mem::take(&mut snapshot.commands));
             // Home Assistant may have missed a withdrawal, or have deleted an announcement.
@@ -98,9 +98,19 @@ impl Announcer<'_> {
             link.publish(&changes).await?;
             self.report(snapshot.problem.as_deref());
             let due = Instant::now() + snapshot.interval();
-            drop((snapshot, changes));
-            let next_read = align_with_commits(due, |time| app.writer.deferred_commit_after(time));
-            link.serve_during(sleep_until(next_read)).await?;
+            snapshot.publications = Vec::new();
+            drop(changes);
+            while let Ok(changed) = link.serve_during(timeout_at(due, watcher.next())).await? {
+                let published = ledger.published(&self.record.topics);
+                let reader = SnapshotReader { context, tenant, config, topics, published };
+                let wanted = link.serve_during(reader.read_changed(&snapshot, &changed)).await?;
+                let updates = ledger.updates(wanted.map_err(|error| to_failure(&error))?, Instant::now());
+                link.publish(&updates).await?;
+                link.serve_during(sleep_until(due.min(Instant::now() + UPDATE_INTERVAL))).await?;
+                if Instant::now() >= due {
+                    break;
+                }
+            }
         }
     }
 
@@ -117,28 +127,6 @@ impl Announcer<'_> {
     }
 }
 
-/// Brings a snapshot forward to just after a deferred commit. Otherwise a QoS 0 reading could wait a second for its
-/// commit, and another for the snapshot.
-fn align_with_commits(due: Instant, commit_after: impl Fn(Instant) -> Instant) -> Instant {
-    let commit = commit_after(due - DEFERRED_INTERVAL - COMMIT_DURATION);
-    // With a long `store.max_commit_delay_ms`, there may be no commit in that interval.
-    due.min(commit + COMMIT_DURATION)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshot_follows_a_deferred_commit_and_is_never_postponed() {
-        let origin = Instant::now();
-        let at = |ms| origin + Duration::from_millis(ms);
-        for (commit_seconds, due_ms, expected_ms) in
-            [(1, 2100, 2100), (1, 2900, 2100), (1, 3050, 2100), (5, 2900, 2900)]
-        {
-            let commit_after =
-                |time: Instant| at(((time - origin).as_secs() + 1).next_multiple_of(commit_seconds) * 1000);
-            assert_eq!(align_with_commits(at(due_ms), commit_after), at(expected_ms), "{due_ms}");
-        }
-    }
+fn to_failure(error: &ApiError) -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unavailable, format!("the current values cannot be read: {}", error.message))
 }

@@ -6,9 +6,9 @@
 use serde_json::{Value, json};
 use tidegate_base::reading::{Quality, ValueClass};
 use tidegate_base::units;
+use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
-use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_plugin::{DeviceValue, Settable, SettableKind};
 
 use crate::topics::{ONLINE, Publication, Topics};

@@ -45,19 +45,16 @@ impl Ledger {
         now: Instant,
     ) -> Vec<Publication> {
         let mut withdrawals = Vec::new();
-        if !snapshot.is_partial {
-            let wanted: HashSet<&str> = snapshot.publications.iter().map(|wanted| wanted.topic.as_str()).collect();
-            let obsolete: Vec<String> =
-                known.iter().filter(|topic| !wanted.contains(topic.as_str())).cloned().collect();
-            let grace = if obsolete.len() > MAX_WITHDRAWN_TOPICS { Duration::ZERO } else { self.grace };
-            let empty = stable_hash("");
-            for topic in obsolete {
-                if self.sent.get(&topic).is_some_and(|(hash, sent_at)| *hash == empty && now >= *sent_at + grace) {
-                    self.sent.remove(&topic);
-                    known.remove(&topic);
-                } else {
-                    withdrawals.push(Publication::new(topic, String::new()));
-                }
+        let wanted: HashSet<&str> = snapshot.publications.iter().map(|wanted| wanted.topic.as_str()).collect();
+        let obsolete: Vec<String> = known.iter().filter(|topic| !wanted.contains(topic.as_str())).cloned().collect();
+        let grace = if obsolete.len() > MAX_WITHDRAWN_TOPICS { Duration::ZERO } else { self.grace };
+        let empty = stable_hash("");
+        for topic in obsolete {
+            if self.sent.get(&topic).is_some_and(|(hash, sent_at)| *hash == empty && now >= *sent_at + grace) {
+                self.sent.remove(&topic);
+                known.remove(&topic);
+            } else {
+                withdrawals.push(Publication::new(topic, String::new()));
             }
         }
         let mut changes = Vec::new();
@@ -70,6 +67,23 @@ impl Ledger {
             }
         }
         changes
+    }
+
+    /// Returns those of the `wanted` messages that replace another one. New topics wait for the next snapshot.
+    pub(crate) fn updates(&mut self, mut wanted: Vec<Publication>, now: Instant) -> Vec<Publication> {
+        let empty = stable_hash("");
+        wanted.retain(|publication| {
+            let Some(sent) = self.sent.get_mut(&publication.topic).filter(|(hash, _)| *hash != empty) else {
+                return false;
+            };
+            let hash = stable_hash(&publication.payload);
+            let has_changed = sent.0 != hash;
+            if has_changed {
+                *sent = (hash, now);
+            }
+            has_changed
+        });
+        wanted
     }
 }
 
@@ -92,11 +106,14 @@ mod tests {
         let mut ledger = Ledger::new(GRACE);
         let mut known = BTreeSet::from(["old".to_owned()]);
         let start = Instant::now();
-        let mut partial = snapshot(&[("a", "1")]);
-        partial.is_partial = true;
-        assert_eq!(ledger.changes(&partial, &mut known, start), partial.publications);
+        let first = snapshot(&[("a", "0"), ("b", "2")]);
+        assert_eq!(
+            ledger.changes(&first, &mut known, start),
+            snapshot(&[("old", ""), ("a", "0"), ("b", "2")]).publications
+        );
+        let wanted = snapshot(&[("old", "1"), ("new", "1"), ("a", "1"), ("b", "2")]).publications;
+        assert_eq!(ledger.updates(wanted, start), snapshot(&[("a", "1")]).publications);
         let current = snapshot(&[("a", "1"), ("b", "2")]);
-        assert_eq!(ledger.changes(&current, &mut known, start), snapshot(&[("old", ""), ("b", "2")]).publications);
         assert_eq!(ledger.changes(&current, &mut known, start + GRACE / 2), []);
         ledger.repeat_all();
         assert_eq!(ledger.changes(&current, &mut known, start + GRACE).len(), 3);

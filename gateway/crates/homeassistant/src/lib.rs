@@ -4,10 +4,9 @@
 //! current values ─▶ snapshot ─▶ ledger ─▶ link ─▶ broker ─▶ link ─▶ inbox ─▶ commands
 //! ```
 //!
-//! Home Assistant needs states, not messages. So the output has no backlog: about once a second, it reads what the
-//! console would show, and publishes what has changed. That adds nothing to the path of a message, and it needs no
-//! notification of a deleted device, a new name or a value that has become stale. A change that is undone within that
-//! second is not published.
+//! Home Assistant needs states, not messages. So the output has no backlog. It watches the current values, and publishes
+//! those that have changed. Every few seconds it also takes a *snapshot* of what the console would show, which finds new
+//! and deleted devices, new names, and values that have become stale.
 //!
 //! # Invariants
 //!

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use tidegate_base::message::Tenant;
+use tidegate_core::current_values::ChangedDevices;
 use tidegate_core::devices::address;
 use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::devices::listing::{self, DeviceEntry, DeviceFilter};
@@ -40,18 +41,17 @@ pub(crate) struct Snapshot {
     /// In the order in which to publish them.
     pub(crate) publications: Vec<Publication>,
     pub(crate) commands: CommandTargets,
-    /// Whether the search for current values is incomplete. If so, missing values must not be withdrawn.
-    pub(crate) is_partial: bool,
+    /// The devices that it covers.
+    devices: Vec<DeviceEntry>,
     /// What a limit has left out.
     pub(crate) problem: Option<String>,
-    device_count: usize,
     entity_count: usize,
 }
 
 impl Snapshot {
     /// How long to wait before the next one.
     pub(crate) fn interval(&self) -> Duration {
-        Duration::from_secs(1 + ((self.device_count + self.entity_count) / ITEMS_PER_SECOND) as u64)
+        Duration::from_secs(1 + ((self.devices.len() + self.entity_count) / ITEMS_PER_SECOND) as u64)
     }
 
     /// Adds the entities that are within the limit on all of them. Those that are already announced come first.
@@ -110,26 +110,45 @@ impl SnapshotReader<'_> {
         let app = &self.context.app;
         let mut snapshot = Snapshot::default();
         let computed = self.computed_values();
-        let mut entries = self.list_devices(&computed, &mut snapshot).await?;
-        snapshot.device_count = entries.len();
-        let mut caller = Caller::internal(self.tenant, "");
-        caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
-        let mut candidates = Candidates::default();
-        while !entries.is_empty() {
-            let page = entries.drain(..entries.len().min(DEVICES_PER_READ)).collect();
-            for device in status::load(app, &caller, page).await? {
-                self.add_device(&device, &computed, &mut candidates, &mut snapshot).await?;
-            }
-        }
-        if snapshot.is_partial {
-            // Announced values that the search has not reached yet keep their share of the limit.
-            let announced = self.published.iter().filter(|topic| self.topics.is_announcement(topic)).count();
-            candidates.new.truncate(MAX_ENTITIES.saturating_sub(announced));
-        }
-        snapshot.add_entities(candidates);
+        let devices = self.list_devices(&computed, &mut snapshot).await?;
+        self.add_devices(&devices, &computed, &mut snapshot).await?;
+        snapshot.devices = devices;
         // While the store fails, the current values stand still.
         snapshot.publications.push(Publication::availability(self.topics.status(), !app.writer.is_rejecting()));
         Ok(snapshot)
+    }
+
+    /// What the changed ones among the devices of `snapshot` should have published now.
+    pub(crate) async fn read_changed(
+        &self,
+        snapshot: &Snapshot,
+        changed: &ChangedDevices,
+    ) -> Result<Vec<Publication>, ApiError> {
+        let mut devices = snapshot.devices.clone();
+        if let ChangedDevices::Listed(ids) = changed {
+            devices.retain(|device| ids.contains(&device.id));
+        }
+        let mut update = Snapshot::default();
+        self.add_devices(&devices, &self.computed_values(), &mut update).await?;
+        Ok(update.publications)
+    }
+
+    async fn add_devices(
+        &self,
+        devices: &[DeviceEntry],
+        computed: &[ValueRef],
+        snapshot: &mut Snapshot,
+    ) -> Result<(), ApiError> {
+        let mut caller = Caller::internal(self.tenant, "");
+        caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
+        let mut candidates = Candidates::default();
+        for page in devices.chunks(DEVICES_PER_READ) {
+            for device in status::load(&self.context.app, &caller, page.to_vec()).await? {
+                self.add_device(&device, computed, &mut candidates, snapshot).await?;
+            }
+        }
+        snapshot.add_entities(candidates);
+        Ok(())
     }
 
     async fn list_devices(&self, computed: &[ValueRef], snapshot: &mut Snapshot) -> Result<Vec<DeviceEntry>, ApiError> {
@@ -202,14 +221,13 @@ impl SnapshotReader<'_> {
         snapshot: &mut Snapshot,
     ) -> Result<(), ApiError> {
         let Some(found) = &device.values else { return Ok(()) };
-        snapshot.is_partial |= !found.is_complete;
         let mut routes = Vec::new();
         // Only the address counts, because a device can give itself further external ids.
         if self.config.sets_values_of(|address| address == device.address || address == format!("id:{}", device.id)) {
             routes = self.context.inputs.settables(self.tenant, device.id).await?;
         }
         let mut values = BTreeMap::<String, (Option<_>, Option<_>)>::new();
-        for value in &found.values {
+        for value in found {
             values.entry(value.name().to_string()).or_default().0 = Some(value);
         }
         for route in &routes {

@@ -67,10 +67,6 @@ impl Topics {
         format!("{}/{component}/{}/{}/config", self.prefix, self.id, object_id(device, value))
     }
 
-    pub(crate) fn is_announcement(&self, topic: &str) -> bool {
-        topic.starts_with(&self.prefix) && topic.ends_with("/config")
-    }
-
     /// Home Assistant keeps an entity's history and settings under this id, so its form must never change.
     pub(crate) fn unique_id(&self, device: &str, value: &str) -> String {
         format!("tidegate_{}_{}", self.id, object_id(device, value))

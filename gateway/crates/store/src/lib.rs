@@ -49,8 +49,10 @@ use tidegate_base::process::fault_points;
 pub use self::chunk::damaged_chunks::{
     damaged_chunks, is_reported_as_damaged, refresh_damaged_chunks, report_damaged_chunk,
 };
+pub use self::measurements::changed_devices::{ChangedDevices, DeviceWatcher};
+pub use self::measurements::current_numbers;
+pub use self::measurements::unsaved::UnsavedMeasurements;
 pub use self::measurements::value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
-pub use self::measurements::watch::MeasurementWatch;
 pub use self::reads::insert_watch::InsertWatch;
 pub use self::reads::long_reads::LongReads;
 pub use self::reads::read_faults::{ReadFault, read_fault, wait_for_damage};

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 57] = files![
+const FILES: [(&str, &str); 59] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -72,6 +72,8 @@ const FILES: [(&str, &str); 57] = files![
     "0056_filter_state",
     "0057_consumer_dead_letters",
     "0058_replays",
+    "0059_current_values",
+    "0060_kept_addresses",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -107,7 +109,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 57] = [
+    const RELEASED: [(i64, &str); 59] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -165,5 +167,7 @@ mod tests {
         (56, "45d3c2ddb1f6"),
         (57, "39e5933c2dc3"),
         (58, "f95c57582537"),
+        (59, "a2e23fbe06bb"),
+        (60, "5955081174f4"),
     ];
 }

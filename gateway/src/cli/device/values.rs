@@ -9,8 +9,6 @@ use tidegate_server::http::request::encode_path_segment;
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::terminal::{cell, eprint};
 
-/// Each request continues the gateway's search for rarely sent values.
-const MAX_REQUESTS: usize = 200;
 /// A page of this many devices is within the gateway's size limit even if each has hundreds of values.
 pub(super) const PAGE_SIZE: usize = 100;
 
@@ -20,7 +18,7 @@ pub(super) fn device_path(address: &str) -> String {
 
 /// Also returns the response, for `--json`.
 pub(super) async fn fetch_device(client: &GatewayClient, address: &str) -> anyhow::Result<(Device, Value)> {
-    let response = fetch_until_complete(client, &device_path(address), is_incomplete).await?;
+    let response = client.get_unlimited(&device_path(address)).await?;
     Ok((decode(&response)?, response))
 }
 
@@ -29,8 +27,7 @@ pub(super) async fn fetch_with_values(client: &GatewayClient, ids: &[&str]) -> a
     let mut devices: Vec<(Device, Value)> = Vec::new();
     for ids in ids.chunks(PAGE_SIZE) {
         let path = format!("{DEVICES_PATH}?pageSize={PAGE_SIZE}&ids={}", ids.join(","));
-        let lacks_values = |page: &Value| page["devices"].as_array().into_iter().flatten().any(is_incomplete);
-        let mut page = fetch_until_complete(client, &path, lacks_values).await?;
+        let mut page = client.get_unlimited(&path).await?;
         if let Value::Array(found) = page["devices"].take() {
             for response in found {
                 devices.push((decode(&response)?, response));
@@ -39,26 +36,6 @@ pub(super) async fn fetch_with_values(client: &GatewayClient, ids: &[&str]) -> a
     }
     devices.sort_by_cached_key(|(device, _)| ids.iter().position(|id| *id == device.object_id));
     Ok(devices)
-}
-
-/// Repeats a request until the gateway has found all values.
-async fn fetch_until_complete(
-    client: &GatewayClient,
-    path: &str,
-    lacks_values: fn(&Value) -> bool,
-) -> anyhow::Result<Value> {
-    let mut response = client.get_unlimited(path).await?;
-    for _ in 1..MAX_REQUESTS {
-        if !lacks_values(&response) {
-            break;
-        }
-        response = client.get_unlimited(path).await?;
-    }
-    Ok(response)
-}
-
-fn is_incomplete(device: &Value) -> bool {
-    decode::<Device>(device).is_ok_and(|device| device.incomplete)
 }
 
 /// The values of a device with their names. An ambiguous name is shown with its two parts in quotes.
@@ -87,8 +64,5 @@ pub(super) fn value_with_unit(latest: &LatestValue) -> String {
 pub(super) fn warn_of_missing_values(devices: &[Device]) {
     if devices.iter().any(|device| device.values.is_none()) {
         eprint("values are hidden: reading them needs the role ROLE_MEASUREMENT_READ");
-    }
-    if devices.iter().any(|device| device.incomplete) {
-        eprint("some rarely sent values were not found yet: run the command again to continue the search");
     }
 }

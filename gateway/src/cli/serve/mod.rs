@@ -32,6 +32,7 @@ use tidegate_base::process::data_dir::{describe_data_dir, lock};
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry;
 use tidegate_core::alarms::unavailability;
+use tidegate_core::current_values::forecasts;
 use tidegate_core::devices::availability::silence;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::startup::load_plugins;
@@ -136,6 +137,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         unavailability::monitor_availability(app.core.clone(), base_url.clone()),
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
+    app.tasks.spawn(supervised("forecasts", forecasts::run(app.core.clone(), base_url.clone())));
     app.tasks.spawn(supervised("sites", app.sites.clone().monitor()));
     tokio::spawn(supervised("disk shares of sites", site_shares::run(app.sites.clone())));
     site_report::start(&app);

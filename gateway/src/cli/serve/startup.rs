@@ -26,6 +26,7 @@ use tidegate_broker::Broker;
 use tidegate_broker::bridge::Bridges;
 use tidegate_core::App;
 use tidegate_core::blob_store::BlobStore;
+use tidegate_core::current_values::CurrentValues;
 use tidegate_core::devices::availability::AvailabilityMonitor;
 use tidegate_core::devices::connections::DeviceConnections;
 use tidegate_core::devices::deferred_data::DeferredData;
@@ -34,7 +35,6 @@ use tidegate_core::devices::settings::SettingsIndex;
 use tidegate_core::history::lock::History;
 use tidegate_core::history::sealing::compaction::Compactions;
 use tidegate_core::history::sealing::job::SealingJob;
-use tidegate_core::measurements::current_values::CurrentValues;
 use tidegate_core::operations::storage::announcement_channel;
 use tidegate_core::range_counts::RangeCounts;
 use tidegate_core::replay::Replays;
@@ -119,7 +119,8 @@ pub(super) async fn start_components(
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
     let Store { writer: mut write_connection, readers, long_reads, data_loss, previous_run } =
         database::open(data_dir, &config.store).await.with_context(open_error)?;
-    let current_values = CurrentValues::new(write_connection.measurement_watch());
+    let current_values =
+        CurrentValues::load(write_connection.live_values(), &long_reads, &clock).await.with_context(open_error)?;
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
     restore_check.keep_restored_data(&mut config);
     let metrics = metrics.await?.context("cannot initialize metrics")?;

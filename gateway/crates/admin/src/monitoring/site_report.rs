@@ -50,7 +50,7 @@ fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output
     let topics = monitored_statistics(app, Some(tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
     let problems = tenant_problems(app, tenant, shared, &topics, &endpoints);
-    let mut problems: Vec<_> = problems.iter().map(|(subject, state)| problem_sentence(subject, "", state)).collect();
+    let mut problems: Vec<_> = problems.iter().map(|(subject, state)| problem_sentence(subject, "", *state)).collect();
     problems.dedup();
     let usage = shared.and_then(|shared| shared.usage);
     SiteHealth {

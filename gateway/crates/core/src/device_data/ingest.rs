@@ -4,13 +4,15 @@ use std::{mem, slice};
 
 use bytes::Bytes;
 use tidegate_base::message::{Action, Message, Tenant};
-use tidegate_base::reading::is_historical;
+use tidegate_base::reading::MAX_AHEAD_MS;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
 
 use super::ingestible::Ingestible;
-use super::object::{Arrival, NewObject};
+use super::object::{Arrival, NewObject, Timing};
+use crate::current_values::schedule::schedule_statement;
+use crate::current_values::source_clocks::DatedReading;
 use crate::error::ApiError;
 use crate::measurements::measurement::Measurement;
 use crate::processing_mode::ProcessingOptions;
@@ -90,7 +92,10 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
     let now_ms = app.clock.now_ms();
     let mode = ProcessingOptions::persistent();
     let mut request = mode.clone().into_request();
-    for (id, object) in (first_id..).zip(new) {
+    for (id, mut object) in (first_id..).zip(new) {
+        if object.has_live_numbers() && object.time_ms > now_ms + MAX_AHEAD_MS {
+            object.arrival = Arrival { timing: Timing::Forecast, is_late: true, ..Arrival::default() };
+        }
         add_to_request::<Measurement>(app, caller, &mode, (id, now_ms), object, &mut request);
     }
     if !is_forwarded {
@@ -99,15 +104,18 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
     Ok(app.pipeline.submit(&caller.principal.tenant, request).await?)
 }
 
-/// Shows the objects that have series to the value observer.
+/// Decides what the times of the measurements mean, and shows those of the present to the value observer.
 fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
-    let Some(observer) = app.observer() else { return Vec::new() };
-    let measurements = new.iter_mut().filter(|object| object.series_hash != 0 && !is_historical(&object.kind));
-    let mut reported = measurements.zip(0..).map(|(object, sequence)| {
+    let readings = new.iter_mut().filter(|object| object.has_live_numbers()).zip(0..).map(|(object, sequence)| {
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
-        (object.source, ReportedValues::Measurement(object))
+        let NewObject { source, series_hash, time_ms, .. } = *object;
+        DatedReading { device: source, series: series_hash, time_ms, arrival: &mut object.arrival }
     });
-    observer.observe(&caller.principal.tenant, &mut reported)
+    app.current_values.clocks.classify(readings, app.topics.to_wall_ms(0));
+    let Some(observer) = app.observer() else { return Vec::new() };
+    let measurements = new.iter().filter(|object| object.has_live_numbers());
+    let reported = measurements.map(|object| (object.source, ReportedValues::Measurement(object)));
+    observer.observe(&caller.principal.tenant, &mut reported.filter(|(_, values)| !values.is_forecast()))
 }
 
 pub(crate) async fn react_unstored(app: &App, tenant: &Tenant, observed: Vec<ValueReport>) {
@@ -145,12 +153,16 @@ pub(crate) fn add_to_request<'a, T: Ingestible>(
     let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
     let (tenant, source) = (&caller.principal.tenant, new.source);
     if mode.stores() {
+        if new.arrival.timing == Timing::Forecast {
+            engine_request.change.statements.push(schedule_statement(source, new.time_ms, id, new.arrival));
+        }
         T::rows(&mut engine_request.change).push(ObjectRow {
             id,
             tenant: tenant.clone(),
             source,
             kind: kind.clone(),
             time_ms: new.time_ms,
+            current_ms: new.arrival.current_ms(new.time_ms),
             created_ms: now_ms,
             body: new.body.clone(),
             series: new.series_hash,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
 use tidegate_base::reading::StoredReadings;
+use tidegate_base::reading::is_historical;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::TimeError;
 use tidegate_base::typed_measurement::TypedMeasurement;
@@ -51,6 +52,11 @@ pub struct NewObject {
 }
 
 impl NewObject {
+    /// Whether it is a measurement with numbers that may become current.
+    pub(crate) fn has_live_numbers(&self) -> bool {
+        self.series_hash != 0 && !is_historical(&self.kind)
+    }
+
     /// The numbers of a measurement.
     pub(crate) fn readings(&self) -> StoredReadings<'_> {
         self.typed.as_deref().map_or(StoredReadings::Measurement(&self.body), StoredReadings::Typed)
@@ -73,6 +79,40 @@ pub struct Arrival {
     pub max_delay_ms: u32,
     /// Whether its values are only kept as retained values, and not stored as readings.
     pub skips_history: bool,
+    /// Whether forecasts are ordinary data on its way in, so that a time ahead is one unless it proves to be an error.
+    pub may_be_forecast: bool,
+    /// Whether its sender has already made it current, so that it is no forecast whatever its time.
+    pub is_current: bool,
+    /// What its time means. The core sets this.
+    pub timing: Timing,
+}
+
+/// What the time of a reading means; see `current_values/source_clocks.rs`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Timing {
+    /// It was measured at its time.
+    #[default]
+    AsDated,
+    /// Its source's clock is wrong, or the gateway's.
+    Corrected {
+        /// By how much its time is ahead. Negative for a slow clock.
+        ahead_ms: i64,
+    },
+    /// It is stored now, and becomes current at its time.
+    Forecast,
+    /// It is a stored forecast whose time has come.
+    Due,
+}
+
+impl Arrival {
+    /// The time by the gateway's clock of a reading that is dated `time_ms`. `None` for a forecast.
+    pub(crate) fn current_ms(&self, time_ms: i64) -> Option<i64> {
+        match self.timing {
+            Timing::AsDated | Timing::Due => Some(time_ms),
+            Timing::Corrected { ahead_ms } => Some(time_ms - ahead_ms),
+            Timing::Forecast => None,
+        }
+    }
 }
 
 /// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,

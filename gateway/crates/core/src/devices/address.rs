@@ -1,13 +1,13 @@
 //! How users address a device: by an external id, or as `id:42`.
 //!
-//! A serial number takes precedence over external ids of other types. `id:` with a number always means the object id,
-//! so that every device has an address that no other device can take.
+//! A serial number takes precedence over external ids of other types, unless the address was already in use (see
+//! `kept_addresses.rs`). `id:` with a number always means the object id, so that every device has an address that no
+//! other device can take.
 
 use hyper::StatusCode;
 use tidegate_base::message::Tenant;
 use tidegate_plugin::SourceDirectory as _;
 
-use super::external_id_index::SERIAL_TYPE;
 use crate::App;
 use crate::error::ApiError;
 use crate::fields::parse_id_address;
@@ -20,7 +20,7 @@ pub async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sqlx::Resu
     if let Some(id) = parse_id_address(address) {
         return Ok(Vec::from_iter(app.inventory.exists(tenant, id).then_some(id)));
     }
-    if let Some(id) = app.inventory.find_external_id(tenant, SERIAL_TYPE, address) {
+    if let Some(id) = app.inventory.preferred_object(tenant, address) {
         return Ok(vec![id]);
     }
     // The primary key starts with the type. Jumping from type to type avoids a scan of all external ids.

@@ -9,6 +9,7 @@ use tidegate_store::Statement;
 
 use super::external_id;
 use super::external_id::ExternalId;
+use super::kept_addresses::ContestedAddresses;
 use super::update::apply_name_setting;
 use crate::App;
 use crate::error::ApiError;
@@ -42,8 +43,13 @@ async fn store_binding(app: &App, tenant: &Tenant, object_id: u64, id: &External
     if external_id::list_for_object(&app.store, object_id).await?.len() >= limit {
         return Err(external_id::limit_error(limit));
     }
-    let statements = vec![id.bind_statement(tenant, object_id)];
+    app.inventory.site_prefixes().check(tenant, &id.value).map_err(ApiError::unprocessable)?;
+    let mut contested = ContestedAddresses::default();
+    contested.check(app, tenant, &id.value).await?;
+    let mut statements = contested.statements(tenant);
+    statements.push(id.bind_statement(tenant, object_id));
     app.writer.commit_rows(statements).await?;
+    contested.keep(app, tenant);
     app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
     Ok(())
 }

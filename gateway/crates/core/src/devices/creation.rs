@@ -12,6 +12,7 @@ use tidegate_store::Statement;
 use tokio::sync::OwnedMutexGuard;
 
 use super::external_id;
+use super::kept_addresses::ContestedAddresses;
 use super::managed_object::{ManagedObject, NewManagedObject};
 use super::object_shares::{ObjectShares, is_within_share};
 use super::storage::{SubmitOutcome, build_message, insert_statement, render, submit, update_index};
@@ -45,6 +46,10 @@ pub async fn create_objects(
     let user = &*caller.principal.user;
     let count = new.len();
     check_object_limit(app, tenant, count)?;
+    for (index, new) in new.iter().enumerate() {
+        let checked = new.external_ids.iter().try_for_each(|id| app.inventory.site_prefixes().check(tenant, &id.value));
+        checked.map_err(|reason| ApiError::unprocessable(reason).at_index(index))?;
+    }
     // The tenant's administrators have no share, because they could add any number of users.
     let has_share = !caller.principal.allows(Role::UserManagementAdmin);
     if has_share {
@@ -93,16 +98,21 @@ fn insert_objects<'a>(
             caller.require(Role::IdentityAdmin)?;
         }
         let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;
+        let mut contested = ContestedAddresses::default();
+        for id in new.iter().flat_map(|new| &new.external_ids) {
+            contested.check(app, tenant, &id.value).await?;
+        }
         let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
         let now_ms = app.clock.now_ms();
         let mut objects = Vec::new();
         let mut messages = Vec::new();
-        let mut statements = Vec::new();
+        let mut statements = contested.statements(tenant);
         let mut bound_ids = Vec::new();
         for (id, mut new) in (first_id..).zip(new) {
             let external_ids = std::mem::take(&mut new.external_ids);
             let mut object = new.into_stored(id, now_ms);
-            if let Some(name) = app.device_settings.name_of_new_device(tenant, &external_ids) {
+            let own_addresses = external_ids.iter().filter(|id| !contested.contains(&id.value));
+            if let Some(name) = app.device_settings.name_of_new_device(tenant, own_addresses) {
                 object.set_name(&name);
             }
             object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
@@ -117,6 +127,7 @@ fn insert_objects<'a>(
         let outcome = submit(app, tenant, mode, messages, Change::writing_rows(statements)).await?;
         fault_points::point("created-objects");
         if outcome.stored {
+            contested.keep(app, tenant);
             objects.iter().for_each(|object| update_index(app, tenant, object));
             for (external_id, id) in bound_ids {
                 app.inventory.bind_external_id(tenant, &external_id.kind, &external_id.value, id);

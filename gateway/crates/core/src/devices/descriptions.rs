@@ -17,9 +17,9 @@ use tidegate_store::{Statement, Value};
 
 use super::settings::ValueSettings;
 use crate::App;
+use crate::current_values::{CurrentValue, ValueData};
 use crate::device_data::table_mapping::id_list;
 use crate::error::ApiError;
-use crate::measurements::value_search::{CurrentValue, ValueData};
 use crate::paging::check_value_bytes;
 
 /// For each device.
@@ -154,7 +154,7 @@ pub fn apply_units(app: &App, tenant: &Tenant, device: u64, values: &mut [Curren
     }
 }
 
-pub(super) async fn load_announced(
+pub(crate) async fn load_announced(
     store: &SqlitePool,
     devices: &[u64],
 ) -> Result<BTreeMap<u64, DeviceDescription>, ApiError> {

@@ -18,6 +18,8 @@ type IndexKey = Arc<str>;
 pub(super) struct ExternalIdIndex {
     objects: FastHashMap<IndexKey, u64>,
     by_object: FastHashMap<u64, Vec<IndexKey>>,
+    /// The devices that have kept a shared address, by tenant and address. See `kept_addresses.rs`.
+    keepers: FastHashMap<(Tenant, String), u64>,
 }
 
 fn index_key(tenant: &Tenant, kind: &str, value: &str) -> String {
@@ -36,10 +38,26 @@ impl ExternalIdIndex {
             && let Some(keys) = self.by_object.get_mut(&object)
         {
             keys.retain(|other| *other != key);
+            self.keepers.retain(|(_, address), keeper| *keeper != object || address != value);
         }
     }
 
+    /// Does nothing if the object has lost that external id, or if the address already has a keeper.
+    pub(super) fn keep(&mut self, tenant: &Tenant, address: &str, object: u64) {
+        if self.ids_of(object).any(|(_, value)| value == address) {
+            self.keepers.entry((tenant.clone(), address.to_owned())).or_insert(object);
+        }
+    }
+
+    /// The object that has kept the address, or else the one with that serial number.
+    pub(super) fn preferred(&self, tenant: &Tenant, address: &str) -> Option<u64> {
+        let keeper =
+            if self.keepers.is_empty() { None } else { self.keepers.get(&(tenant.clone(), address.to_owned())) };
+        keeper.copied().or_else(|| self.find(tenant, SERIAL_TYPE, address))
+    }
+
     pub(super) fn remove_object(&mut self, object: u64) {
+        self.keepers.retain(|_, keeper| *keeper != object);
         for key in self.by_object.remove(&object).unwrap_or_default() {
             // The id may already have been bound to another object.
             if self.objects.get(&key) == Some(&object) {
@@ -57,8 +75,7 @@ impl ExternalIdIndex {
         self.ids_of(object).min_by_key(|id| (id.0 != SERIAL_TYPE, *id)).map(|(_, value)| value)
     }
 
-    /// Tries `lookup` on the object's ids in the order of [`Self::main_id`], except those that are the serial number of
-    /// another object.
+    /// Tries `lookup` on the object's ids in the order of [`Self::main_id`], except those that mean another object.
     pub(super) fn find_by_address<T>(
         &self,
         tenant: &Tenant,
@@ -66,8 +83,11 @@ impl ExternalIdIndex {
         lookup: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
         let found = self.ids_of(object).filter_map(|id| Some((id, lookup(id.1)?)));
-        let addresses =
-            found.filter(|((kind, value), _)| *kind == SERIAL_TYPE || self.find(tenant, SERIAL_TYPE, value).is_none());
+        let is_own = |kind: &str, value: &str| {
+            (kind == SERIAL_TYPE && self.keepers.is_empty())
+                || self.preferred(tenant, value).is_none_or(|id| id == object)
+        };
+        let addresses = found.filter(|((kind, value), _)| is_own(kind, value));
         addresses.min_by_key(|(id, _)| (id.0 != SERIAL_TYPE, *id)).map(|(_, result)| result)
     }
 

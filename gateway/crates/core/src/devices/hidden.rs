@@ -4,9 +4,8 @@ use tidegate_base::message::Tenant;
 
 use super::external_id_index::SERIAL_TYPE;
 use super::listing::ids_with_settings;
-use super::status::current_values;
-use crate::App;
 use crate::error::ApiError;
+use crate::{App, current_values};
 
 /// The serial of the device that gets the alarms of rules that are about no other device.
 pub const RULES_DEVICE: &str = "tidegate-rules";
@@ -21,7 +20,7 @@ pub async fn hidden_ids(app: &App, tenant: &Tenant) -> Result<Vec<u64>, ApiError
     own.extend(app.inventory.find_external_id(tenant, SERIAL_TYPE, RULES_DEVICE).filter(|id| !own.contains(id)));
 
     let mut hidden = ids_with_settings(app, tenant, |settings| settings.is_hidden == Some(true)).await?;
-    for (id, values) in own.iter().zip(current_values(app, &own).await?) {
+    for (id, values) in own.iter().zip(current_values::get(app, &own).await?) {
         if values.is_empty() {
             hidden.push(*id);
         }

@@ -15,6 +15,7 @@ use tidegate_plugin::SourceDirectory;
 use super::external_id_index::ExternalIdIndex;
 use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
+use super::site_prefixes::SitePrefixes;
 
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and
 /// 40 bytes per link.
@@ -22,6 +23,7 @@ use super::relation::{LinkKind, LinkSide, Relation};
 pub struct InventoryIndex {
     state: RwLock<IndexState>,
     shares: ObjectShares,
+    site_prefixes: SitePrefixes,
 }
 
 #[derive(Debug, Default)]
@@ -112,6 +114,11 @@ impl InventoryIndex {
         &self.shares
     }
 
+    /// The external ids that only sites may use.
+    pub fn site_prefixes(&self) -> &SitePrefixes {
+        &self.site_prefixes
+    }
+
     /// A number that changes whenever an external id is bound or unbound or an object is removed, in any tenant.
     #[must_use]
     pub fn revision(&self) -> u64 {
@@ -141,6 +148,16 @@ impl InventoryIndex {
     #[must_use]
     pub fn find_external_id(&self, tenant: &Tenant, kind: &str, value: &str) -> Option<u64> {
         self.read().external_ids.find(tenant, kind, value)
+    }
+
+    /// The object that has kept an address, or else the one with that serial number.
+    pub(crate) fn preferred_object(&self, tenant: &Tenant, address: &str) -> Option<u64> {
+        self.read().external_ids.preferred(tenant, address)
+    }
+
+    /// Makes an address mean this object, for as long as the object has that external id.
+    pub(super) fn keep_address(&self, tenant: &Tenant, address: &str, id: u64) {
+        self.write().external_ids.keep(tenant, address, id);
     }
 
     /// Calls `visit` with the value of each of the object's external ids, while the index is locked.

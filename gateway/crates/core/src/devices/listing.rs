@@ -40,6 +40,7 @@ macro_rules! device_query {
 }
 
 /// What the registry knows about a device.
+#[derive(Clone)]
 pub struct DeviceEntry {
     /// The id of its managed object.
     pub id: u64,

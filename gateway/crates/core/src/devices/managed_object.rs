@@ -350,6 +350,11 @@ pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
         );
     }
     drop(ids);
+    let query = sqlx::query_as("SELECT tenant, address, device FROM kept_address");
+    let kept: Vec<(String, String, u64)> = query.fetch_all(store).await?;
+    for (tenant, address, device) in kept {
+        inventory.keep_address(&tenant.as_str().into(), &address, device);
+    }
     let mut links = sqlx::query("SELECT parent, kind, child FROM link").fetch(store);
     while let Some(row) = links.try_next().await? {
         if let Some(kind) = LinkKind::from_stored(row.try_get("kind")?) {

@@ -167,11 +167,12 @@ impl DiscreteCache {
             unwritten: UnwrittenValues::default(),
         };
         let mut states = self.0.lock();
-        for &(device, DiscreteReport { time_ms, ref values, has_objects, .. }) in reports {
+        for &(device, DiscreteReport { time_ms, ref values, has_objects, arrival }) in reports {
+            let time_ms = arrival.current_ms(time_ms).unwrap_or(time_ms);
             let cached = states.by_device.get_mut(&device);
             let mut usable = cached.filter(|cached| !cached.is_being_written && !batch.devices.contains(&device));
             for (name, value) in values.iter() {
-                let update = ValueUpdate { device, name, value, time_ms, has_objects };
+                let update = ValueUpdate { device, name, value, time_ms, has_objects, arrival };
                 if let Some(cached) = &mut usable {
                     let kind = cached.state.classify(update, now_ms);
                     if !kind.is_written() {

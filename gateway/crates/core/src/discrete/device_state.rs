@@ -11,7 +11,7 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_base::time::timestamps::DAY_MS;
 
 use super::outages::Outages;
-use crate::device_data::object::NewObject;
+use crate::device_data::object::{Arrival, NewObject, Timing};
 
 /// How many on/off and text values one device can have. At the limit, a new one can only replace an abandoned one.
 pub const MAX_VALUES_PER_DEVICE: usize = 100;
@@ -30,9 +30,11 @@ pub(crate) struct ValueUpdate<'a> {
     pub(super) device: u64,
     pub(super) name: &'a str,
     pub(super) value: &'a DiscreteValue,
+    /// By the gateway's clock.
     pub(super) time_ms: i64,
     /// Whether its message also gave measurements or other objects.
     pub(super) has_objects: bool,
+    pub(super) arrival: Arrival,
 }
 
 /// What an update means for the stored data.
@@ -46,6 +48,8 @@ pub(super) enum UpdateKind {
     Refused,
     /// It is older than the current value, and only enters the history.
     BackDated,
+    /// It enters the history now, and is applied again at its time.
+    Forecast,
     Change,
     /// A new value, for which the named one is deleted.
     Replacement(String),
@@ -162,6 +166,9 @@ impl DiscreteState {
 
     pub(super) fn classify(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
         let ValueUpdate { name, time_ms, .. } = update;
+        if update.arrival.timing == Timing::Forecast {
+            return UpdateKind::Forecast;
+        }
         if *update.value == DiscreteValue::Unavailable {
             let is_outdated = self.get(name).is_some_and(|state| state.is_newer_than(update, now_ms));
             let begins = !is_outdated && self.outages.is_started_by(name, time_ms, now_ms);
@@ -194,7 +201,7 @@ impl DiscreteState {
     /// Applies an update, for which [`Self::classify`] has returned `kind`.
     pub(super) fn apply(&mut self, update: ValueUpdate<'_>, kind: &UpdateKind, now_ms: i64) {
         match kind {
-            UpdateKind::Refused => return,
+            UpdateKind::Refused | UpdateKind::Forecast => return,
             UpdateKind::Outage => {
                 self.unrelated_series = None;
                 return self.outages.begin(update.name, update.time_ms);
@@ -238,12 +245,13 @@ impl DiscreteState {
         if self.values.is_empty() && self.outages.names().next().is_none() {
             return;
         }
+        let Some(time_ms) = measurement.arrival.current_ms(measurement.time_ms) else { return };
         measurement.readings().for_each(|number| {
             if let Some(state) = self.values.iter_mut().find(|state| number.name.is_displayed_as(&state.name)) {
-                state.number_ms = measurement.time_ms;
+                state.number_ms = time_ms;
                 self.unrelated_series = None;
             }
-            if self.outages.note_number(|name| number.name.is_displayed_as(name), measurement.time_ms) {
+            if self.outages.note_number(|name| number.name.is_displayed_as(name), time_ms) {
                 self.unrelated_series = None;
             }
         });
@@ -256,7 +264,7 @@ mod tests {
     use crate::discrete::outages::MAX_OUTAGES;
 
     fn report(state: &mut DiscreteState, name: &str, value: &DiscreteValue, time_ms: i64) -> UpdateKind {
-        let update = ValueUpdate { device: 1, name, value, time_ms, has_objects: true };
+        let update = ValueUpdate { device: 1, name, value, time_ms, has_objects: true, arrival: Arrival::default() };
         let kind = state.classify(update, 100);
         state.apply(update, &kind, 100);
         kind
@@ -306,8 +314,14 @@ mod tests {
         for time_ms in [10, 20, 30] {
             let body = r#""state":{"state":{"value":1}}"#.into();
             state.note_numbers(&NewObject { time_ms, body, series_hash: 7, ..NewObject::default() });
-            let update =
-                ValueUpdate { device: 1, name: "state", value: &stop, time_ms: time_ms + 1, has_objects: true };
+            let update = ValueUpdate {
+                device: 1,
+                name: "state",
+                value: &stop,
+                time_ms: time_ms + 1,
+                has_objects: true,
+                arrival: Arrival::default(),
+            };
             assert_eq!(state.classify(update, 100), UpdateKind::Change, "at {time_ms}");
             state.apply(update, &UpdateKind::Change, 100);
             assert_eq!(state.classify(update, 100), UpdateKind::Repeat, "at {time_ms}");

@@ -21,7 +21,7 @@ use tidegate_engine::state_message::{STATES, VALUES_FIELD};
 use super::cache::DiscreteReport;
 use super::device_state::ValueUpdate;
 use crate::api::Api;
-use crate::device_data::object::{Arrival, with_braces};
+use crate::device_data::object::{Arrival, Timing, with_braces};
 use crate::subscriptions::sent_values::FirstReports;
 
 /// Further values go into another message, because a frame that is too large would fail the whole commit.
@@ -52,11 +52,12 @@ impl<'a> StateMessages<'a> {
         let changes: HashSet<_> =
             changes.iter().map(|change| (change.device, change.time_ms, change.name, change.value)).collect();
         let mut messages = Self::default();
-        for (device, report) in reports.iter().copied() {
+        for (device, report) in reports.iter().copied().filter(|(_, report)| report.arrival.timing != Timing::Due) {
+            let time_ms = report.arrival.current_ms(report.time_ms).unwrap_or(report.time_ms);
             let is_occurrence = !report.has_objects && !report.arrival.is_retained;
             for (name, value) in report.values.iter() {
                 let is_first = first_reports.insert(*device, name);
-                let is_change = changes.contains(&(*device, report.time_ms, name.as_str(), value));
+                let is_change = changes.contains(&(*device, time_ms, name.as_str(), value));
                 if is_first || is_change || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
                     messages.push(*device, report, name, value);
                 }

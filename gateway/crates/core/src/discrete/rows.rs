@@ -9,7 +9,9 @@ use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, Value};
 
 use super::device_state::{DiscreteStates, UpdateKind, ValueState, ValueUpdate};
+use crate::current_values::schedule::schedule_statement;
 use crate::device_data::list::ListResult;
+use crate::device_data::object::Timing;
 use crate::device_data::table_mapping::id_list;
 use crate::error::ApiError;
 use crate::paging::{PageRequest, check_value_bytes};
@@ -59,6 +61,8 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
         let sql = "INSERT INTO unavailable_value(source, name, time) VALUES (?, ?, ?)
                    ON CONFLICT DO UPDATE SET time = excluded.time";
         out.push(Statement { sql, values: values[..3].to_vec() });
+    } else if kind == UpdateKind::Forecast {
+        out.push(schedule_statement(update.device, update.time_ms, id, update.arrival));
     } else if kind != UpdateKind::BackDated {
         let sql = "INSERT INTO discrete_value(source, name, time, json) VALUES (?, ?, ?, ?)
                    ON CONFLICT DO UPDATE SET time = excluded.time, json = excluded.json";
@@ -67,6 +71,9 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     if let UpdateKind::Replacement(name) = kind {
         let sql = "DELETE FROM discrete_value WHERE source = ? AND name = ?";
         out.push(Statement { sql, values: vec![source, Value::Text(name)] });
+    }
+    if update.arrival.timing == Timing::Due {
+        return;
     }
     values.extend([Value::Int(id.cast_signed()), Value::Text(tenant.as_str().to_owned())]);
     let sql = "INSERT INTO value_change(source, name, time, json, id, tenant) VALUES (?, ?, ?, ?, ?, ?)";

@@ -64,7 +64,7 @@ impl HistoryLock {
     pub async fn commit(&self, change: Change) -> Result<(), WriteError> {
         let lock = self.clone();
         let commit = tokio::spawn(AuditScope::inherit(async move {
-            let committed = lock.history.writer.commit(change).await;
+            let committed = lock.history.writer.commit(Change { changes_history: true, ..change }).await;
             drop(lock);
             committed
         }));

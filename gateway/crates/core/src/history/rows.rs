@@ -30,7 +30,7 @@ pub struct MeasurementRef<'a> {
 
 impl<'a> MeasurementRef<'a> {
     /// Reads the columns `time, id, body, source, type`.
-    pub(super) fn from_row(row: &'a Row<'_>) -> rusqlite::Result<Self> {
+    pub(crate) fn from_row(row: &'a Row<'_>) -> rusqlite::Result<Self> {
         Ok(Self {
             position: position_at(row, 0)?,
             body: row.get_ref(2)?.as_bytes()?,

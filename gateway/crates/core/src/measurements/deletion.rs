@@ -6,12 +6,13 @@
 use rusqlite::OptionalExtension as _;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::{Change, WriteError};
-use tidegate_store::chunk::Chunk;
-use tidegate_store::{Snapshot, StoreError};
+use tidegate_store::chunk::{Chunk, Position};
+use tidegate_store::{Snapshot, Statement, StoreError};
 
 use super::measurement::Measurement;
 use super::storage;
 use crate::App;
+use crate::current_values::DeletedNumbers;
 use crate::device_data::deletion::{DeletableObject, ROWS_PER_DELETE, deletion_request};
 use crate::device_data::filter::ObjectFilter;
 use crate::device_data::object_kind::DeviceObject as _;
@@ -52,10 +53,13 @@ impl DeletableObject for Measurement {
         let observer = app.observer().ok_or(WriteError::Stopping)?;
         let deletion = async move {
             // Measurements only move from rows to chunks, so this order misses none that are sealed in the meantime.
-            delete_rows(app, selection.clone(), before_id).await?;
-            delete_sealed(app, selection, before_id).await
+            delete_rows(app, tenant, selection.clone(), before_id).await?;
+            delete_sealed(app, tenant, selection.clone(), before_id).await?;
+            forget_expired(app, tenant, &selection, before_id).await
         };
-        observer.observe_deletion(tenant, filter.source, Box::pin(deletion)).await
+        let result = observer.observe_deletion(tenant, filter.source, Box::pin(deletion)).await;
+        app.current_values.note_change(tenant, filter.source);
+        result
     }
 }
 
@@ -81,12 +85,35 @@ async fn delete_by_id(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u
                 request.change.statements.extend(removed.statements);
             }
         }
+        request.change.statements.push(doubt(app, tenant, Some(source), (position, position), id + 1));
     }
     app.pipeline.submit(tenant, request).await?;
+    app.current_values.note_change(tenant, Some(source));
     Ok(())
 }
 
-async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Result<(), ApiError> {
+/// The statement that makes the previous numbers current, if a commit deletes the current ones between two positions.
+fn doubt(
+    app: &App,
+    tenant: &Tenant,
+    device: Option<u64>,
+    (first, last): (Position, Position),
+    before_id: u64,
+) -> Statement {
+    app.current_values.doubt(&app.inventory, &DeletedNumbers { tenant, device, name: None, first, last, before_id })
+}
+
+/// Deletes the current numbers that have outlasted their measurements. Those numbers have no type that a filter could
+/// match.
+async fn forget_expired(app: &App, tenant: &Tenant, selection: &Selection, before_id: u64) -> Result<(), ApiError> {
+    if selection.kinds.is_empty() && selection.fragment.is_none() && selection.series.is_none() {
+        let statement = doubt(app, tenant, selection.source, (selection.first, selection.last), before_id);
+        app.writer.delete_rows(vec![statement]).await?;
+    }
+    Ok(())
+}
+
+async fn delete_rows(app: &App, tenant: &Tenant, mut remaining: Selection, before_id: u64) -> Result<(), ApiError> {
     loop {
         let step = remaining.clone();
         let limit = ROWS_PER_DELETE as usize;
@@ -94,22 +121,27 @@ async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Res
         let ids: Vec<u64> = positions.iter().map(|position| position.id).filter(|id| *id < before_id).collect();
         if !ids.is_empty() {
             let lock = app.history.lock_for_request().await;
-            lock.commit(Change::deleting_rows(vec![Measurement::KIND.delete_statement(&ids)])).await?;
+            let range = (positions[0], positions[positions.len() - 1]);
+            let statements =
+                vec![Measurement::KIND.delete_statement(&ids), doubt(app, tenant, remaining.source, range, before_id)];
+            lock.commit(Change::deleting_rows(statements)).await?;
         }
         let Some(last) = positions.get(limit - 1) else { return Ok(()) };
         remaining.resume_after(*last);
     }
 }
 
-async fn delete_sealed(app: &App, selection: Selection, before_id: u64) -> Result<(), ApiError> {
+async fn delete_sealed(app: &App, tenant: &Tenant, selection: Selection, before_id: u64) -> Result<(), ApiError> {
     let mut search = ChunkSearch::new(selection, before_id);
     while search.remaining.is_some() {
         let lock = app.history.lock_for_request().await;
         let chunks;
         (chunks, search) = app.long_reads.read_step(move |snapshot| Ok((search.step(snapshot)?, search))).await?;
         let mut statements = Vec::new();
-        for (key, rows) in chunks {
-            statements.extend(lock.remove_from_chunk(key, rows).await?.statements);
+        for (chunk, rows) in chunks {
+            statements.extend(lock.remove_from_chunk(chunk.key, rows).await?.statements);
+            let range = (chunk.first.max(search.selection.first), chunk.last.min(search.selection.last));
+            statements.push(doubt(app, tenant, Some(chunk.source), range, before_id));
         }
         if !statements.is_empty() {
             lock.commit(Change::deleting_rows(statements)).await?;
@@ -133,8 +165,8 @@ impl ChunkSearch {
         Self { selection, before_id, remaining: Some(first_source) }
     }
 
-    /// Returns the keys of the next chunks, each with the rows to remove.
-    fn step(&mut self, snapshot: &Snapshot) -> Result<Vec<(i64, RemovalScope)>, StoreError> {
+    /// Returns the next chunks, each with the rows to remove.
+    fn step(&mut self, snapshot: &Snapshot) -> Result<Vec<(ChunkEntry, RemovalScope)>, StoreError> {
         let mut found = Vec::new();
         for _ in 0..MAX_EXAMINED_PER_STEP {
             let Some(remaining) = &mut self.remaining else { break };
@@ -145,7 +177,7 @@ impl ChunkSearch {
             };
             remaining.resume_after(entry.last);
             if let Some(rows) = self.rows_to_remove(snapshot, &entry)? {
-                found.push((entry.key, rows));
+                found.push((entry, rows));
             }
             if found.len() == CHUNKS_PER_DELETE {
                 break;

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use bytes::Bytes;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields};
-use tidegate_base::reading::StoredReadings;
+use tidegate_base::reading::for_each_value;
 use tidegate_base::time::timestamps;
 use tidegate_engine::writer::Change;
 use tidegate_server::access::Role;
@@ -50,8 +50,11 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
 /// The [`NewObject::series_hash`] of a stored body that has series.
 pub fn series_hash(fields: &[u8]) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
-    StoredReadings::Measurement(fields)
-        .for_each(|reading| (reading.name.fragment, reading.name.series).hash(&mut hasher));
+    // A damaged body has no further series.
+    let _ = for_each_value(&String::from_utf8_lossy(&object::with_braces(fields)), |value| {
+        (value.name.fragment, value.name.series).hash(&mut hasher);
+        Ok(())
+    });
     hasher.finish().max(1)
 }
 

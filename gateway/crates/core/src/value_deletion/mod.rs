@@ -23,8 +23,8 @@ use self::changes::ChangeDeletion;
 use self::numbers::NumberDeletion;
 use self::tally::DeletionTally;
 use crate::App;
+use crate::current_values::value_names;
 use crate::devices::descriptions::forget_statement;
-use crate::devices::value_names;
 use crate::error::ApiError;
 use crate::history::reading_filter::{NumberBounds, ReadingFilter};
 use crate::history::selection::Selection;
@@ -77,6 +77,10 @@ impl StoredName {
             Ok((SeriesName::find(snapshot, device, &wanted)?, has_name))
         };
         let (mut all_series, has_name) = app.long_reads.read_step(find).await?;
+        if all_series.is_empty() {
+            let saved = value_names::saved_series(app, device, &name).await?;
+            all_series.extend(saved.into_iter().map(|(fragment, series)| SeriesName { fragment, series }));
+        }
         let is_shared = all_series.len() > 1;
         all_series.retain(|series| fragment.is_none_or(|fragment| series.fragment == fragment));
         if let [SeriesName { fragment, series }, _, ..] = &all_series[..] {
@@ -132,12 +136,22 @@ impl ValueDeletion {
 
             if let Some(SeriesName { fragment, series }) = series.clone() {
                 let filter = ReadingFilter { range: range.clone(), fragment, series, bounds, before_id };
-                let mut numbers = NumberDeletion { device: *device, filter, is_preview: self.is_preview };
+                let mut numbers = NumberDeletion {
+                    tenant: self.tenant.clone(),
+                    device: *device,
+                    filter,
+                    is_preview: self.is_preview,
+                };
                 while numbers.step(app, progress).await? {
                     check_continues(app, progress)?;
                 }
                 if !self.is_preview {
+                    // The current number may have outlasted its measurement.
+                    if bounds == NumberBounds::default() {
+                        app.writer.delete_rows(vec![numbers.doubt(app, &range)]).await?;
+                    }
                     known_series::settle(app, *device).await?;
+                    app.current_values.note_change(&self.tenant, Some(*device));
                 }
             }
             if *is_shared || bounds != NumberBounds::default() {
@@ -154,6 +168,7 @@ impl ValueDeletion {
             if !self.is_preview {
                 changes.replace_current(app).await?;
                 self.forget(app).await?;
+                app.current_values.note_change(&self.tenant, Some(*device));
             }
             Ok(())
         })

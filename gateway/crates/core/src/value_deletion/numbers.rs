@@ -3,6 +3,7 @@
 //! A step handles all rows and chunks up to some position, as one snapshot shows them. So sealing between two steps
 //! neither hides a reading nor lets it count twice.
 
+use tidegate_base::message::Tenant;
 use tidegate_engine::writer::Change;
 use tidegate_store::chunk::{Position, table};
 use tidegate_store::{Snapshot, Statement, StoreError, Value};
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 
 use super::tally::DeletionTally;
 use crate::App;
+use crate::current_values::DeletedNumbers;
 use crate::device_data::deletion::ROWS_PER_DELETE;
 use crate::error::ApiError;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
@@ -17,6 +19,7 @@ use crate::history::lock::HistoryLock;
 use crate::history::reading_filter::ReadingFilter;
 use crate::history::removal::RemovalScope;
 use crate::history::rows::for_each_row;
+use crate::history::selection::Selection;
 use crate::measurements::cutting::Remainder;
 use crate::measurements::deletion::CHUNKS_PER_DELETE;
 use crate::measurements::known_series;
@@ -26,6 +29,7 @@ const MAX_SEALED_PER_STEP: usize = 8192;
 const MAX_ROW_BYTES_PER_STEP: usize = 1 << 20;
 
 pub(super) struct NumberDeletion {
+    pub(super) tenant: Tenant,
     pub(super) device: u64,
     /// Its range is what is left to do.
     pub(super) filter: ReadingFilter,
@@ -73,11 +77,24 @@ impl NumberDeletion {
         if statements.is_empty() {
             return Ok(());
         }
-        // The list of series and the cached search only notice that a measurement is gone, not that it has changed.
+        // The list of series only notices that a measurement is gone, not that it has changed.
         statements.push(known_series::mark_stale(self.device, self.filter.name()));
+        statements.push(self.doubt(app, &step.filter.range));
         lock.commit(Change { invalidates_series: true, ..Change::deleting_rows(statements) }).await?;
-        app.current_values.restart_search(self.device);
         Ok(())
+    }
+
+    /// The statement that makes the previous number current, if the current one is in `range` and gets deleted.
+    pub(super) fn doubt(&self, app: &App, range: &Selection) -> Statement {
+        let deleted = DeletedNumbers {
+            tenant: &self.tenant,
+            device: Some(self.device),
+            name: Some(self.filter.name()),
+            first: range.first,
+            last: range.last,
+            before_id: self.filter.before_id,
+        };
+        app.current_values.doubt(&app.inventory, &deleted)
     }
 }
 

@@ -4,7 +4,7 @@ use serde_json::Number;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_store::chunk::Position;
 
-use crate::measurements::value_search::ValueData;
+use crate::current_values::ValueData;
 
 const MAX_EXAMPLES: usize = 10;
 /// Whole numbers below this are exact as floats.

@@ -18,6 +18,8 @@ pub struct Change {
     pub effect: WriteEffect,
     /// See [`tidegate_store::Transaction::invalidates_series`].
     pub invalidates_series: bool,
+    /// See [`tidegate_store::Transaction::changes_history`].
+    pub changes_history: bool,
     /// Statements for configuration rows and for objects that are updated in place.
     pub statements: Vec<Statement>,
     /// Set if the statements only append to a log. No caller then holds a lock while it waits for the commit, so the

@@ -133,6 +133,7 @@ async fn deletion_covers_deferred_measurements() {
         body: r#""a":1"#.into(),
         series: 0,
         typed: None,
+        current_ms: None,
     };
     let outcome = expect_deferred(&fixture, Change { measurements: vec![row], ..Change::default() }).await;
     fixture.writer.delete_rows(vec![Statement { sql: "DELETE FROM measurement", values: Vec::new() }]).await.unwrap();

@@ -185,6 +185,7 @@ async fn full_topic_rejects_messages_but_stores_objects() {
             body: Bytes::from_static(b"\"a\":1"),
             series: 0,
             typed: None,
+            current_ms: None,
         }],
         ..change_with(vec![message(&free, 10), message(&full, 60), message(&full, 60)])
     };

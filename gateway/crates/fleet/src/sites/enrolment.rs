@@ -115,6 +115,7 @@ impl Sites {
         self.app.writer.delete_rows(vec![statement("DELETE FROM site WHERE id = ?", Vec::new(), site.id)]).await?;
         self.disconnect(&site);
         self.by_name.write().remove(name);
+        self.app.inventory.site_prefixes().release(&site.tenant, name);
         let devices = std::mem::take(&mut site.record.lock().devices);
         for device in devices {
             self.forget_device(device);

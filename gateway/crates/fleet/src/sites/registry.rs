@@ -122,6 +122,7 @@ impl Sites {
     }
 
     pub(super) fn insert(&self, site: Arc<Site>) {
+        self.app.inventory.site_prefixes().reserve(&site.tenant, &site.name);
         self.by_name.write().insert(site.name.clone(), site);
         let _ = self.has_had_site.set(());
     }

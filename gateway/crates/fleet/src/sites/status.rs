@@ -3,6 +3,7 @@
 use metrics::gauge;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps;
 
 use super::presence::SiteState;
@@ -48,15 +49,15 @@ pub struct SiteStatus {
 
 impl SiteStatus {
     /// The state that the status and the alarms report, if the site needs attention at the centre.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<Condition> {
         if self.state == SiteState::Silent {
-            Some("silent")
+            Some(Condition::Silent)
         } else if self.has_conflict {
-            Some("conflict")
+            Some(Condition::Conflict)
         } else if self.refusal.is_some() {
-            Some("full")
+            Some(Condition::Full)
         } else {
-            self.is_filling.then_some("filling")
+            self.is_filling.then_some(Condition::Filling)
         }
     }
 }

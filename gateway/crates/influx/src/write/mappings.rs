@@ -8,9 +8,9 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueName;
 use tidegate_core::App;
+use tidegate_core::current_values;
 use tidegate_core::devices::address::{candidates, split_value_address};
 use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
-use tidegate_core::devices::status::current_values;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_address;
 
@@ -79,7 +79,7 @@ impl Mappings {
 
 impl Mapping {
     pub(crate) async fn load(app: &App, source_name: String, device: u64, name: &str) -> Result<Self, ApiError> {
-        let mut values = current_values(app, &[device]).await?.into_iter().flatten();
+        let mut values = current_values::get(app, &[device]).await?.into_iter().flatten();
         let (fragment, series, unit) = match values.find(|value| value.name().is_displayed_as(name)) {
             Some(value) => (value.fragment, value.series, value.unit),
             None => (name.to_owned(), name.to_owned(), String::new()),

@@ -161,7 +161,8 @@ impl PointStore {
         let mut reports = Vec::new();
         for (point, sequence) in points.into_iter().zip(0..) {
             let device = point.device;
-            let (object, report) = point.into_parts(Arrival { received_ms, sequence, ..Arrival::default() });
+            let (object, report) =
+                point.into_parts(Arrival { received_ms, sequence, may_be_forecast: true, ..Arrival::default() });
             objects.push((device, object));
             reports.extend(report.map(|report| (device, report)));
         }

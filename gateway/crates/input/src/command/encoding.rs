@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::reading::Quality;
-use tidegate_core::devices::status::recent_values;
+use tidegate_core::current_values::CurrentValue;
+use tidegate_core::current_values::get_for_command;
 use tidegate_core::discrete::ONLINE;
-use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_plugin::{DeviceValue, TimerRequest};
 use tokio::time::timeout;
 
@@ -91,22 +91,18 @@ impl Commands {
     /// The current values of the commands' devices, as far as they can be read quickly. Drivers and sites need none.
     async fn read_values(&self, batch: &[EncodingJob]) -> BTreeMap<u64, Vec<CurrentValue>> {
         let mut devices = BTreeSet::new();
-        let mut wanted = Vec::new();
         for EncodingJob { command, .. } in batch {
-            let (device, name) = target(command);
+            let (device, _) = target(command);
             if !command.body.policy.is_for_driver && !command.body.policy.is_for_site {
                 devices.insert(device);
-            }
-            if !command.body.policy.is_sent_once() {
-                wanted.push((device, name));
             }
         }
         if devices.is_empty() {
             return BTreeMap::new();
         }
         let devices = Vec::from_iter(devices);
-        match timeout(READ_TIMEOUT, recent_values(&self.app, &devices, &wanted)).await {
-            Ok(Ok(values)) => values,
+        match timeout(READ_TIMEOUT, get_for_command(&self.app, &devices)).await {
+            Ok(Ok(values)) => devices.iter().copied().zip(values).collect(),
             _ => BTreeMap::new(),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
-use tidegate_core::devices::status::current_values;
+use tidegate_core::current_values;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
@@ -39,7 +39,7 @@ pub(super) async fn store(context: &InputContext, devices: &[LostValues]) -> Res
 async fn to_report(app: &App, lost: &LostValues) -> DiscreteReport {
     let now_ms = app.clock.now_ms();
     // An API, or an input that does not monitor its source, may have taken over.
-    let current = current_values(app, &[lost.device]).await.unwrap_or_default();
+    let current = current_values::get(app, &[lost.device]).await.unwrap_or_default();
     let current = current.iter().flatten();
     let newer = current.filter(|value| lost.since_ms < value.time_ms && value.time_ms <= now_ms);
     let mut exempt: BTreeSet<String> = newer.map(|value| value.name().to_string()).collect();

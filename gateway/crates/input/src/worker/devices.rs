@@ -186,6 +186,7 @@ impl<'a> DevicePlan<'a> {
         let report =
             DiscreteReport { time_ms: reported.time_ms, values: reported.values.clone(), has_objects, arrival };
         let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
+        self.app.inventory.site_prefixes().check(self.tenant, &reported.external_id)?;
         if let Some(device) = self.find_existing(kind, &reported.external_id) {
             return Ok(Some((PlannedDevice::Existing(device), report)));
         }
@@ -232,6 +233,7 @@ impl<'a> DevicePlan<'a> {
     }
 
     fn add_one(&mut self, id: ExternalId, message: &RawMessage) -> Result<PlannedDevice, String> {
+        self.app.inventory.site_prefixes().check(self.tenant, &id.value)?;
         if let Some(device) = self.find_existing(&id.kind, &id.value) {
             self.last_found = Some((id, device));
             return Ok(PlannedDevice::Existing(device));

@@ -78,7 +78,10 @@ impl UnstoredDecoder {
         let done = if evaluated == 0 { self.pending.len() } else { evaluated };
         let messages: Vec<_> = self.pending.drain(..done).collect();
 
-        let find = |kind: &str, value: &str| app.inventory.find_external_id(&queue.tenant, kind, value);
+        let find = |kind: &str, value: &str| {
+            let is_reserved = app.inventory.site_prefixes().covers(&queue.tenant, value);
+            app.inventory.find_external_id(&queue.tenant, kind, value).filter(|_| !is_reserved)
+        };
         let previous_arrival_ms = self.last_arrival_ms.clone();
         let mut objects = Vec::new();
         let mut reports = Vec::new();

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use crate::spec::{Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
+use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
 pub(super) const RULE_TYPE: &str = "rule:";
@@ -210,9 +210,13 @@ impl Effect {
 
     /// Whether an instance of `rule` has a command for this target.
     pub(super) fn has_target_of(&self, rule: &Rule, instance: &Name) -> bool {
+        rule.actions.iter().any(|action| self.is_for_target_of(action, instance))
+    }
+
+    pub(super) fn is_for_target_of(&self, action: &Action, instance: &Name) -> bool {
         match self {
-            Self::Set { target, .. } => rule.sets(instance, target),
-            Self::Publish { topic, .. } => rule.publishes(topic),
+            Self::Set { target, .. } => action.set_target().is_some_and(|own| own.for_instance(instance) == *target),
+            Self::Publish { topic, .. } => action.can_publish_on(topic),
             _ => false,
         }
     }

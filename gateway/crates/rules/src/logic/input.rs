@@ -1,6 +1,7 @@
 //! What the engine reacts to.
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::reading::MAX_AHEAD_MS;
 use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
@@ -115,8 +116,18 @@ pub(crate) struct Report {
     pub(crate) origin: Freshness,
     /// How long the message may have waited at another broker.
     pub(crate) max_delay_ms: i64,
+    /// By how much the device's clock seems to be ahead. `time_ms` is corrected for that.
+    pub(crate) clock_error_ms: i64,
     /// The reports of other devices that arrive with this one, as in a row of a trial's file. Sorted by device.
     pub(crate) simultaneous: Vec<Report>,
+}
+
+/// A device whose readings are dated by a wrong clock. A steady delay or a steady forecast looks the same.
+#[derive(Debug)]
+pub(super) struct WrongClock {
+    pub(super) device: Name,
+    /// Negative for a slow clock.
+    pub(super) ahead_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +150,7 @@ impl Report {
             time_ms,
             origin,
             max_delay_ms: 0,
+            clock_error_ms: 0,
             simultaneous: Vec::new(),
         }
     }
@@ -168,6 +180,12 @@ impl Report {
     /// Whether the report may trigger the rule.
     pub(super) fn is_live(&self, rule: &Rule, now_ms: i64) -> bool {
         self.origin == Freshness::Live && (now_ms - self.time_ms).max(self.max_delay_ms) <= rule.max_late_reading_ms
+    }
+
+    /// The error of the device's clock, if the rule would not act on the report without its correction.
+    pub(super) fn wrong_clock(&self, rule: &Rule) -> Option<WrongClock> {
+        let is_wrong = !(-rule.max_late_reading_ms..=MAX_AHEAD_MS).contains(&self.clock_error_ms);
+        is_wrong.then(|| WrongClock { device: self.device.clone(), ahead_ms: self.clock_error_ms })
     }
 
     /// Whether the report may have waited at another broker for longer than the rule allows.

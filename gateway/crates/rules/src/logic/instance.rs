@@ -7,7 +7,8 @@ use bytes::Bytes;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
-use super::state::{DelayedAction, InstanceState};
+use super::input::WrongClock;
+use super::state::{DelayedAction, InstanceState, Urgency};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::spec::{Branch, Name, Rule, Trigger, ValueRef};
 
@@ -53,6 +54,10 @@ pub(super) struct Instance {
     /// When a user last ran the rule.
     pub(crate) run_ms: Option<i64>,
     pub(crate) watched: Vec<WatchedTarget>,
+    /// How urgent the safe state was at the last evaluation.
+    pub(crate) urgency: Option<Urgency>,
+    /// Set while the rule acts on a device's readings although their times are wrong.
+    pub(crate) wrong_clock: Option<WrongClock>,
     /// Why the condition or the plugin failed in its last evaluation.
     pub(crate) fault: Option<String>,
     /// The last time that something was dropped or held up, and why.
@@ -87,6 +92,8 @@ impl Instance {
             rate_window_firings: 0,
             run_ms: None,
             watched,
+            urgency: None,
+            wrong_clock: None,
             fault: None,
             incident: None,
         }

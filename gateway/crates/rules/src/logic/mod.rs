@@ -24,6 +24,7 @@ mod instance;
 mod manual_override;
 mod manual_run;
 mod plugin;
+mod reassertion;
 mod reconciler;
 mod removal;
 #[cfg(test)]
@@ -47,7 +48,7 @@ pub(crate) use self::input::{
     TargetTraits, TimedEvent,
 };
 pub use self::reconciler::DesiredStatus;
-pub(crate) use self::reconciler::{Doubt, FAILED_SET};
+pub(crate) use self::reconciler::Doubt;
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

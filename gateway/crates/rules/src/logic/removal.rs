@@ -4,7 +4,7 @@ use super::firing::{Cause, Effect, RULE_TYPE};
 use super::reconciler::{DesiredValue, Lifetime};
 use super::state::DelayedAction;
 use super::step::InstanceStep;
-use crate::spec::{Action, Branch, Rule, Upkeep, is_off};
+use crate::spec::{Action, Branch, Name, Rule, Upkeep, is_off};
 
 impl InstanceStep<'_> {
     /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.
@@ -25,7 +25,7 @@ impl InstanceStep<'_> {
         self.plan_branch(safe_branch, |action| is_postponed && action.is_safe() && !action.is_in_sequence)
     }
 
-    /// Before an edit, secures the targets that the rule will no longer have.
+    /// Before an edit, secures the targets that the rule will no longer have, or no longer keep in a state.
     pub(super) fn leave_targets(&mut self, edited: &Rule) {
         let name = self.instance.name.clone();
         self.instance.state.delayed.retain(|delayed| match &delayed.effect {
@@ -33,9 +33,14 @@ impl InstanceStep<'_> {
             _ => true,
         });
         let mut postponed = self.plan_postponed_safe_actions();
-        postponed.retain(|action| !action.effect.has_target_of(edited, &name));
+        postponed.retain(|action| !continues_state(self.rule, edited, &action.effect, &name));
         let mut effects: Vec<_> = postponed.into_iter().filter_map(|action| self.perform(action)).collect();
-        effects.extend(self.abandon_targets(|desired| !desired.command.has_target_of(edited, &name)));
+        let rule = self.rule;
+        let is_left = |desired: &DesiredValue| {
+            !desired.command.has_target_of(edited, &name)
+                || (desired.lasts_with_state() && !continues_state(rule, edited, &desired.command, &name))
+        };
+        effects.extend(self.abandon_targets(is_left));
         self.record_removal(effects);
     }
 
@@ -93,4 +98,16 @@ impl InstanceStep<'_> {
             (command, lifetime)
         });
     }
+}
+
+/// Whether the edited rule will end the state in which `command` has left its target. A rule without a state, or one that
+/// only pulses the target, might never switch it again.
+fn continues_state(rule: &Rule, edited: &Rule, command: &Effect, instance: &Name) -> bool {
+    if edited.plugin.is_some() {
+        return rule.plugin.is_some() && command.has_target_of(edited, instance);
+    }
+    let mut lasting = edited.actions.iter().filter(|action| !action.is_in_sequence);
+    edited.trigger.has_state()
+        && rule.plugin.is_none()
+        && lasting.any(|action| command.is_for_target_of(action, instance))
 }

@@ -59,6 +59,9 @@ pub(super) struct InstanceState {
     /// The alarm of this activation has been acknowledged, so `repeat` leaves it out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_acknowledged: bool,
+    /// How urgent the safe state was at the last evaluation, while a person has changed one of its targets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) urgency: Option<Urgency>,
     /// Ordered by the time at which they are due.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) delayed: Vec<DelayedAction>,
@@ -76,6 +79,17 @@ pub(super) struct InstanceState {
     pub(crate) plugin_state: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) plugin_wake_ms: Option<i64>,
+}
+
+/// Why a rule is in its safe state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Urgency {
+    /// The values lie between `when` and `until`, so the rule only keeps its state.
+    BetweenThresholds,
+    /// The values call for the safe state.
+    AtThreshold,
+    /// A value is too old or unavailable.
+    Unknown,
 }
 
 /// An action that a firing has decided on.

@@ -4,19 +4,23 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::time::duration;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::engine::{RuleEngine, RunningRule};
 use super::index::InstanceKey;
+use super::input::WrongClock;
 use super::instance::Instance;
 use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{Name, OnUnavailable, Rule, Trigger};
+use crate::spec::{Name, OnUnavailable, Rule, Trigger, ValueSource};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
+/// How long a rule waits for the first reading of a value without `maxAge`, before that is a problem.
+const FIRST_READING_TIMEOUT_MS: i64 = 24 * 60 * MINUTE_MS;
 
 /// The state of a rule, or of one of its instances.
 // A rule has the first of these states that one of its instances has.
@@ -147,7 +151,7 @@ impl RuleEngine {
         let listed = ranked.iter().take(max_instances);
         Some(RuleSummary {
             state: ranked.first().map_or(RuleState::Unknown, |(state, _)| *state).into(),
-            problem: self.problem_of(running, now_ms),
+            problem: self.problem_of(running, now_ms).or_else(|| self.site_problem_of(running, now_ms)),
             instance_count: ranked.len(),
             active_count: instances().filter(|instance| instance.state.is_active).count(),
             next_timer: instances().filter_map(|instance| next_timer(instance)).min().map(TimerStatus::new),
@@ -175,6 +179,28 @@ impl RuleEngine {
         self.environment.reconciler.describe_device(address)
     }
 
+    /// Whether the rule has the alarm for a command that does not reach its device.
+    pub(crate) fn has_command_alarm(&self, rule: &str) -> bool {
+        self.environment.reconciler.has_command_alarm(rule)
+    }
+
+    /// What is wrong with the rule's sensors and equipment, although the rule does what it should.
+    fn site_problem_of(&self, running: &RunningRule, now_ms: i64) -> Option<String> {
+        let rule = &*running.rule;
+        let changed_target = |instance: &Instance| {
+            let target = self.environment.reconciler.lasting_change(&key_of(rule, instance), now_ms);
+            let target = target.filter(|_| rule.reasserts())?;
+            Some(format!(
+                "{target} was changed by hand, and the rule does not control it; switch it back, or give the rule `manualOverride`"
+            ))
+        };
+        let problems = running.instances.values().filter_map(|instance| {
+            let text = undecided_problem(rule, instance, now_ms).or_else(|| changed_target(instance));
+            Some(with_instance(instance, text.or_else(|| clock_problem(instance))?))
+        });
+        problems.min()
+    }
+
     fn problem_of(&self, running: &RunningRule, now_ms: i64) -> Option<String> {
         let is_recent = |time_ms: i64| (now_ms - time_ms).abs() < INCIDENT_DISPLAY_MS;
         if running.rule.needs_location() && !self.environment.calendar.has_location() {
@@ -191,7 +217,7 @@ impl RuleEngine {
             let text = text.or_else(|| counter_problem(instance));
             let text =
                 text.or_else(|| self.environment.reconciler.problem_of(&key_of(&running.rule, instance), now_ms))?;
-            Some(if instance.name.is_empty() { text } else { format!("{}: {text}", instance.name) })
+            Some(with_instance(instance, text))
         });
         problems.min()
     }
@@ -220,6 +246,44 @@ fn lost_value_problem(rule: &Rule, instance: &Instance) -> Option<String> {
     }
     let value = instance.values.first_without_reading(rule)?.address.for_instance(&instance.name);
     Some(format!("{value} has no reading, so the rule cannot change its state; have the device report it"))
+}
+
+fn with_instance(instance: &Instance, text: String) -> String {
+    if instance.name.is_empty() { text } else { format!("{}: {text}", instance.name) }
+}
+
+/// A rule that needs a value to decide has not had it for its `maxAge`, or has never had it.
+fn undecided_problem(rule: &Rule, instance: &Instance, now_ms: i64) -> Option<String> {
+    if !matches!(rule.trigger, Trigger::Condition) {
+        return None;
+    }
+    let reason = |(index, source): (usize, &ValueSource)| {
+        let reason = match instance.values.age_ms(index, now_ms) {
+            _ if instance.values.unavailable().nth(index) == Some(true) => "is unavailable",
+            Some(age_ms) if age_ms > source.max_age_ms? => "has no recent reading",
+            // A device that has only some of the values with `*` is not meant by the rule.
+            None if !source.address.is_wildcard()
+                && now_ms - instance.started_ms > source.max_age_ms.unwrap_or(FIRST_READING_TIMEOUT_MS) =>
+            {
+                "has no reading"
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "{} {reason}, so the rule cannot decide; check the sensor",
+            source.address.for_instance(&instance.name)
+        ))
+    };
+    rule.sources.iter().enumerate().find_map(reason)
+}
+
+fn clock_problem(instance: &Instance) -> Option<String> {
+    let WrongClock { device, ahead_ms } = instance.wrong_clock.as_ref()?;
+    let error = duration::format_ms(ahead_ms.abs() / 1000 * 1000);
+    let direction = if *ahead_ms > 0 { "after" } else { "before" };
+    Some(format!(
+        "acts on readings of {device} that are dated {error} {direction} their arrival; check the clocks of the device and the gateway"
+    ))
 }
 
 fn counter_problem(instance: &Instance) -> Option<String> {

@@ -9,7 +9,7 @@ use super::firing::Cause;
 use super::input::{Freshness, Report};
 use super::instance::BACKLOG_GAP_MS;
 use super::reconciler::DesiredValue;
-use super::state::DelayedAction;
+use super::state::{DelayedAction, Urgency};
 use super::step::InstanceStep;
 use super::values::Arrivals;
 use crate::spec::{Action, ActionKind, Branch, OnUnavailable, Trigger};
@@ -78,6 +78,9 @@ impl InstanceStep<'_> {
             return None;
         }
         if is_live {
+            instance.wrong_clock = report
+                .wrong_clock(self.rule)
+                .or(instance.wrong_clock.take().filter(|clock| clock.device != report.device));
             instance.fault = None;
             instance.state.has_backlog = false;
             return Some(Stimulus::Reading(arrivals));
@@ -205,7 +208,10 @@ impl InstanceStep<'_> {
         if self.environment.is_blind(self.rule, self.instance) {
             return self.enter_safe_state();
         }
-        let Some(wanted) = self.wanted_state() else { return self.handle_unknown() };
+        let Some(wanted) = self.wanted_state() else {
+            self.handle_unknown();
+            return self.reassert_while_unknown();
+        };
         let follows_time = self.rule.uses_local_time() || matches!(self.rule.trigger, Trigger::Silence { .. });
         let is_current = self.instance.is_live || follows_time || basis == Basis::Resumption;
         // After a restart or an edit, the stored values can be older than the reading that called for the safe branch.
@@ -217,6 +223,7 @@ impl InstanceStep<'_> {
             if basis == Basis::Backlog {
                 self.resume_safe_actions();
             }
+            self.reassert_at_threshold(is_current || basis == Basis::Backlog);
         } else if may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted))) {
             let is_reading = matches!(basis, Basis::Reading | Basis::Backlog);
             if !wanted || self.has_held_long_enough(is_reading) {
@@ -296,7 +303,7 @@ impl InstanceStep<'_> {
         self.instance.state.reset_pending();
     }
 
-    fn awaits_first_values(&self) -> bool {
+    pub(super) fn awaits_first_values(&self) -> bool {
         let has_expired = self.instance.values.expiry_times(self.rule).any(|expiry_ms| self.is_due(expiry_ms));
         self.results.is_empty() && !has_expired && self.is_ahead(self.instance.grace_end_ms(self.rule))
     }
@@ -308,12 +315,14 @@ impl InstanceStep<'_> {
         state.is_active = is_active;
         state.since_ms = now_ms;
         state.must_resume = false;
+        state.urgency = None;
         state.is_acknowledged = false;
         state.has_withheld_actions = reach == Reach::Harmless;
         state.repeated_ms = self.rule.repeat_ms.and(now_ms).filter(|_| is_active);
         if is_active {
             state.fired_ms = self.rule.cooldown_ms.and(now_ms);
         }
+        self.instance.urgency = Some(if cause == Cause::Unknown { Urgency::Unknown } else { Urgency::AtThreshold });
         self.leave_other_branch(reach);
         let branch = Branch::of(is_active);
         let mut actions = self.plan_branch(branch, |_| true);

@@ -74,6 +74,12 @@ impl LatestValues {
         rule.sources.iter().zip(&self.0).find(|(_, slot)| slot.latest.is_none()).map(|(source, _)| source)
     }
 
+    /// The age of one of the rule's values, or `None` if it has no reading at all.
+    pub(super) fn age_ms(&self, index: usize, now_ms: i64) -> Option<i64> {
+        let slot = &self.0[index];
+        slot.latest.is_some().then_some(now_ms - slot.time_ms)
+    }
+
     /// Returns the values that the report has updated.
     pub(super) fn update(
         &mut self,

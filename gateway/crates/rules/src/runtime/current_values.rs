@@ -8,9 +8,10 @@ use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::Quality;
 use tidegate_core::App;
-use tidegate_core::devices::{status, value_names};
+use tidegate_core::current_values;
+use tidegate_core::current_values::CurrentValue;
+use tidegate_core::current_values::value_names;
 use tidegate_core::error::ApiError;
-use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_core::reported::{OwnedReading, ValueReport};
 
 use super::watched::WatchedValues;
@@ -32,7 +33,7 @@ pub(super) async fn load_devices(
 ) -> Result<Vec<ValueReport>, ApiError> {
     let mut reports = Vec::new();
     for devices in devices.chunks(DEVICES_PER_READ) {
-        let found = status::current_values(app, devices).await?;
+        let found = current_values::get(app, devices).await?;
         for (&device, mut values) in devices.iter().zip(found) {
             let watch = watched.of_device(&app.inventory, device);
             values.retain(|value| watch.contains(&value.name().to_string()));
@@ -45,7 +46,7 @@ pub(super) async fn load_devices(
 
 /// Like [`load`], for one value of one device.
 pub(super) async fn load_one(app: &App, device: u64, name: &str) -> Result<Vec<ValueReport>, ApiError> {
-    let found = status::current_values(app, &[device]).await?;
+    let found = current_values::get(app, &[device]).await?;
     let values = found.iter().flatten().filter(|value| value.name().is_displayed_as(name));
     Ok(values.filter_map(|value| to_report(device, value, &app.clock)).collect())
 }

@@ -11,7 +11,7 @@ use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::ProcessingOptions;
-use tidegate_core::reported::ValueReport;
+use tidegate_core::reported::{Timing, ValueReport};
 use tidegate_input::generated_device;
 use tidegate_server::http::caller::Caller;
 
@@ -82,7 +82,8 @@ impl KnownDevices {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
         let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
         let report = Report::new(usual.clone(), Vec::new(), time_ms, origin);
-        Ok(Report { other_addresses: others.clone(), readings, max_delay_ms, ..report })
+        let clock_error_ms = if let Timing::Corrected { ahead_ms } = arrival.timing { ahead_ms } else { 0 };
+        Ok(Report { other_addresses: others.clone(), readings, max_delay_ms, clock_error_ms, ..report })
     }
 
     /// Whether this is still the usual address of a device.

@@ -123,6 +123,12 @@ impl ValueObserver for Rules {
         self.forget_deleted_measurements(tenant, source, deletion).boxed()
     }
 
+    fn uses_address(&self, tenant: &Tenant, address: &str) -> bool {
+        let uses =
+            |watched: &WatchedValues| watched.of_every_device.is_some() || watched.by_external_id.contains_key(address);
+        self.watched(tenant).as_deref().is_some_and(uses)
+    }
+
     fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue) {
         if let Some(rules) = self.of_tenant(tenant) {
             let time_ms = self.context.app.clock.now_ms();

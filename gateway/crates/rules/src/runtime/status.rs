@@ -1,6 +1,6 @@
 //! What rules show of themselves: their states, timers, problems and last firings.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::live::LiveRules;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
-use crate::logic::{DesiredStatus, FAILED_SET, RuleState, RuleSummary};
+use crate::logic::{DesiredStatus, RuleState, RuleSummary};
 use crate::spec::{ActionKind, Name, Rule, SafeState, Trigger};
 
 const MAX_LISTED_INSTANCES: usize = 100;
@@ -206,18 +206,11 @@ impl Rules {
         problems
     }
 
-    /// The names of the rules whose problem is a failed `set` that already has an alarm.
-    pub async fn with_command_alarms(&self, tenant: &Tenant) -> sqlx::Result<Vec<String>> {
-        let sql = "SELECT type FROM alarm INDEXED BY alarm_open_type
-            WHERE status <> 'CLEARED' AND type GLOB 'rule-command:*' AND tenant = ?";
-        let query = sqlx::query_scalar(sql).bind(tenant.as_str());
-        let alarm_types: Vec<String> = query.fetch_all(&self.context.app.store).await?;
-        let names: HashSet<_> = alarm_types.iter().filter_map(|kind| kind.split(':').nth(1)).collect();
-        if names.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut problems = self.problems(Some(tenant)).await;
-        problems.retain(|(_, name, reason)| names.contains(name.as_str()) && reason.contains(FAILED_SET));
-        Ok(problems.into_iter().map(|(_, name, _)| name).collect())
+    /// Those of the named rules that have the alarm for a failed `set`.
+    pub async fn with_command_alarms(&self, tenant: &Tenant, mut names: Vec<String>) -> Vec<String> {
+        let Some(rules) = self.of_tenant(tenant).filter(|_| !names.is_empty()) else { return Vec::new() };
+        let snapshot = Snapshot::take(&rules).await;
+        names.retain(|name| snapshot.live().is_some_and(|live| live.engine.has_command_alarm(name)));
+        names
     }
 }

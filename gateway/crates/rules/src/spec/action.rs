@@ -7,6 +7,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration::format_ms;
 use tidegate_input::command::MAX_TIMEOUT_MS;
 use tidegate_plugin::DeviceValue;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 use super::fields::{
     ActionSpec, Branch, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present,
@@ -116,6 +117,11 @@ impl Action {
     /// The name by which a plugin chooses the action.
     pub(crate) fn name(&self) -> &str {
         self.path.strip_prefix("actions.").unwrap_or_default()
+    }
+
+    /// Whether it is a `publish` that can have this topic.
+    pub(crate) fn can_publish_on(&self, topic: &str) -> bool {
+        matches!(&self.kind, ActionKind::Publish { topic: template, .. } if filters_overlap(&template.topic_filter(), topic))
     }
 
     /// The value that a `set` changes.

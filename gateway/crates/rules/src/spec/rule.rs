@@ -4,9 +4,8 @@ use siphasher::sip::SipHasher13;
 use tidegate_base::json::InvalidInput;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::Expression;
-use tidegate_server::mqtt::topics::filters_overlap;
 
-use super::action::{Action, ActionKind, ActionParser, Write};
+use super::action::{Action, ActionParser, Write};
 use super::fields::{Branch, OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
@@ -203,14 +202,6 @@ impl Rule {
     /// Whether the instance has a `set` for this target.
     pub(crate) fn sets(&self, instance: &Name, target: &ValueRef) -> bool {
         self.set_targets().any(|own| own.for_instance(instance) == *target)
-    }
-
-    /// Whether one of its `publish` actions can have this topic.
-    pub(crate) fn publishes(&self, topic: &str) -> bool {
-        self.actions.iter().any(|action| match &action.kind {
-            ActionKind::Publish { topic: template, .. } => filters_overlap(&template.topic_filter(), topic),
-            _ => false,
-        })
     }
 
     /// How many instances one of this rule counts as, so that their limit also bounds memory.

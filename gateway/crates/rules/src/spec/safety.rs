@@ -93,6 +93,11 @@ impl Rule {
         self.actions.iter().any(|action| action.declared_safe.is_some())
     }
 
+    /// Whether the rule must not leave a person's change of its targets unnoticed.
+    pub(crate) fn reasserts(&self) -> bool {
+        self.trigger.has_state() && self.override_ms.is_none() && self.declares_safety()
+    }
+
     /// Whether the action is a `publish` that seems to switch something, rather than to pass on a value or a notice.
     pub fn publishes_switch(&self, action: &Action) -> bool {
         let ActionKind::Publish { payload, .. } = &action.kind else { return false };

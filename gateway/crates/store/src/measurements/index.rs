@@ -120,6 +120,7 @@ mod tests {
             body: Bytes::from_static(b"\"a\":1"),
             series: 0,
             typed: None,
+            current_ms: None,
         }
     }
 

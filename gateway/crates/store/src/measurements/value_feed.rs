@@ -1,10 +1,10 @@
 //! Passes committed values to the clients that watch them live.
 //!
 //! Each watcher has a small queue that shares the committed bytes, so the writer parses nothing and never waits.
-//! A full queue drops its oldest entries and counts them. Without watchers, a commit only takes one lock.
+//! A full queue drops its oldest entries and counts them. Without watchers, a commit only takes two locks.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -12,6 +12,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::reading::{NamedDiscreteValues, StoredReadings, is_historical};
 use tidegate_base::typed_measurement::TypedMeasurement;
 
+use super::changed_devices::{DeviceWatcher, PendingDevices};
 use crate::ObjectRow;
 
 /// The limit on a watcher's queue. The newest entry may exceed it.
@@ -41,7 +42,10 @@ pub enum FeedValues {
 
 /// All watchers. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct ValueFeed(Arc<RwLock<Vec<Arc<FeedQueue>>>>);
+pub struct ValueFeed {
+    queues: Arc<RwLock<Vec<Arc<FeedQueue>>>>,
+    device_watchers: Arc<RwLock<Vec<Weak<PendingDevices>>>>,
+}
 
 /// Receives values until it is dropped.
 pub struct ValueWatcher {
@@ -67,13 +71,31 @@ impl ValueFeed {
     #[must_use]
     pub fn watch(&self, tenant: Tenant, source: Option<u64>) -> ValueWatcher {
         let queue = Arc::new(FeedQueue { tenant, source, pending: Mutex::default() });
-        self.0.write().push(queue.clone());
+        self.queues.write().push(queue.clone());
         ValueWatcher { feed: self.clone(), queue }
+    }
+
+    /// Starts to collect the devices of a tenant whose values change.
+    #[must_use]
+    pub fn watch_devices(&self, tenant: Tenant) -> DeviceWatcher {
+        let watcher = DeviceWatcher::new(tenant);
+        let mut watchers = self.device_watchers.write();
+        watchers.retain(|pending| pending.strong_count() > 0);
+        watchers.push(Arc::downgrade(&watcher.0));
+        watcher
+    }
+
+    /// Reports changes that have no entry. `None` stands for all devices of the tenant.
+    pub fn mark_changed<'a>(&self, devices: &(impl Iterator<Item = (&'a Tenant, Option<u64>)> + Clone)) {
+        for pending in self.device_watchers.read().iter().filter_map(Weak::upgrade) {
+            pending.add(devices.clone().filter(|(tenant, _)| **tenant == pending.tenant).map(|(_, device)| device));
+        }
     }
 
     /// Passes entries to their watchers. The iterator runs once for each watcher.
     pub fn offer<'a>(&self, entries: &(impl Iterator<Item = (&'a Tenant, FeedEntry)> + Clone)) {
-        for queue in self.0.read().iter() {
+        self.mark_changed(&entries.clone().map(|(tenant, entry)| (tenant, Some(entry.source))));
+        for queue in self.queues.read().iter() {
             let mut pending = queue.pending.lock();
             for (tenant, entry) in entries.clone() {
                 if queue.matches(tenant, entry.source) {
@@ -84,16 +106,18 @@ impl ValueFeed {
     }
 
     pub(crate) fn offer_measurements(&self, rows: &[ObjectRow]) {
-        self.offer(&rows.iter().filter(|row| row.has_live_values()).map(|row| {
+        self.offer(&rows.iter().filter_map(|row| {
+            let time_ms = row.live_time_ms()?;
             let values = row.typed.clone().map_or_else(|| FeedValues::Measurement(row.body.clone()), FeedValues::Typed);
-            (&row.tenant, FeedEntry { source: row.source, time_ms: row.time_ms, values })
+            Some((&row.tenant, FeedEntry { source: row.source, time_ms, values }))
         }));
     }
 }
 
 impl ObjectRow {
-    pub(crate) fn has_live_values(&self) -> bool {
-        self.series != 0 && !is_historical(&self.kind)
+    /// `None` unless it has numbers that may be current.
+    pub(crate) fn live_time_ms(&self) -> Option<i64> {
+        self.current_ms.filter(|_| self.series != 0 && !is_historical(&self.kind))
     }
 }
 
@@ -150,6 +174,6 @@ impl ValueWatcher {
 
 impl Drop for ValueWatcher {
     fn drop(&mut self) {
-        self.feed.0.write().retain(|queue| !Arc::ptr_eq(queue, &self.queue));
+        self.feed.queues.write().retain(|queue| !Arc::ptr_eq(queue, &self.queue));
     }
 }

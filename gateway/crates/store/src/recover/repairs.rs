@@ -25,6 +25,7 @@ const DESCRIPTION_MIGRATION: i64 = 41;
 const OUTAGE_MIGRATION: i64 = 47;
 const INFLUX_MIGRATION: i64 = 50;
 const REPLAY_MIGRATION: i64 = 58;
+const CURRENT_VALUE_MIGRATION: i64 = 59;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -234,6 +235,20 @@ const REPAIRS: &[Repair] = &[
     repair(DESCRIPTION_MIGRATION, "", "DELETE FROM pinned_value WHERE device NOT IN (SELECT id FROM managed_object)"),
     repair(OUTAGE_MIGRATION, "", "DELETE FROM unavailable_value WHERE source NOT IN (SELECT id FROM managed_object)"),
     repair(INFLUX_MIGRATION, "", "DELETE FROM influx_series WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(
+        CURRENT_VALUE_MIGRATION,
+        "",
+        "INSERT OR IGNORE INTO current_number
+         SELECT source, fragment, name, '0', '', unixepoch() * 1000, 0, 0, 0, 1 FROM measurement_series",
+    ),
+    repair(CURRENT_VALUE_MIGRATION, "", "DELETE FROM current_number WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(CURRENT_VALUE_MIGRATION, "", "DELETE FROM forecast WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(CURRENT_VALUE_MIGRATION, "", "DELETE FROM source_clock WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(
+        60,
+        "",
+        "DELETE FROM kept_address WHERE (tenant, address, device) NOT IN (SELECT tenant, value, object FROM external_id)",
+    ),
     // Streams.
     repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(

@@ -44,13 +44,14 @@ const ANY: &str = "true";
 const JSON_BODY: &str = "json_valid(body)";
 const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
 const DISCRETE_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('true', 'false', 'text') END";
+const NUMBER_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('integer', 'real') END";
 const CHANGE_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('true', 'false', 'text', 'null') END";
 /// A garbled number must not overflow the input's position.
 const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 81] = [
+pub(super) const TABLES: [TableSpec; 85] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -91,6 +92,14 @@ pub(super) const TABLES: [TableSpec; 81] = [
     table("measurement", "measurements", FIELDS_BODY),
     // `chunks.rs` validates and copies them.
     table("measurement_chunk", "chunks of sealed history", ANY),
+    // A repair lets the gateway find lost rows again in the history.
+    TableSpec { recognizes: |_| false, ..table("current_number", "", NUMBER_JSON) },
+    // Indistinguishable from several indexes.
+    TableSpec { recognizes: |_| false, ..table("forecast", "times at which forecasts become current", ANY) },
+    // The gateway measures the errors again.
+    TableSpec { recognizes: |_| false, ..table("source_clock", "", "abs(error) < 1 << 50") },
+    // Indistinguishable from several indexes.
+    TableSpec { recognizes: |_| false, ..table("kept_address", "owners of shared addresses", ANY) },
     table("discrete_value", "on/off and text values", DISCRETE_JSON),
     table("value_change", "changes of on/off and text values", CHANGE_JSON),
     // Indistinguishable from several indexes.

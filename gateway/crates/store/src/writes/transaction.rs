@@ -80,6 +80,8 @@ pub struct ObjectRow {
     pub kind: Box<str>,
     /// The `time` field, in ms since the epoch.
     pub time_ms: i64,
+    /// The time by the gateway's clock from which a measurement's numbers are current. `None` for a forecast.
+    pub current_ms: Option<i64>,
     /// Creation time in ms since the epoch. Not stored for measurements.
     pub created_ms: i64,
     /// The JSON fields on one line, without the enclosing braces.
@@ -138,6 +140,8 @@ pub struct Transaction {
     pub effect: WriteEffect,
     /// The statements invalidate rows of `measurement_series`, so the writer must forget which series it has recorded.
     pub invalidates_series: bool,
+    /// The statements seal or delete measurements, so their current numbers must be saved first.
+    pub changes_history: bool,
     /// When the messages were admitted, in ms since the epoch.
     pub now_ms: i64,
     /// Statements to run in order, before the rows below are written.
@@ -192,15 +196,22 @@ impl Transaction {
     /// open.
     ///
     /// `new_series` lists the measurements whose series may be new for their source. With `must_index`, all unindexed
-    /// measurements are indexed.
-    pub(crate) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<()> {
+    /// measurements are indexed. `extra` runs after the other statements.
+    pub(crate) fn run(
+        &self,
+        connection: &Connection,
+        new_series: &[u64],
+        must_index: bool,
+        extra: Option<&Statement>,
+    ) -> rusqlite::Result<()> {
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // Delete first, so that a full store has space for the inserts.
         let mut delete = connection.prepare_cached("DELETE FROM msg WHERE id BETWEEN ? AND ?")?;
         for run in self.freed.chunk_by(|id, next| id + 1 == *next) {
             delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
         }
-        for group in self.statements.chunk_by(|statement, next| statement.sql == next.sql) {
+        let groups = self.statements.chunk_by(|statement, next| statement.sql == next.sql);
+        for group in groups.chain(extra.map(std::slice::from_ref)) {
             let mut prepared = connection.prepare_cached(group[0].sql)?;
             for Statement { values, .. } in group {
                 prepared.execute(params_from_iter(values))?;

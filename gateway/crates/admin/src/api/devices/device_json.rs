@@ -6,9 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::reading::Quality;
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
-use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_core::range_counts::RangeCount;
 use tidegate_input::{AnnouncedDetails, CommandRoute};
 use tidegate_plugin::{DeviceValue, SettableKind, UnusableEntity};
@@ -46,10 +46,6 @@ pub struct Device {
     /// Values that would have the same name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ambiguous_values: Vec<AmbiguousValue>,
-    /// Present if some values were not found yet. Repeat the request to continue the search.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[schemars(extend("const" = true))]
-    pub incomplete: bool,
     /// The readings that a value's `min` or `max` has left out since the gateway started, by name. Absent if there are
     /// none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -185,7 +181,7 @@ pub enum SettableValueKind {
 
 impl Device {
     pub(super) fn new(status: DeviceStatus, routes: &[CommandRoute], announced: AnnouncedDetails) -> Self {
-        let (values, ambiguous_values) = status.values.as_ref().map(|found| group_by_name(&found.values)).unzip();
+        let (values, ambiguous_values) = status.values.as_deref().map(group_by_name).unzip();
         Self {
             id: status.address,
             object_id: status.id.to_string(),
@@ -196,7 +192,6 @@ impl Device {
             last_seen: status.last_seen_ms.map(format_ms),
             values,
             ambiguous_values: ambiguous_values.unwrap_or_default(),
-            incomplete: status.values.is_some_and(|found| !found.is_complete),
             out_of_range: status.out_of_range.into_iter().map(|(name, count)| (name, count.into())).collect(),
             settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
             desired: BTreeMap::new(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tidegate_base::text::suggestion;
+use tidegate_core::current_values::value_names;
 use tidegate_core::devices::settings::DeviceSettings;
-use tidegate_core::devices::value_names;
 use tidegate_rules::spec::Rule;
 use tidegate_server::access::{Principal, Role};
 

@@ -2,10 +2,10 @@
 
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ReadingValue;
+use tidegate_core::current_values::CurrentValue;
 use tidegate_core::devices::address::{address_of, no_such_device};
 use tidegate_core::devices::{descriptions, listing};
 use tidegate_core::error::ApiError;
-use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_core::{App, ownership};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;

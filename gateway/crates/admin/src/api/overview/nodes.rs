@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Serialize;
+use tidegate_base::problems::Condition;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_input::sources;
@@ -170,7 +171,7 @@ pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> 
             source: spec.source.kind().name,
             topic: spec.topic.clone(),
             decoder: spec.decoder.plugin.clone(),
-            state: state.unwrap_or(if spec.enabled { OK } else { "disabled" }),
+            state: state.map_or(if spec.enabled { OK } else { "disabled" }, Condition::as_str),
             received: statistics.received,
             rate: round_to_hundredths(*rate),
             object_rate: round_to_hundredths(rates.of(CounterId::new(Series::Decoded, input.queue.id))),
@@ -193,14 +194,14 @@ struct TopicNode<'a> {
 
 struct ConsumerNode<'a> {
     name: &'a str,
-    state: Option<&'static str>,
+    state: Option<Condition>,
     statistics: Option<&'a ConsumerStatistics>,
     rate: f64,
     output: Option<&'a OutputHealth>,
 }
 
 impl TopicNode<'_> {
-    fn state(&self) -> Option<&'static str> {
+    fn state(&self) -> Option<Condition> {
         self.statistics.and_then(status::topic_state)
     }
 
@@ -255,8 +256,8 @@ fn collect_topics<'a>(
         for consumer in &topic.consumers {
             let key = (&*topic.key, &*consumer.name);
             let (output, is_failing) = (outputs.get(&key).copied(), failing.contains(&key));
-            let state =
-                output.map_or(is_failing.then_some("failing"), |output| status::output_state(output, is_failing));
+            let state = output
+                .map_or(is_failing.then_some(Condition::Failing), |output| status::output_state(output, is_failing));
             let mut node = ConsumerNode { name: &consumer.name, state, statistics: None, rate: 0.0, output };
             if reads_statistics {
                 node.state = state.or(status::consumer_state(topic, consumer));
@@ -292,7 +293,7 @@ fn render_topic(
     OverviewTopic {
         name: key.name.to_string(),
         persistence: Persistence::from_flag(key.non_persistent),
-        state: topic.state().unwrap_or(OK),
+        state: topic.state().map_or(OK, Condition::as_str),
         subscriptions: topic.subscription_count,
         first_subscription: route.and_then(|route| render_subscription(app, route)),
         rate: reads_statistics.then(|| round_to_hundredths(topic.rate(rates))),
@@ -319,7 +320,7 @@ fn render_consumer(app: &AdminState, user: &Principal, consumer: &ConsumerNode<'
     let output = visible_output.and_then(|output| app.outputs.get(&user.tenant, output.id));
     OverviewConsumer {
         name: consumer.name.to_owned(),
-        state: consumer.state.unwrap_or(OK),
+        state: consumer.state.map_or(OK, Condition::as_str),
         push: consumer.output.is_some(),
         clients: consumer.statistics.map(|statistics| statistics.clients),
         messages: consumer.statistics.map(|statistics| statistics.backlog_messages),

@@ -6,8 +6,8 @@
 use std::collections::{HashMap, HashSet};
 
 use tidegate_base::text::suggestion;
+use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::{ambiguous_address, candidates};
-use tidegate_core::devices::value_names;
 use tidegate_core::error::ApiError;
 use tidegate_input::command::convert_value;
 use tidegate_plugin::{DeviceValue, Settable, SettableKind, TrialRunner, World};

@@ -5,13 +5,15 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::message::{Action, Tenant};
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::reading::Quality;
 use tidegate_base::text::shorten;
 use tidegate_core::App;
 use tidegate_core::api::Api;
+use tidegate_core::current_values;
+use tidegate_core::current_values::doubtful::{DoubtfulValue, doubtful_values};
 use tidegate_core::devices::descriptions;
-use tidegate_core::devices::doubtful_values::{DoubtfulValue, doubtful_values};
-use tidegate_core::devices::status::{current_values, offline_ids};
+use tidegate_core::devices::status::offline_ids;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
@@ -19,14 +21,12 @@ use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
 use super::planner::OpenAlarms;
-use super::problem::{Cause, SiteProblem, Subject};
+use super::problem::{AlarmSubject, Cause, SiteProblem};
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::jobs::full_topic_alarms::topics_with_alarms;
 use crate::monitoring::endpoint_health::EndpointHealth;
-use crate::monitoring::status::{
-    SharedChecks, TOPIC_FULL_SUBJECT, consumer_subject, site_subject, tenant_problems, topic_subject,
-};
+use crate::monitoring::status::{SharedChecks, consumer_subject, site_subject, tenant_problems, topic_subject};
 
 /// An alarm stores the names of its values.
 const MAX_VALUES_PER_DEVICE: usize = 20;
@@ -37,7 +37,7 @@ const MAX_SUBJECT_CHARS: usize = 100;
 pub(super) struct Observation {
     pub(super) problems: BTreeSet<SiteProblem>,
     /// The outputs that send alarms, if all of them are failing or paused and no other consumer reads alarms.
-    pub(super) blocked_outputs: BTreeSet<Subject>,
+    pub(super) blocked_outputs: BTreeSet<AlarmSubject>,
 }
 
 pub(super) async fn observe(
@@ -52,14 +52,18 @@ pub(super) async fn observe(
     let check = tokio::task::spawn_blocking(move || observe_status(&state, &own_tenant, shared, &full_topics));
     let mut observation = check.await.map_err(|_| Problem::internal("failed to collect the status"))?;
     // Ending an alarm that came first would be a false all-clear.
-    let names = app.rules.with_command_alarms(tenant).await?;
-    let rules: BTreeSet<_> = names.iter().map(|name| part(&format!("rule {name}"))).collect();
+    let rule_name = |problem: &SiteProblem| match &problem.subject {
+        AlarmSubject::Part(Subject::Item(ItemKind::Rule, name)) => Some(name.clone()),
+        _ => None,
+    };
+    let names =
+        app.rules.with_command_alarms(tenant, observation.problems.iter().filter_map(rule_name).collect()).await;
+    let rules: BTreeSet<_> = names.into_iter().map(|name| part(Subject::Item(ItemKind::Rule, name))).collect();
     observation.problems.retain(|problem| !rules.contains(&problem.subject) || open.reports(problem));
     observation.problems.extend(device_problems(app, tenant).await?);
     observation.problems.extend(still_stale(app, tenant, open).await?);
     // A silent site has one alarm. Nothing is known about its devices, so their alarms neither begin nor end.
-    let is_unreachable =
-        |subject: &Subject| matches!(subject, Subject::Device(id) if app.device_connections.is_unreachable(*id));
+    let is_unreachable = |subject: &AlarmSubject| matches!(subject, AlarmSubject::Device(id) if app.device_connections.is_unreachable(*id));
     observation.problems.retain(|problem| !is_unreachable(&problem.subject) || open.reports(problem));
     for (subject, causes) in open.causes.iter().filter(|(subject, _)| is_unreachable(subject)) {
         let kept = causes.iter().map(|cause| SiteProblem { subject: subject.clone(), cause: cause.clone() });
@@ -71,7 +75,7 @@ pub(super) async fn observe(
 /// Like [`observe`], for a central gateway without the setting.
 pub(super) fn observe_sites(app: &AdminState, tenant: &Tenant) -> Observation {
     let problems = app.sites.statuses().into_iter().filter_map(|site| {
-        Some(SiteProblem { subject: part(&site_subject(&site)), cause: Cause::Status(site.problem()?.to_owned()) })
+        Some(SiteProblem { subject: part(site_subject(&site)), cause: Cause::Status(site.problem()?) })
     });
     let problems = problems.filter(|_| tenant.as_str() == DEFAULT_TENANT).collect();
     let topics = monitored_statistics(app, Some(tenant));
@@ -79,8 +83,13 @@ pub(super) fn observe_sites(app: &AdminState, tenant: &Tenant) -> Observation {
     Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
 }
 
-fn part(subject: &str) -> Subject {
-    Subject::Part(shorten(subject, MAX_SUBJECT_CHARS).into_owned())
+fn part(subject: Subject) -> AlarmSubject {
+    AlarmSubject::Part(match subject {
+        Subject::Item(kind, name) => {
+            Subject::item(kind, shorten(&name, MAX_SUBJECT_CHARS - kind.as_str().len() - " ".len()))
+        }
+        other => other,
+    })
 }
 
 fn observe_status(
@@ -94,9 +103,10 @@ fn observe_status(
     let full_subjects: HashSet<_> = full_topics.iter().map(|topic| topic_subject(topic)).collect();
     let mut problems = BTreeSet::new();
     for (subject, state) in tenant_problems(app, tenant, shared, &topics, &endpoints) {
-        let has_quota_alarm = subject == TOPIC_FULL_SUBJECT || (state == "filling" && full_subjects.contains(&subject));
+        let has_quota_alarm =
+            subject == Subject::MissedPublications || (state == Condition::Filling && full_subjects.contains(&subject));
         if !has_quota_alarm {
-            problems.insert(SiteProblem { subject: part(&subject), cause: Cause::Status(state.to_owned()) });
+            problems.insert(SiteProblem { subject: part(subject), cause: Cause::Status(state) });
         }
     }
     Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
@@ -107,7 +117,7 @@ fn blocked_outputs(
     tenant: &Tenant,
     topics: &[TopicStatistics],
     endpoints: &EndpointHealth,
-) -> BTreeSet<Subject> {
+) -> BTreeSet<AlarmSubject> {
     let subscriptions = app.subscription_index.list(tenant, selects_all_alarms);
     let alarm_topics: HashSet<_> = subscriptions.iter().map(|found| found.subscription.as_str()).collect();
     let mut stalled = endpoints.failing_consumers();
@@ -116,7 +126,7 @@ fn blocked_outputs(
     for topic in topics.iter().filter(|topic| alarm_topics.contains(&*topic.key.name)) {
         for consumer in &topic.consumers {
             if stalled.contains(&(&*topic.key, &*consumer.name)) {
-                blocked.insert(part(&consumer_subject(&topic.key, &consumer.name)));
+                blocked.insert(part(consumer_subject(&topic.key, &consumer.name)));
             } else if consumer.clients > 0 {
                 return BTreeSet::new();
             }
@@ -141,7 +151,7 @@ async fn device_problems(app: &App, tenant: &Tenant) -> Result<Vec<SiteProblem>,
     }
     causes.extend(value_causes(doubtful_values(app, tenant).await?));
     causes.retain(|(device, _)| !app.availability.is_in_maintenance(*device));
-    Ok(causes.into_iter().map(|(device, cause)| SiteProblem { subject: Subject::Device(device), cause }).collect())
+    Ok(causes.into_iter().map(|(device, cause)| SiteProblem { subject: AlarmSubject::Device(device), cause }).collect())
 }
 
 /// After a restart, an on/off or text value counts as good for one `maxAge`. If it already has an alarm, that would
@@ -149,12 +159,12 @@ async fn device_problems(app: &App, tenant: &Tenant) -> Result<Vec<SiteProblem>,
 async fn still_stale(app: &App, tenant: &Tenant, open: &OpenAlarms) -> Result<Vec<SiteProblem>, ApiError> {
     let mut problems = Vec::new();
     for (subject, causes) in &open.causes {
-        let Subject::Device(device) = *subject else { continue };
+        let AlarmSubject::Device(device) = *subject else { continue };
         if !causes.iter().any(|cause| matches!(cause, Cause::Stale(_))) || app.availability.is_in_maintenance(device) {
             continue;
         }
         let description = descriptions::load(app, tenant, &[device]).await?.remove(&device).unwrap_or_default();
-        for value in current_values(app, &[device]).await?.into_iter().flatten() {
+        for value in current_values::get(app, &[device]).await?.into_iter().flatten() {
             let name = value.name().to_string();
             let shown = description.values.get(&name).filter(|described| !described.is_hidden);
             let Some(max_age_seconds) = shown.and_then(|described| described.max_age_seconds) else { continue };

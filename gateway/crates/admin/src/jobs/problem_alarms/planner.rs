@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::debounce::ProblemDebouncer;
-use super::problem::{Cause, ProblemKind, SiteProblem, Subject};
+use super::problem::{AlarmSubject, Cause, ProblemKind, SiteProblem};
 
 /// The size of the token bucket.
 const MAX_TOKENS: i64 = 12;
@@ -22,7 +22,7 @@ const MAX_OPEN_ALARMS: usize = 20;
 /// The open alarms of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OpenAlarms {
-    pub(super) causes: BTreeMap<Subject, BTreeSet<Cause>>,
+    pub(super) causes: BTreeMap<AlarmSubject, BTreeSet<Cause>>,
     /// The problems that the summary stands for, if it is open. They are not stored, so after a restart it has none.
     pub(super) summary: Option<BTreeSet<SiteProblem>>,
 }
@@ -37,8 +37,8 @@ impl OpenAlarms {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AlarmChange {
     /// Raises the alarm of a subject, or updates it.
-    Put(Subject, BTreeSet<Cause>),
-    Clear(Subject),
+    Put(AlarmSubject, BTreeSet<Cause>),
+    Clear(AlarmSubject),
     /// Raises the summary, or updates it. `earlier` is the number of problems that it already has.
     PutSummary {
         added: Vec<SiteProblem>,
@@ -74,7 +74,7 @@ impl AlarmPlanner {
     pub(super) fn observe(
         &mut self,
         mut present: BTreeSet<SiteProblem>,
-        blocked_outputs: &BTreeSet<Subject>,
+        blocked_outputs: &BTreeSet<AlarmSubject>,
         now_ms: i64,
     ) {
         // An output's own alarm would only wait in its queue, and could make it fail again.
@@ -136,14 +136,14 @@ impl AlarmPlanner {
     }
 
     fn plan_raise(&self, unreported: Vec<&SiteProblem>) -> AlarmChange {
-        let mut by_kind = BTreeMap::<ProblemKind, BTreeSet<&Subject>>::new();
+        let mut by_kind = BTreeMap::<ProblemKind, BTreeSet<&AlarmSubject>>::new();
         for problem in &unreported {
             by_kind.entry(problem.cause.kind()).or_default().insert(&problem.subject);
         }
         // The last token must cover all problems.
         let has_token = self.tokens > 1 || unreported.iter().all(|problem| problem.subject == unreported[0].subject);
         let has_capacity =
-            |subject: &Subject| self.open.causes.len() < MAX_OPEN_ALARMS || self.open.causes.contains_key(subject);
+            |subject: &AlarmSubject| self.open.causes.len() < MAX_OPEN_ALARMS || self.open.causes.contains_key(subject);
         let mut few = by_kind.into_values().filter(|subjects| subjects.len() <= MAX_SEPARATE_AT_ONCE).flatten();
         if has_token && let Some(subject) = few.find(|subject| has_capacity(subject)) {
             let own = self.problems.current().filter(|problem| problem.subject == *subject);

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use tidegate_base::problems::{Condition, ItemKind, Subject};
+
 use super::planner::{AlarmChange, AlarmPlanner, OpenAlarms};
-use super::problem::{Cause, SiteProblem, Subject};
+use super::problem::{AlarmSubject, Cause, SiteProblem};
 
 const CHECK_SECONDS: i64 = 15;
 const MINUTE: i64 = 60;
@@ -14,7 +16,7 @@ const FREEZER: u64 = 9_000;
 struct Site {
     planner: AlarmPlanner,
     seconds: i64,
-    blocked_outputs: BTreeSet<Subject>,
+    blocked_outputs: BTreeSet<AlarmSubject>,
 }
 
 impl Site {
@@ -47,11 +49,11 @@ fn new_site() -> Site {
 }
 
 fn offline(devices: Range<u64>) -> Vec<SiteProblem> {
-    devices.map(|id| SiteProblem { subject: Subject::Device(id), cause: Cause::Offline }).collect()
+    devices.map(|id| SiteProblem { subject: AlarmSubject::Device(id), cause: Cause::Offline }).collect()
 }
 
 fn freezer(value: &str) -> Vec<SiteProblem> {
-    vec![SiteProblem { subject: Subject::Device(FREEZER), cause: Cause::Unavailable(value.into()) }]
+    vec![SiteProblem { subject: AlarmSubject::Device(FREEZER), cause: Cause::Unavailable(value.into()) }]
 }
 
 fn put(problems: &[SiteProblem]) -> AlarmChange {
@@ -59,7 +61,7 @@ fn put(problems: &[SiteProblem]) -> AlarmChange {
 }
 
 fn clear(device: u64) -> AlarmChange {
-    AlarmChange::Clear(Subject::Device(device))
+    AlarmChange::Clear(AlarmSubject::Device(device))
 }
 
 #[test]
@@ -159,7 +161,7 @@ fn open_alarms_are_limited_and_turning_off_clears_them_all() {
 
 #[test]
 fn restart_repeats_nothing_and_clears_what_is_over() {
-    let causes = [0, 1].map(|id| (Subject::Device(id), BTreeSet::from([Cause::Offline])));
+    let causes = [0, 1].map(|id| (AlarmSubject::Device(id), BTreeSet::from([Cause::Offline])));
     let mut site = Site::new(OpenAlarms { causes: causes.into(), summary: None });
     assert_eq!(site.hold(HOUR, &offline(0..1)), [clear(1)]);
 }
@@ -167,7 +169,10 @@ fn restart_repeats_nothing_and_clears_what_is_over() {
 #[test]
 fn failing_phone_neither_feeds_itself_nor_collects_a_flood() {
     let mut site = new_site();
-    let phone = SiteProblem { subject: Subject::Part("output phone".into()), cause: Cause::Status("failing".into()) };
+    let phone = SiteProblem {
+        subject: AlarmSubject::Part(Subject::item(ItemKind::Output, "phone")),
+        cause: Cause::Status(Condition::Failing),
+    };
     site.blocked_outputs.insert(phone.subject.clone());
     assert_eq!(site.hold(HOUR, std::slice::from_ref(&phone)), []);
     // Another device fails every ten minutes.

@@ -1,12 +1,13 @@
-//! What identifies a problem. It has no counts, times or error texts, so it stays the same while the problem lasts.
+//! What identifies the problems that become alarms: those of the status, and those of devices.
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::problems::{Condition, Subject};
 
 /// What has a problem. Each subject has at most one alarm.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
+pub(super) enum AlarmSubject {
     /// An item of the status, such as `output influx`, or a section, such as `disk`.
-    Part(String),
+    Part(Subject),
     Device(u64),
 }
 
@@ -14,8 +15,8 @@ pub(super) enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Cause {
-    /// A state of the status, such as `failing`.
-    Status(String),
+    /// A problem of the status.
+    Status(Condition),
     /// The device has said that it has no value of this name.
     Unavailable(String),
     /// The value of this name is too old.
@@ -25,7 +26,7 @@ pub(super) enum Cause {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SiteProblem {
-    pub(super) subject: Subject,
+    pub(super) subject: AlarmSubject,
     pub(super) cause: Cause,
 }
 

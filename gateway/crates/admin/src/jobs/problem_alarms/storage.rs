@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::{ItemKind, Subject};
 use tidegate_core::App;
 use tidegate_core::alarms::raising;
 use tidegate_core::devices::descriptions;
@@ -20,11 +21,11 @@ use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 use super::planner::{AlarmChange, OpenAlarms};
-use super::problem::{Cause, SiteProblem, Subject};
+use super::problem::{AlarmSubject, Cause, SiteProblem};
 use super::texts;
 use crate::AdminState;
 use crate::jobs::gateway_object;
-use crate::monitoring::status::device_name;
+use crate::monitoring::status::{device_name, labelled_rule};
 
 const DEVICE_TYPE: &str = "tidegate_Problem";
 const PART_TYPE_PREFIX: &str = "tidegate_Problem_";
@@ -48,9 +49,9 @@ pub(super) async fn load_open_alarms(app: &App) -> sqlx::Result<HashMap<Tenant, 
         if kind == SUMMARY_TYPE {
             open.summary = Some(BTreeSet::new());
         } else if kind == DEVICE_TYPE {
-            open.causes.insert(Subject::Device(source), causes);
-        } else if let Some(part) = kind.strip_prefix(PART_TYPE_PREFIX) {
-            open.causes.insert(Subject::Part(part.to_owned()), causes);
+            open.causes.insert(AlarmSubject::Device(source), causes);
+        } else if let Some(part) = kind.strip_prefix(PART_TYPE_PREFIX).and_then(Subject::from_key) {
+            open.causes.insert(AlarmSubject::Part(part), causes);
         }
     }
     Ok(tenants)
@@ -71,39 +72,44 @@ pub(super) async fn store(state: &AdminState, caller: &Caller, change: &AlarmCha
             let source = gateway_object::find_or_create(app, caller).await?;
             raising::put_internal(app, caller, source, SUMMARY_TYPE, json!({"text": text})).await
         }
-        AlarmChange::Clear(Subject::Device(id)) if !app.inventory.exists(&caller.principal.tenant, *id) => Ok(()),
-        AlarmChange::Clear(Subject::Device(id)) => raising::clear_internal(app, caller, *id, DEVICE_TYPE).await,
+        AlarmChange::Clear(AlarmSubject::Device(id)) if !app.inventory.exists(&caller.principal.tenant, *id) => Ok(()),
+        AlarmChange::Clear(AlarmSubject::Device(id)) => raising::clear_internal(app, caller, *id, DEVICE_TYPE).await,
         AlarmChange::Clear(subject) => clear_on_gateway(app, caller, &alarm_type(subject)).await,
         AlarmChange::ClearSummary => clear_on_gateway(app, caller, SUMMARY_TYPE).await,
     }
 }
 
-fn alarm_type(subject: &Subject) -> String {
+fn alarm_type(subject: &AlarmSubject) -> String {
     match subject {
-        Subject::Device(_) => DEVICE_TYPE.to_owned(),
-        Subject::Part(part) => format!("{PART_TYPE_PREFIX}{part}"),
+        AlarmSubject::Device(_) => DEVICE_TYPE.to_owned(),
+        AlarmSubject::Part(part) => format!("{PART_TYPE_PREFIX}{part}"),
     }
 }
 
 /// The subject for an alarm's text, which calls a rule as people do.
-fn with_label(state: &AdminState, caller: &Caller, subject: &Subject) -> Subject {
-    if let Subject::Part(part) = subject
-        && let Some(rule) = part.strip_prefix("rule ").and_then(|name| state.rules.get(&caller.principal.tenant, name))
+fn with_label(state: &AdminState, caller: &Caller, subject: &AlarmSubject) -> AlarmSubject {
+    if let AlarmSubject::Part(Subject::Item(ItemKind::Rule, name)) = subject
+        && let Some(rule) = state.rules.get(&caller.principal.tenant, name)
         && let Some(label) = &rule.label
     {
-        return Subject::Part(format!("rule \"{label}\""));
+        return AlarmSubject::Part(labelled_rule(label));
     }
     subject.clone()
 }
 
-async fn put(state: &AdminState, caller: &Caller, subject: &Subject, causes: &BTreeSet<Cause>) -> Result<(), ApiError> {
+async fn put(
+    state: &AdminState,
+    caller: &Caller,
+    subject: &AlarmSubject,
+    causes: &BTreeSet<Cause>,
+) -> Result<(), ApiError> {
     let app = &state.core;
     let tenant = &caller.principal.tenant;
     let source = match subject {
         // Its alarm was deleted with it.
-        Subject::Device(id) if !app.inventory.exists(tenant, *id) => return Ok(()),
-        Subject::Device(id) => *id,
-        Subject::Part(_) => gateway_object::find_or_create(app, caller).await?,
+        AlarmSubject::Device(id) if !app.inventory.exists(tenant, *id) => return Ok(()),
+        AlarmSubject::Device(id) => *id,
+        AlarmSubject::Part(_) => gateway_object::find_or_create(app, caller).await?,
     };
     let description = descriptions::load(app, tenant, &[source]).await?.remove(&source).unwrap_or_default();
     let label_of = |name: &str| {

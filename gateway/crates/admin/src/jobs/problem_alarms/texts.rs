@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
 
-use super::problem::{Cause, ProblemKind, SiteProblem, Subject};
+use super::problem::{AlarmSubject, Cause, ProblemKind, SiteProblem};
 use crate::monitoring::status::problem_sentence;
 
 const MAX_LISTED_NAMES: usize = 3;
@@ -15,11 +16,11 @@ const MAX_NAME_CHARS: usize = 60;
 
 /// The text of a subject's alarm. It omits the name of a device, which is the alarm's source. `label_of` returns what
 /// users call a value.
-pub(super) fn describe(subject: &Subject, causes: &BTreeSet<Cause>, label_of: impl Fn(&str) -> String) -> String {
+pub(super) fn describe(subject: &AlarmSubject, causes: &BTreeSet<Cause>, label_of: impl Fn(&str) -> String) -> String {
     let mut by_kind = BTreeMap::<ProblemKind, Vec<String>>::new();
     for cause in causes {
         let item = match cause {
-            Cause::Status(state) => describe_state(subject, state),
+            Cause::Status(state) => describe_state(subject, *state),
             Cause::Unavailable(name) | Cause::Stale(name) => shorten(&label_of(name), MAX_NAME_CHARS).into_owned(),
             Cause::Offline => String::new(),
         };
@@ -36,14 +37,14 @@ pub(super) fn describe(subject: &Subject, causes: &BTreeSet<Cause>, label_of: im
 
 /// The text of the summary, which names the `added` problems and counts the `earlier` ones.
 pub(super) fn summarize(added: &[SiteProblem], earlier: usize, name_of: impl Fn(u64) -> String) -> String {
-    let mut by_kind = BTreeMap::<ProblemKind, BTreeMap<&Subject, &Cause>>::new();
+    let mut by_kind = BTreeMap::<ProblemKind, BTreeMap<&AlarmSubject, &Cause>>::new();
     for SiteProblem { subject, cause } in added {
         by_kind.entry(cause.kind()).or_default().entry(subject).or_insert(cause);
     }
-    let to_item = |(subject, cause): (&Subject, &Cause)| match (subject, cause) {
-        (Subject::Device(id), _) => shorten(&name_of(*id), MAX_NAME_CHARS).into_owned(),
-        (part, Cause::Status(state)) => describe_state(part, state),
-        (Subject::Part(name), _) => name.clone(),
+    let to_item = |(subject, cause): (&AlarmSubject, &Cause)| match (subject, cause) {
+        (AlarmSubject::Device(id), _) => shorten(&name_of(*id), MAX_NAME_CHARS).into_owned(),
+        (part, Cause::Status(state)) => describe_state(part, *state),
+        (AlarmSubject::Part(part), _) => part.to_string(),
     };
     let mut sentences = Vec::new();
     for (kind, subjects) in by_kind {
@@ -69,10 +70,10 @@ fn list(items: &[String], separator: &str) -> String {
     }
 }
 
-fn describe_state(subject: &Subject, state: &str) -> String {
+fn describe_state(subject: &AlarmSubject, state: Condition) -> String {
     match subject {
-        Subject::Part(part) => problem_sentence(part, "", state),
-        Subject::Device(_) => problem_sentence("device", "", state),
+        AlarmSubject::Part(part) => problem_sentence(part, "", state),
+        AlarmSubject::Device(id) => problem_sentence(&Subject::item(ItemKind::Device, id), "", state),
     }
 }
 
@@ -82,20 +83,24 @@ mod tests {
 
     #[test]
     fn causes_become_short_sentences() {
-        let states = ["failing", "unknown"].map(|state| Cause::Status(state.into()));
-        let text = describe(&Subject::Part("output influx".into()), &states.into(), str::to_owned);
+        let states = [Condition::Failing, Condition::Open].map(Cause::Status);
+        let text =
+            describe(&AlarmSubject::Part(Subject::item(ItemKind::Output, "influx")), &states.into(), str::to_owned);
         assert_eq!(text, "The output influx is failing. The output influx needs attention");
 
         let stale = ["a", "b", "c", "d"].map(|name| Cause::Stale(name.into()));
         let causes = stale.into_iter().chain([Cause::Unavailable("x".repeat(256))]).collect();
         let expected = format!("No value for {}…. No recent reading of A, B, C and 1 more", "X".repeat(60));
-        assert_eq!(describe(&Subject::Device(1), &causes, str::to_uppercase), expected);
+        assert_eq!(describe(&AlarmSubject::Device(1), &causes, str::to_uppercase), expected);
     }
 
     #[test]
     fn summary_counts_devices_and_names_the_first() {
-        let offline = (0..100).map(|id| SiteProblem { subject: Subject::Device(id), cause: Cause::Offline });
-        let disk = SiteProblem { subject: Subject::Part("disk".into()), cause: Cause::Status("filling".into()) };
+        let offline = (0..100).map(|id| SiteProblem { subject: AlarmSubject::Device(id), cause: Cause::Offline });
+        let disk = SiteProblem {
+            subject: AlarmSubject::Part(Subject::from_key("disk").expect("a known condition")),
+            cause: Cause::Status(Condition::Filling),
+        };
         let added: Vec<_> = offline.chain([disk]).collect();
         let expected = "The disk is filling up. 100 devices offline: d0, d1, d2 and 97 more. 103 problems in all";
         assert_eq!(summarize(&added, 2, |id| format!("d{id}")), expected);

@@ -384,7 +384,18 @@ mod tests {
 
     fn row(id: u64, tenant: &str, time_ms: i64) -> ObjectRow {
         let (kind, body) = ("t".into(), Bytes::from_static(b"\"a\":1"));
-        ObjectRow { id, tenant: tenant.into(), source: 7, kind, time_ms, created_ms: 0, body, series: 0, typed: None }
+        ObjectRow {
+            id,
+            tenant: tenant.into(),
+            source: 7,
+            kind,
+            time_ms,
+            created_ms: 0,
+            body,
+            series: 0,
+            typed: None,
+            current_ms: None,
+        }
     }
 
     #[tokio::test]

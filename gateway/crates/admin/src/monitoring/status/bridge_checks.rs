@@ -1,5 +1,6 @@
 //! The `bridges` lines of the status. What a bridge's queue drops is in the `mqtt` lines, as for any session.
 
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
 use tidegate_broker::bridge::BridgeSummary;
 use tidegate_server::access::{Principal, Role};
@@ -31,23 +32,27 @@ fn check_bridge(
     let mut problems = Vec::new();
     let mut report = |state, count: String, reason: &str| {
         let reason = shorten(if sees_reason { reason } else { "see `tidegate bridge show`" }, MAX_REASON_CHARS);
-        let subject = format!("bridge {}", definition.name);
+        let subject = Subject::item(ItemKind::Bridge, &definition.name);
         problems.push(StatusProblem::about(subject, &of_tenant, state, format!("{name} ({count}): {reason}")));
     };
     if let Some(error) = &status.error {
-        report("failing", pluralize(status.queued, "queued message"), error);
+        report(Condition::Failing, pluralize(status.queued, "queued message"), error);
     }
     if let Some((reason, uri)) = status.primary_error.as_ref().zip(status.active_uri.as_ref()) {
-        report("fallback", "at a fallback address".to_owned(), &format!("it uses {uri} instead of {reason}"));
+        report(Condition::Fallback, "at a fallback address".to_owned(), &format!("it uses {uri} instead of {reason}"));
     }
     if let Some(reason) = &status.last_drop
         && status.last_drop_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD)
     {
-        report("dropping", format!("{} dropped", status.dropped), reason);
+        report(Condition::Dropping, format!("{} dropped", status.dropped), reason);
     }
     let used = percent(status.queued_bytes as u64, definition.queue_bytes as u64);
     if used >= NEARLY_FULL_PERCENT {
-        report("filling", format!("{used}% of queueBytes"), "a full queue drops its oldest messages; raise the limit");
+        report(
+            Condition::Filling,
+            format!("{used}% of queueBytes"),
+            "a full queue drops its oldest messages; raise the limit",
+        );
     }
     problems
 }

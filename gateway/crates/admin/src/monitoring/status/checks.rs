@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_base::telemetry::{objects_evicted, refusal_summaries};
 use tidegate_base::time::timestamps;
 use tidegate_broker::TenantStatistics;
@@ -63,34 +64,38 @@ pub(super) fn collect_status(
     let (own_tenant, sees_all_tenants) = (&principal.tenant, sees_all_tenants(principal));
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
-    let mut sections = vec![StatusSection::new("gateway", check_gateway(app, shared.is_some()))];
+    let mut sections = vec![StatusSection::new(Component::Gateway, check_gateway(app, shared.is_some()))];
     if let Some(local_ca) = app.local_ca.as_ref().filter(|_| shared.is_some()) {
-        sections.push(StatusSection::new("tls", check_local_ca(local_ca)));
+        sections.push(StatusSection::new(Component::Tls, check_local_ca(local_ca)));
     }
-    sections.push(StatusSection::new("logins", logins.check()));
+    sections.push(StatusSection::new(Component::Logins, logins.check()));
     sections.push(StatusSection::new(
-        "connections",
+        Component::Connections,
         check_connections(&offenders(), principal, sees_all_tenants, Instant::now()),
     ));
     let mut refusals = refusal_summaries();
     refusals.retain(|summary| sees_all_tenants || summary.tenant.as_ref() == Some(own_tenant));
-    sections.push(StatusSection::new("publications", check_publications(refusals, principal, &names, Instant::now())));
+    sections.push(StatusSection::new(
+        Component::Publications,
+        check_publications(refusals, principal, &names, Instant::now()),
+    ));
     broker_stats.retain(|statistics| sees_all_tenants || statistics.tenant == *own_tenant);
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
-    sections.push(StatusSection::new("mqtt", (summary, problems)));
-    sections.push(StatusSection::new("bridges", check_bridges(&app.bridges.summaries(tenant_filter), principal)));
+    sections.push(StatusSection::new(Component::Mqtt, (summary, problems)));
+    sections
+        .push(StatusSection::new(Component::Bridges, check_bridges(&app.bridges.summaries(tenant_filter), principal)));
     let inputs = app.inputs.list(tenant_filter);
     let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
     problems.extend(check_identities(app, &inputs, principal).into_iter().map(StatusProblem::from));
-    sections.push(StatusSection::new("inputs", (summary, problems)));
-    sections.push(StatusSection::new("rules", check_rules(app, principal)));
+    sections.push(StatusSection::new(Component::Inputs, (summary, problems)));
+    sections.push(StatusSection::new(Component::Rules, check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
     if !topics.is_empty() || queues.is_empty() {
-        sections.push(StatusSection::new("topics", check_topics(topics, &names)));
+        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names)));
     }
     if !queues.is_empty() {
-        sections.push(StatusSection::new("queues", check_topics(queues, &names)));
+        sections.push(StatusSection::new(Component::Queues, check_topics(queues, &names)));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
@@ -98,28 +103,31 @@ pub(super) fn collect_status(
     let mut dead_letters = app.dead_letters.non_empty();
     dead_letters.retain(|list| sees_all_tenants || list.topic.key().tenant == *own_tenant);
     problems.extend(dead_letters.iter().filter_map(|list| check_dead_letters(list, &names)));
-    sections.push(StatusSection::new("consumers", (summary, problems)));
-    sections.push(StatusSection::new("endpoints", check_endpoints(endpoints, principal, &names)));
+    sections.push(StatusSection::new(Component::Consumers, (summary, problems)));
+    sections.push(StatusSection::new(Component::Endpoints, check_endpoints(endpoints, principal, &names)));
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
-    sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
-    sections.push(StatusSection::new("replays", check_replays(app, tenant_filter, &endpoints.outputs, &names)));
-    for gap in describe_gaps(app, &endpoints.outputs, &names) {
-        sections.push(StatusSection::new("replays", (gap, Vec::<StatusProblem>::new())));
-    }
+    sections.push(StatusSection::new(Component::Endpoints, check_withdrawals(&withdrawals, principal)));
     sections
-        .push(StatusSection::new("plugins", check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names)));
+        .push(StatusSection::new(Component::Replays, check_replays(app, tenant_filter, &endpoints.outputs, &names)));
+    for gap in describe_gaps(app, &endpoints.outputs, &names) {
+        sections.push(StatusSection::new(Component::Replays, (gap, Vec::<StatusProblem>::new())));
+    }
+    sections.push(StatusSection::new(
+        Component::Plugins,
+        check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names),
+    ));
     if let Some(SharedChecks { usage }) = shared {
-        sections.push(StatusSection::new("sites", check_sites(&app.sites.statuses())));
+        sections.push(StatusSection::new(Component::Sites, check_sites(&app.sites.statuses())));
         let usages =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut problems) = check_streams(usages, app.config.dsh.latest_bytes as u64);
         problems.extend(check_open_streams(app));
-        sections.push(StatusSection::new("streams", (summary, problems)));
+        sections.push(StatusSection::new(Component::Streams, (summary, problems)));
         if let Some(status) = app.dsh.streams.kafka_status() {
-            sections.push(StatusSection::new("kafka", check_kafka(&status, Instant::now())));
+            sections.push(StatusSection::new(Component::Kafka, check_kafka(&status, Instant::now())));
         }
-        sections.push(StatusSection::new("disk", check_disk(usage, &app.config, objects_evicted())));
+        sections.push(StatusSection::new(Component::Disk, check_disk(usage, &app.config, objects_evicted())));
     }
     sections
 }
@@ -127,7 +135,7 @@ pub(super) fn collect_status(
 fn check_local_ca(local_ca: &LocalCa) -> (String, Vec<StatusProblem>) {
     match local_ca.status(&Machine::detect()) {
         Ok(summary) => (summary, Vec::new()),
-        Err(problem) => (String::new(), vec![("faulty", problem).into()]),
+        Err(problem) => (String::new(), vec![(Condition::Faulty, problem).into()]),
     }
 }
 
@@ -137,7 +145,12 @@ fn check_plugins(quarantined: &QuarantinedPlugins, names: &DisplayNames<'_>) -> 
         let name = names.qualify(tenant, &plugin.to_string());
         let since = timestamps::format_ms(quarantine.since_ms);
         let description = format!("{name} since {since}; see `tidegate plugin logs {}`", plugin.name);
-        StatusProblem::about(format!("plugin {plugin}"), &names.of_tenant(tenant), "quarantined", description)
+        StatusProblem::about(
+            Subject::item(ItemKind::Plugin, plugin),
+            &names.of_tenant(tenant),
+            Condition::Quarantined,
+            description,
+        )
     };
     let summary = match quarantined.unused {
         0 => "no plugins quarantined".to_owned(),

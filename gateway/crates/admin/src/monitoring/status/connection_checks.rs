@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::Condition;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::access::limits::{ConnectionLimit, Offender};
@@ -113,7 +114,7 @@ impl<'a> RecentRefusals<'a> {
     pub(super) fn check(&self) -> (String, Vec<StatusProblem>) {
         let problems = self.refusals.iter().filter(|refusal| refusal.is_problem);
         let to_problem = |refusal: &RecentRefusal| {
-            StatusProblem::saying(self.sentence(&refusal.group.key), "refused", self.describe(refusal))
+            StatusProblem::saying(self.sentence(&refusal.group.key), Condition::Refused, self.describe(refusal))
         };
         let problems = problems.map(to_problem).collect();
         let summary = self.refusals.first().map(|latest| match self.refusals.len() - 1 {
@@ -237,7 +238,7 @@ pub(super) fn check_connections(
                 format_duration(age.as_secs()),
                 limit.description()
             );
-            problems.push(("limited", description));
+            problems.push((Condition::Limited, description));
         }
     }
     if counts.is_empty() {

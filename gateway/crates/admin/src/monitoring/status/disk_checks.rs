@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidegate_base::config::{Config, FullStorePolicy};
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 
 use super::{NEARLY_FULL_PERCENT, StatusProblems, format_bytes, percent};
@@ -17,7 +18,7 @@ const FULL_WARNING_HORIZON: Duration = Duration::from_secs(7 * 86_400);
 /// Reports the store's usage. `evicted` is the number of objects deleted early to free space.
 pub(super) fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, StatusProblems) {
     let Some(StoreUsage { size, used, capacity, full_in, .. }) = usage else {
-        return (String::new(), vec![("silent", "the database did not report its size in time".to_owned())]);
+        return (String::new(), vec![(Condition::Silent, "the database did not report its size in time".to_owned())]);
     };
     let (limit, percent) = (config.store.max_bytes, percent(used, capacity));
     let mut description = format!("the database uses {} of {}", format_bytes(used), format_bytes(limit));
@@ -36,7 +37,7 @@ pub(super) fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u6
     if config.retention.when_full == FullStorePolicy::DeleteOldest {
         if percent >= EVICTION_FAILING_PERCENT {
             problems.push((
-                "filling",
+                Condition::Filling,
                 format!(
                     "{description}: deleting the oldest data does not free enough space; remove abandoned consumers, \
                      or {capacity_advice}"
@@ -47,14 +48,14 @@ pub(super) fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u6
     }
     if size.available.is_some_and(|available| available < limit.saturating_sub(size.database)) {
         problems.push((
-            "scarce",
+            Condition::Scarce,
             format!("{description}: the disk will fill up before the database reaches store.max_bytes"),
         ));
     }
     if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_WARNING_HORIZON) {
         let remedies = "remove unused MQTT sessions, keep less history with 'tidegate retention update', or set \
                         retention.when_full = \"delete-oldest\"";
-        problems.push(("filling", format!("{description}: {capacity_advice}, {remedies}")));
+        problems.push((Condition::Filling, format!("{description}: {capacity_advice}, {remedies}")));
     }
     (description, problems)
 }
@@ -76,24 +77,21 @@ mod tests {
             check_disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>()
         };
         let (mostly_free, nearly_full) = (usage(200 << 20, 5 << 40), usage(1_000 << 20, 1 << 30));
-        assert_eq!(states(Some(mostly_free), &config), [""; 0]);
-        assert_eq!(states(Some(usage(200 << 20, 800 << 20)), &config), ["scarce"]);
-        assert_eq!(states(Some(usage(800 << 20, 20 << 20)), &config), ["scarce", "filling"]);
-        assert_eq!(states(Some(nearly_full), &config), ["filling"]);
+        assert_eq!(states(Some(mostly_free), &config), []);
+        assert_eq!(states(Some(usage(200 << 20, 800 << 20)), &config), [Condition::Scarce]);
+        assert_eq!(states(Some(usage(800 << 20, 20 << 20)), &config), [Condition::Scarce, Condition::Filling]);
+        assert_eq!(states(Some(nearly_full), &config), [Condition::Filling]);
         assert_eq!(
             states(Some(StoreUsage { full_in: Some(FULL_WARNING_HORIZON), ..mostly_free }), &config),
-            ["filling"]
+            [Condition::Filling]
         );
-        assert_eq!(
-            states(Some(StoreUsage { full_in: Some(FULL_WARNING_HORIZON * 2), ..mostly_free }), &config),
-            [""; 0]
-        );
-        assert_eq!(states(None, &config), ["silent"]);
+        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_WARNING_HORIZON * 2), ..mostly_free }), &config), []);
+        assert_eq!(states(None, &config), [Condition::Silent]);
         let expected = "the database uses 100 MiB of 1.0 GiB, the disk has 5.0 TiB free; 9 % full";
         assert_eq!(check_disk(Some(mostly_free), &config, 0).0, expected);
         config.retention.when_full = FullStorePolicy::DeleteOldest;
-        assert_eq!(states(Some(nearly_full), &config), [""; 0]);
-        assert_eq!(states(Some(StoreUsage { used: 1 << 30, ..nearly_full }), &config), ["filling"]);
+        assert_eq!(states(Some(nearly_full), &config), []);
+        assert_eq!(states(Some(StoreUsage { used: 1 << 30, ..nearly_full }), &config), [Condition::Filling]);
         assert!(check_disk(Some(nearly_full), &config, 7).0.contains("; 7 of the oldest measurements and events"));
     }
 }

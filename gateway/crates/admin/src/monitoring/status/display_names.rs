@@ -4,22 +4,27 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_ngsi::subscriptions::NgsiSubscription;
 
 use super::section::StatusProblem;
 
 /// The subject of a topic's problems. An output and its own queue are one subject.
-pub(crate) fn topic_subject(key: &TopicKey) -> String {
+pub(crate) fn topic_subject(key: &TopicKey) -> Subject {
     match key.owning_output() {
-        Some(output) => format!("output {output}"),
-        None => format!("queue {}", key.name),
+        Some(output) => Subject::item(ItemKind::Output, output),
+        None => Subject::item(ItemKind::Queue, &key.name),
     }
 }
 
 /// The subject of the problems of a consumer, which may be an output.
-pub(crate) fn consumer_subject(key: &TopicKey, consumer: &str) -> String {
-    if key.owning_output().is_some() { topic_subject(key) } else { format!("consumer {consumer} of {}", key.name) }
+pub(crate) fn consumer_subject(key: &TopicKey, consumer: &str) -> Subject {
+    if key.owning_output().is_some() {
+        topic_subject(key)
+    } else {
+        Subject::item(ItemKind::Consumer, format!("{consumer} of {}", key.name))
+    }
 }
 
 /// Formats the names of topics and consumers for the report.
@@ -58,11 +63,11 @@ impl DisplayNames<'_> {
         &self,
         key: &TopicKey,
         consumer: &str,
-        state: &'static str,
+        state: Condition,
         text: &str,
     ) -> StatusProblem {
         let subject = match self.subscriptions.get(key) {
-            Some(subscription) => format!("subscription {}", subscription.id),
+            Some(subscription) => Subject::item(ItemKind::Subscription, &subscription.id),
             None => consumer_subject(key, consumer),
         };
         StatusProblem::about(

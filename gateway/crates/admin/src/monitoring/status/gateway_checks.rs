@@ -1,6 +1,7 @@
 //! The `gateway` line of the status: readiness, the clock and lost data.
 
 use tidegate_base::clock::Clock;
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
 
@@ -14,14 +15,14 @@ const DATA_LOSS_WARNING_MS: i64 = 24 * 3_600_000;
 
 pub(super) fn check_gateway(app: &AdminState, has_shared_checks: bool) -> (String, StatusProblems) {
     let mut problems: StatusProblems =
-        health::unready_reason(app).map(|reason| ("unready", reason)).into_iter().collect();
+        health::unready_reason(app).map(|reason| (Condition::Unready, reason)).into_iter().collect();
     problems.extend(check_clock(&app.clock));
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.monotonic_ms() < DATA_LOSS_WARNING_MS) {
-        problems.push(("lost", loss.to_string()));
+        problems.push((Condition::Lost, loss.to_string()));
     }
     let mut summary = "accepting requests".to_owned();
     if has_shared_checks {
-        problems.extend(app.site_file_error.lock().clone().map(|error| ("unapplied", error)));
+        problems.extend(app.site_file_error.lock().clone().map(|error| (Condition::Unapplied, error)));
         problems.extend(check_storage(app));
         let uptime = format_duration(app.clock.monotonic_ms().unsigned_abs() / 1000);
         let version = env!("CARGO_PKG_VERSION");
@@ -31,7 +32,7 @@ pub(super) fn check_gateway(app: &AdminState, has_shared_checks: bool) -> (Strin
     match describe_estimated_clock(&app.clock) {
         Some(estimate) if problems.is_empty() => summary += &format!("; {estimate}"),
         // Problems replace the summary.
-        Some(estimate) => problems.push(("clock", estimate)),
+        Some(estimate) => problems.push((Condition::Clock, estimate)),
         None => {}
     }
     (summary, problems)
@@ -49,7 +50,7 @@ fn describe_estimated_clock(clock: &Clock) -> Option<String> {
     ))
 }
 
-fn check_clock(clock: &Clock) -> Option<(&'static str, String)> {
+fn check_clock(clock: &Clock) -> Option<(Condition, String)> {
     let system_time = timestamps::format_ms(clock.unset_system_ms()?);
     let own_time = timestamps::format_ms(clock.now_ms());
     let description = format!(
@@ -57,5 +58,5 @@ fn check_clock(clock: &Clock) -> Option<(&'static str, String)> {
          uses {own_time}, and schedules follow this estimate: set the correct time; if the system clock is correct, \
          stop the gateway and delete clock.json in its data directory"
     );
-    Some(("clock", description))
+    Some((Condition::Clock, description))
 }

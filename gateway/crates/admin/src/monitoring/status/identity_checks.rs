@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use tidegate_base::problems::Condition;
 use tidegate_input::{ActiveInput, Input};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::mqtt::topics::filters_overlap;
@@ -49,7 +50,7 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
              these users all of {filter:?}",
             tenant_suffix(tenant, viewer)
         );
-        problems.push(("open", description));
+        problems.push((Condition::Open, description));
     }
     problems
 }

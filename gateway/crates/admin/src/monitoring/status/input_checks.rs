@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_input::{Input, InputStatistics};
@@ -16,7 +17,8 @@ use super::{
 /// Decoders choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 160;
 /// The states of inputs, most severe first.
-const STATES: [&str; 5] = ["failing", "dropped", "refused", "behind", "held"];
+const STATES: [Condition; 5] =
+    [Condition::Failing, Condition::Dropped, Condition::Refused, Condition::Behind, Condition::Held];
 
 /// Returns the summary and the problems of `inputs`, as `viewer` may see them.
 pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, Vec<StatusProblem>) {
@@ -39,7 +41,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         let found = check_input(name, peer, &statistics, sees_errors, now_ms);
         for (state, text) in found {
             problems.push(StatusProblem::about(
-                format!("input {name}"),
+                Subject::item(ItemKind::Input, name),
                 &suffix,
                 state,
                 format!("{name}{suffix}: {text}"),
@@ -101,7 +103,7 @@ fn check_overlaps(inputs: &[Arc<Input>], viewer: &Principal) -> Vec<StatusProble
              {name}, or narrow its topic; see `tidegate input show {name}`",
             other.queue.name
         );
-        problems.push(StatusProblem::about(format!("input {name}"), &suffix, "overlap", text));
+        problems.push(StatusProblem::about(Subject::item(ItemKind::Input, name), &suffix, Condition::Overlap, text));
     }
     problems
 }
@@ -119,7 +121,7 @@ fn describe_shared_values(inputs: &[Arc<Input>], viewer: &Principal) -> String {
 }
 
 /// The most severe state of an input's problems, if it has any.
-pub(crate) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<&'static str> {
+pub(crate) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<Condition> {
     let problems = check_input("", "", statistics, false, now_ms);
     STATES.into_iter().find(|known| problems.iter().any(|(state, _)| state == known))
 }
@@ -135,16 +137,16 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
     let messages = |count: u64| pluralize(usize::try_from(count).unwrap_or(usize::MAX), "message");
     let mut problems = check_entities(name, statistics);
     if let Some(error) = &statistics.store_error {
-        problems.push(("failing", format!("cannot store decoded objects, and keeps trying{}", cause(error))));
+        problems.push((Condition::Failing, format!("cannot store decoded objects, and keeps trying{}", cause(error))));
     }
     if let Some(error) = &statistics.connection_error {
-        problems.push(("failing", format!("cannot read its {peer}, and keeps trying{}", cause(error))));
+        problems.push((Condition::Failing, format!("cannot read its {peer}, and keeps trying{}", cause(error))));
     } else if let Some(driver) = &statistics.driver
         && let Some(first) = driver.problems.first()
     {
         let count = pluralize(driver.problems.len(), "problem");
         let text = format!("the driver reports {count}{}; see `tidegate input show {name}`", cause(first));
-        problems.push(("failing", text));
+        problems.push((Condition::Failing, text));
     }
     // While the store fails, messages wait however fast the decoder is.
     if statistics.store_error.is_none()
@@ -156,13 +158,13 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
             pluralize(statistics.waiting_messages, "message"),
             format_duration(wait.as_secs())
         );
-        problems.push(("behind", text));
+        problems.push((Condition::Behind, text));
     }
     let fault = statistics.last_fault.as_ref();
     let reason = fault.map(|fault| cause(&fault.reason)).unwrap_or_default();
     let (count, size) = (pluralize(statistics.held_messages, "message"), format_bytes(statistics.bytes));
     if statistics.held_messages > statistics.set_aside_messages {
-        problems.push(("held", format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
+        problems.push((Condition::Held, format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
     } else if statistics.set_aside_messages > 0
         // Messages that were set aside block nothing, so they are only reported for a while.
         && let Some(age) = statistics.last_held_ms.and_then(recent)
@@ -171,7 +173,7 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
             "{count} held ({size}) while later ones continue; the last one was set aside {age}{reason}; see \
              `tidegate input held {name}`"
         );
-        problems.push(("held", text));
+        problems.push((Condition::Held, text));
     } else if statistics.dropped_on_fault > 0
         && let Some(age) = fault.and_then(|fault| recent(fault.time_ms))
     {
@@ -180,10 +182,10 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
              {name}`",
             messages(statistics.dropped_on_fault)
         );
-        problems.push(("dropped", text));
+        problems.push((Condition::Dropped, text));
     }
     if let Some(age) = statistics.last_full_ms.and_then(recent) {
-        let counts = [("dropped", statistics.dropped_for_quota), ("refused", statistics.refused)];
+        let counts = [(Condition::Dropped, statistics.dropped_for_quota), (Condition::Refused, statistics.refused)];
         let sender = statistics.offender.as_deref().filter(|_| sees_errors);
         let sender = sender.map(|sender| format!("; the largest sender{}", cause(sender))).unwrap_or_default();
         let (limit, advice) = if statistics.is_shared_limit {
@@ -212,11 +214,14 @@ fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
             "{} waiting for approval; see `tidegate input entities {name}`, then run `tidegate input approve {name}`",
             pluralize(counts.waiting, "announced value")
         );
-        problems.push(("held", text));
+        problems.push((Condition::Held, text));
     }
     if counts.refused > 0 {
         let count = pluralize(counts.refused, "announced value");
-        problems.push(("refused", format!("{count} refused; see `tidegate input entities {name} --state refused`")));
+        problems.push((
+            Condition::Refused,
+            format!("{count} refused; see `tidegate input entities {name} --state refused`"),
+        ));
     }
     problems
 }
@@ -253,19 +258,19 @@ mod tests {
     fn messages_that_were_set_aside_stop_being_a_problem() {
         let statistics =
             InputStatistics { held_messages: 2, set_aside_messages: 2, last_held_ms: Some(0), ..with_fault("cut off") };
-        assert_eq!(input_state(&statistics, WARNING_MS - 1), Some("held"));
+        assert_eq!(input_state(&statistics, WARNING_MS - 1), Some(Condition::Held));
         assert_eq!(input_state(&statistics, WARNING_MS), None);
         let with_waiting_message = InputStatistics { set_aside_messages: 1, ..statistics };
-        assert_eq!(input_state(&with_waiting_message, WARNING_MS), Some("held"));
+        assert_eq!(input_state(&with_waiting_message, WARNING_MS), Some(Condition::Held));
     }
 
     #[test]
     fn decoder_is_not_blamed_for_a_failing_store() {
         let mut statistics = InputStatistics { behind_by: Some(Duration::from_secs(90)), ..InputStatistics::default() };
-        assert_eq!(input_state(&statistics, 0), Some("behind"));
+        assert_eq!(input_state(&statistics, 0), Some(Condition::Behind));
         statistics.store_error = Some("the store is full".to_owned());
         let problems = check_input("plugs", "broker", &statistics, false, 0);
-        assert_eq!(problems, [("failing", "cannot store decoded objects, and keeps trying".to_owned())]);
+        assert_eq!(problems, [(Condition::Failing, "cannot store decoded objects, and keeps trying".to_owned())]);
     }
 
     #[test]
@@ -280,7 +285,7 @@ mod tests {
         for (sees_errors, chars) in [(true, MAX_REASON_CHARS), (false, 0)] {
             let problems = check_input("plugs", "broker", &statistics, sees_errors, WARNING_MS);
             let shown: Vec<_> = problems.iter().map(|(state, text)| (*state, text.matches('ä').count())).collect();
-            assert_eq!(shown, [("failing", chars), ("failing", chars), ("held", chars)]);
+            assert_eq!(shown, [(Condition::Failing, chars), (Condition::Failing, chars), (Condition::Held, chars)]);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
 
@@ -25,10 +26,10 @@ pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, Status
     };
     let mut problems = check_spools(status);
     let stream_problems = status.streams.iter().flat_map(|stream| &stream.problems);
-    problems.extend(stream_problems.map(|problem| ("faulty", problem.clone())));
+    problems.extend(stream_problems.map(|problem| (Condition::Faulty, problem.clone())));
     problems.extend(check_recent_drops(status, now));
     if !matches!(status.connection, ConnectionState::Connected) {
-        problems.insert(0, ("offline", overview.clone()));
+        problems.insert(0, (Condition::Offline, overview.clone()));
     } else if let Some((_, first)) = problems.first_mut() {
         // Problems replace the summary, but an operator who fixes one still needs to watch the spool and the lag.
         *first = format!("{first} ({overview})");
@@ -44,8 +45,10 @@ fn check_spools(status: &KafkaStatus) -> StatusProblems {
     let problems = streams.into_iter().filter_map(|stream| {
         let used = percent(stream.spool_bytes as u64, limit);
         let (state, level, consequence) = match used {
-            100.. => ("full", "is full".to_owned(), "publications wait and are then refused"),
-            NEARLY_FULL_PERCENT.. => ("filling", format!("is {used} % full"), "publications are refused at the limit"),
+            100.. => (Condition::Full, "is full".to_owned(), "publications wait and are then refused"),
+            NEARLY_FULL_PERCENT.. => {
+                (Condition::Filling, format!("is {used} % full"), "publications are refused at the limit")
+            }
             _ => return None,
         };
         let description = format!(
@@ -77,7 +80,7 @@ fn check_recent_drops(status: &KafkaStatus, now: Instant) -> StatusProblems {
         }
     }
     recent.sort();
-    recent.into_iter().map(|(_, text)| ("dropped", text)).collect()
+    recent.into_iter().map(|(_, text)| (Condition::Dropped, text)).collect()
 }
 
 /// The end of the summary: dropped records by reason, over all streams. Empty if there are none.
@@ -125,10 +128,10 @@ mod tests {
     #[test]
     fn missing_connection_is_the_first_problem() {
         let (_, problems) = check(ConnectionState::Connecting, Vec::new());
-        assert_eq!(problems, [("offline", "not connected yet, trying k1:9092; spool empty".to_owned())]);
+        assert_eq!(problems, [(Condition::Offline, "not connected yet, trying k1:9092; spool empty".to_owned())]);
         let (_, problems) = check(ConnectionState::Failed("refused".to_owned()), vec![stream("a", 7, 1_000, 0)]);
         let expected = "not connected, trying k1:9092: refused; 7 records in the spool";
-        assert_eq!((&problems[0], problems[1].0), (&("offline", expected.to_owned()), "full"));
+        assert_eq!((&problems[0], problems[1].0), (&(Condition::Offline, expected.to_owned()), Condition::Full));
     }
 
     #[test]
@@ -138,9 +141,9 @@ mod tests {
         let starts: Vec<_> =
             problems.iter().map(|(state, text)| (*state, text.split(" (").next().unwrap_or_default())).collect();
         let expected = [
-            ("full", "the spool of stream c is full"),
-            ("filling", "the spool of stream d is 99 % full"),
-            ("filling", "the spool of stream b is 80 % full"),
+            (Condition::Full, "the spool of stream c is full"),
+            (Condition::Filling, "the spool of stream d is 99 % full"),
+            (Condition::Filling, "the spool of stream b is 80 % full"),
         ];
         assert_eq!(starts, expected);
     }
@@ -151,7 +154,7 @@ mod tests {
         let first = "one (connected to k1:9092; 2 records in the spool; lag 4)".to_owned();
         assert_eq!(
             check(ConnectionState::Connected, vec![faulty]).1,
-            [("faulty", first), ("faulty", "two".to_owned())]
+            [(Condition::Faulty, first), (Condition::Faulty, "two".to_owned())]
         );
     }
 
@@ -167,7 +170,10 @@ mod tests {
         let (_, problems) = check_kafka(&status, later + Duration::from_secs(5));
         let newest =
             "1 record of stream b dropped since startup (null_value), most recently 5 s ago: the value is null";
-        assert!(problems.len() == 2 && problems[0].0 == "dropped" && problems[0].1.starts_with(newest), "{problems:?}");
+        assert!(
+            problems.len() == 2 && problems[0].0 == Condition::Dropped && problems[0].1.starts_with(newest),
+            "{problems:?}"
+        );
         assert_eq!(check_kafka(&status, start + REFUSAL_WARNING_PERIOD).1.len(), 1);
         let summary = "connected to k1:9092; spool empty; lag 0; dropped since startup: 4 null_value".to_owned();
         assert_eq!(check_kafka(&status, later + REFUSAL_WARNING_PERIOD), (summary, Vec::new()));

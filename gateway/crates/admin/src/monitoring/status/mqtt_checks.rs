@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use tidegate_base::config::MqttConfig;
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_broker::{DropReason, DropSummary, LimitSummary, TenantStatistics};
 use tidegate_server::access::{Authenticator, Principal, Role, split_login};
@@ -57,7 +58,7 @@ pub(super) fn check_anonymous_user(
     config: &MqttConfig,
     auth: &Authenticator,
     tenant_filter: Option<&Tenant>,
-) -> Option<(&'static str, String)> {
+) -> Option<(Condition, String)> {
     let login = config.anonymous_user.as_deref()?;
     let (tenant, user) = split_login(login);
     let tenant = Tenant::from(tenant);
@@ -66,7 +67,7 @@ pub(super) fn check_anonymous_user(
             "the user {login} does not exist, so clients without a login are refused: add it with `tidegate user \
              create`, or change mqtt.anonymous_user"
         );
-        ("missing", description)
+        (Condition::Missing, description)
     })
 }
 
@@ -96,7 +97,7 @@ fn check_enforcements(statistics: &TenantStatistics, viewer: &Principal, now: In
                 largest_user_note(Some(user), &statistics.tenant, viewer),
                 limit.description()
             );
-            problems.push(("full", description));
+            problems.push((Condition::Full, description));
         }
     }
     problems
@@ -126,7 +127,7 @@ fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Ins
         }
     }
     recent.sort();
-    recent.into_iter().map(|(_, text)| ("dropped", text)).collect()
+    recent.into_iter().map(|(_, text)| (Condition::Dropped, text)).collect()
 }
 
 /// Reports a tenant whose sessions or retained messages are near their limit.
@@ -141,7 +142,7 @@ fn check_limits(statistics: &TenantStatistics, config: &MqttConfig, viewer: &Pri
              gets no more: remove some with `tidegate mqtt delete-session`, or raise mqtt.sessions_per_tenant",
             note(&statistics.user_with_most_sessions)
         );
-        problems.push(("filling", description));
+        problems.push((Condition::Filling, description));
     }
     let used = percent(statistics.retained_bytes as u64, config.retained_bytes as u64);
     if used >= NEARLY_FULL_PERCENT {
@@ -152,7 +153,7 @@ fn check_limits(statistics: &TenantStatistics, config: &MqttConfig, viewer: &Pri
             pluralize(statistics.retained_messages, "topic"),
             note(&statistics.user_with_most_retained)
         );
-        problems.push(("filling", description));
+        problems.push((Condition::Filling, description));
     }
     problems
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
@@ -15,7 +16,8 @@ use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, format_bytes,
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, OutputHealth};
 
 /// The states of the `endpoints` lines, most severe first.
-const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
+const ENDPOINT_STATES: [Condition; 4] =
+    [Condition::Failing, Condition::Dropped, Condition::Rejected, Condition::Paused];
 
 pub(super) fn check_endpoints(
     endpoints: &EndpointHealth,
@@ -29,7 +31,7 @@ pub(super) fn check_endpoints(
     };
     let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
         let description = if sees_errors(topic) { description } else { without_response_body(description) };
-        names.consumer_problem(topic, consumer, "failing", description)
+        names.consumer_problem(topic, consumer, Condition::Failing, description)
     };
     let EndpointHealth { outputs, subscriptions, failing } = endpoints;
     let mut problems: Vec<_> = failing.iter().map(to_problem).collect();
@@ -73,12 +75,12 @@ pub(super) fn check_withdrawals(
 
 /// The state and the text for a list of dead letters, which `command` prints. Dropped dead letters cannot be recovered,
 /// so they stop being a problem once the list has been dealt with.
-pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(&'static str, String)> {
+pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(Condition, String)> {
     let (state, loss) = match totals {
         DeadLetterTotals { count: 0, .. } => return None,
-        DeadLetterTotals { dropped: 0, .. } => ("rejected", String::new()),
+        DeadLetterTotals { dropped: 0, .. } => (Condition::Rejected, String::new()),
         DeadLetterTotals { dropped, .. } => {
-            ("dropped", format!(", and {dropped} older dropped because the list was full"))
+            (Condition::Dropped, format!(", and {dropped} older dropped because the list was full"))
         }
     };
     let text = format!(
@@ -95,15 +97,18 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     let mut problems = Vec::new();
     if let Some(error) = &output.operations_error {
         let cause = if sees_errors { format!(": {error}") } else { String::new() };
-        problems.push(("failing", format!("cannot exchange operations with its endpoint, and keeps trying{cause}")));
+        problems.push((
+            Condition::Failing,
+            format!("cannot exchange operations with its endpoint, and keeps trying{cause}"),
+        ));
     }
     if output.needs_dead_letters {
         let text = "its oldest message keeps failing, and blocks the others until it expires; if that message is the \
                     cause, set the output's deadLetters to true";
-        problems.push(("failing", text.to_owned()));
+        problems.push((Condition::Failing, text.to_owned()));
     }
     if let Some(feedback_loop) = &output.feedback_loop {
-        problems.push(("dropped", describe_loop(feedback_loop, sees_errors)));
+        problems.push((Condition::Dropped, describe_loop(feedback_loop, sees_errors)));
     }
     for (skips, age) in &output.unexpected_skips {
         let text = format!(
@@ -113,12 +118,12 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
             format_duration(age.as_secs()),
             skips.reason.advice()
         );
-        problems.push(("dropped", text));
+        problems.push((Condition::Dropped, text));
     }
     problems.extend(dead_letter_problem(*dead_letters, &format!("output dead-letters {id}")));
     if output.paused {
         let text = format!("messages wait until they expire; continue with `tidegate output enable {id}`");
-        problems.push(("paused", text));
+        problems.push((Condition::Paused, text));
     }
     problems
 }
@@ -152,8 +157,8 @@ fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: b
 }
 
 /// The most severe state of an output's problems, if it has any. `is_failing` says whether its last delivery failed.
-pub(crate) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<&'static str> {
-    if is_failing { Some("failing") } else { check_output(output, false).first().map(|(state, _)| *state) }
+pub(crate) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<Condition> {
+    if is_failing { Some(Condition::Failing) } else { check_output(output, false).first().map(|(state, _)| *state) }
 }
 
 /// Returns what the summary of healthy endpoints adds about messages that were not delivered.

@@ -3,15 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
+use tidegate_base::problems::{Condition, Subject};
 use tidegate_base::telemetry::{RefusalReason, RefusalSummary};
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::access::{Principal, Role};
 
 use super::display_names::DisplayNames;
 use super::{REFUSAL_WARNING_PERIOD, StatusProblem, abbreviate_list};
-
-/// The subject of the publications that a full topic has refused.
-pub(crate) const TOPIC_FULL_SUBJECT: &str = "publications topic_full";
 
 /// Reports refused MQTT publications. Recent refusals are problems, and older ones appear only in the summary.
 pub(super) fn check_publications(
@@ -41,12 +39,12 @@ pub(super) fn check_publications(
         age(summary) < REFUSAL_WARNING_PERIOD && summary.reason != RefusalReason::RowWarning
     };
     let to_problem = |summary: &RefusalSummary| {
-        let subject = (summary.reason == RefusalReason::TopicFull).then(|| TOPIC_FULL_SUBJECT.to_owned());
+        let subject = (summary.reason == RefusalReason::TopicFull).then_some(Subject::MissedPublications);
         let description = format!("{} since startup, {}", label(summary), describe_latest(summary));
         let of_tenant = names.of_tenant(summary.tenant.as_ref().unwrap_or(names.own_tenant));
         let protocol = if summary.reason == RefusalReason::InfluxLine { "InfluxDB" } else { "MQTT" };
         let sentence = format!("An {protocol} client{of_tenant} {}", refusal_phrase(summary.reason));
-        StatusProblem { subject, ..StatusProblem::saying(sentence, "refused", description) }
+        StatusProblem { subject, ..StatusProblem::saying(sentence, Condition::Refused, description) }
     };
     let summary = refusals.first().map(|newest| {
         let counts: Vec<_> = refusals.iter().map(label).collect();
@@ -90,8 +88,11 @@ mod tests {
             check_publications(vec![summary], &principal, &DisplayNames::for_tests(), start + after)
         };
         let description = "3 invalid_row since startup, most recently 5 s ago: example".to_owned();
-        let expected =
-            StatusProblem::saying("An MQTT client sent an invalid SmartREST row".to_owned(), "refused", description);
+        let expected = StatusProblem::saying(
+            "An MQTT client sent an invalid SmartREST row".to_owned(),
+            Condition::Refused,
+            description,
+        );
         assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [expected]);
         let (summary, problems) = status_after(RefusalReason::InvalidRow, REFUSAL_WARNING_PERIOD);
         assert!(

@@ -1,6 +1,7 @@
 //! The lines of the status about replays, and about the gaps that a replay could fill.
 
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_core::replay::{ReplayPhase, ReplayStatus, Replays};
 use tidegate_engine::backlog::ReplayReceiver;
 
@@ -38,13 +39,13 @@ pub(super) fn check_replays(
             continue;
         }
         let subject = consumer_subject(topic, &receiver.name);
-        let name = names.qualify(&topic.tenant, &subject);
+        let name = names.qualify(&topic.tenant, &subject.to_string());
         if error.is_some() {
             let command = command(&receiver, outputs);
             let condition = if state == ReplayPhase::Failed { "stopped" } else { "waiting for the store" };
             let text = format!("to {name}: {condition}; `{command}` says why, and --cancel removes it");
-            let subject = format!("replay to the {subject}");
-            problems.push(StatusProblem::about(subject, &names.of_tenant(&topic.tenant), "failing", text));
+            let subject = Subject::item(ItemKind::Replay, subject);
+            problems.push(StatusProblem::about(subject, &names.of_tenant(&topic.tenant), Condition::Failing, text));
         } else if state == ReplayPhase::Running {
             running.push(format!("to {name}: {read} of {total} records read"));
         }

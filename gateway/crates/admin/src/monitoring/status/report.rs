@@ -7,6 +7,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
+use tidegate_base::problems::{Component, Condition, Subject};
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_server::access::{Principal, Role};
@@ -20,7 +21,7 @@ use tidegate_store::refresh_damaged_chunks;
 use super::checks::{SharedChecks, collect_status, sees_all_tenants};
 use super::connection_checks::{RecentRefusals, RefusedLogin};
 use super::section::{OK, StatusLine, StatusSection};
-use super::value_checks::check_values;
+use super::value_checks::{check_clocks, check_missing_values, check_values};
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::store_forecast::StoreUsage;
@@ -103,7 +104,7 @@ async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response
     let collect = move || {
         let topics = monitored_statistics(&app, (!sees_all_tenants).then_some(&caller.principal.tenant));
         let mut status = report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics));
-        status.parts.extend(values.map(StatusPart::new));
+        status.parts.extend(values.into_iter().chain(check_clocks(&app, &caller.principal)).map(StatusPart::new));
         status
     };
     Ok(ok(&tokio::task::spawn_blocking(collect).await.map_err(|error| {
@@ -121,27 +122,28 @@ pub(crate) fn report(
     endpoints: &EndpointHealth,
 ) -> Status {
     let shared = sees_all_tenants(principal).then_some(SharedChecks { usage });
-    let (sections, logins) = run_checks(app, principal, shared, topics, endpoints);
+    let (mut sections, logins) = run_checks(app, principal, shared, topics, endpoints);
+    sections.push(StatusSection::new(Component::Values, check_missing_values(app, principal, false)));
     let parts: Vec<_> = sections.into_iter().flat_map(StatusSection::into_lines).map(StatusPart::new).collect();
     Status { is_well: parts.iter().all(StatusPart::is_ok), parts, refused_logins: logins.render() }
 }
 
-/// Returns the subject and the state of each problem of one tenant. The subject is an item, such as `input plugs`, or
-/// else the name of a section. It must run on a blocking thread.
+/// Returns the subject and the condition of each problem of one tenant. It must run on a blocking thread.
 pub(crate) fn tenant_problems(
     app: &AdminState,
     tenant: &Tenant,
     shared: Option<SharedChecks>,
     topics: &[TopicStatistics],
     endpoints: &EndpointHealth,
-) -> Vec<(String, &'static str)> {
+) -> Vec<(Subject, Condition)> {
     // A user without roles sees nothing of other tenants.
     let viewer = Caller::internal(tenant, "").principal;
-    let (sections, _) = run_checks(app, &viewer, shared, topics, endpoints);
+    let (mut sections, _) = run_checks(app, &viewer, shared, topics, endpoints);
+    sections.push(StatusSection::new(Component::Values, check_missing_values(app, &viewer, true)));
     let mut problems = Vec::new();
     for section in sections {
         for problem in section.problems {
-            problems.push((problem.subject.unwrap_or_else(|| section.name.to_owned()), problem.state));
+            problems.push((problem.subject.unwrap_or(Subject::Component(section.name)), problem.state));
         }
     }
     problems

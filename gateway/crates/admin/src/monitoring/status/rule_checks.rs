@@ -1,9 +1,10 @@
 //! The `rules` lines of the status.
 
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
 use tidegate_server::access::{Principal, Role};
 
-use super::{StatusProblem, pluralize, problem_sentence, sees_all_tenants, tenant_suffix};
+use super::{StatusProblem, labelled_rule, pluralize, problem_sentence, sees_all_tenants, tenant_suffix};
 use crate::AdminState;
 
 /// Expressions and plugins choose their error texts, which can be longer than a screen.
@@ -26,9 +27,10 @@ pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Vec<
         let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { hint.into() };
         let of_tenant = tenant_suffix(&tenant, viewer);
         let description = format!("{prefix}{name}{of_tenant}: {reason}");
-        let mut problem = StatusProblem::about(format!("rule {name}"), &of_tenant, "failing", description);
+        let mut problem =
+            StatusProblem::about(Subject::item(ItemKind::Rule, &name), &of_tenant, Condition::Failing, description);
         if let Some(label) = spec.as_ref().and_then(|spec| spec.label.as_ref()) {
-            problem.sentence = Some(problem_sentence(&format!("rule \"{label}\""), &of_tenant, "failing"));
+            problem.sentence = Some(problem_sentence(&labelled_rule(label), &of_tenant, Condition::Failing));
         }
         problems.push(problem);
     }

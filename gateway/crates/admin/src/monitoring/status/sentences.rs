@@ -1,57 +1,83 @@
-//! Says in one plain sentence what is wrong, for the console and for alarms.
+//! Says in one plain sentence what is wrong, for the console, for alarms and for a central gateway.
 //!
 //! A sentence has no counts, times or error texts, so it stays the same while its problem lasts.
 
-/// Returns the sentence without a full stop. `part` is a problem's subject, or else its section. Most states mean the
-/// same for any of them.
-pub(crate) fn problem_sentence(part: &str, of_tenant: &str, state: &str) -> String {
-    let sentence = match (part, state) {
-        ("gateway", "clock") => "The gateway's clock is not set",
-        ("gateway", "restored") => "Settings are missing after a restore",
-        ("tls", _) => "The gateway's certificate needs attention",
-        ("gateway", "unapplied") => "The site file could not be applied",
-        ("logins", _) => "Logins are being refused",
-        ("connections", _) => "Connections were closed at a limit",
-        ("publications", _) => "MQTT publications are being refused",
-        ("mqtt", "missing") => "The anonymous MQTT user does not exist",
-        ("inputs", "open") => "An input lets restricted users write to other devices",
-        ("streams", "open") => "A stream is open to all tenants",
-        (_, "filling") if part.starts_with("site ") => return format!("The {part} is filling its share of the disk"),
-        _ => return format!("{}{of_tenant} {}", noun_phrase(part), predicate(state)),
-    };
-    format!("{sentence}{of_tenant}")
+use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
+
+/// A rule as people call it, for a sentence.
+pub(crate) fn labelled_rule(label: &str) -> Subject {
+    Subject::item(ItemKind::Rule, format!("\"{label}\""))
 }
 
-fn noun_phrase(part: &str) -> String {
-    match part {
-        "mqtt" => "The MQTT broker".to_owned(),
-        "kafka" => "The Kafka connection".to_owned(),
-        "streams" => "A stream".to_owned(),
-        _ => format!("The {part}"),
+/// Returns the sentence without a full stop. Most conditions mean the same for any subject.
+pub(crate) fn problem_sentence(subject: &Subject, of_tenant: &str, condition: Condition) -> String {
+    let sentence = match (subject, condition) {
+        (Subject::Component(component), _) => component_sentence(*component, condition).map(str::to_owned),
+        (Subject::Item(ItemKind::Site, _), Condition::Filling) => {
+            Some(format!("The {subject} is filling its share of the disk"))
+        }
+        (Subject::Item(ItemKind::Device, _), Condition::Missing) => {
+            Some(format!("The {subject} has never reported a value"))
+        }
+        _ => None,
+    };
+    match sentence {
+        Some(sentence) => format!("{sentence}{of_tenant}"),
+        None => format!("{}{of_tenant} {}", noun_phrase(subject), predicate(condition)),
     }
 }
 
-fn predicate(state: &str) -> &'static str {
-    match state {
-        "failing" | "faulty" | "unready" => "is failing",
-        "offline" => "is down",
-        "silent" => "does not respond",
-        "dropped" | "dropping" | "parked" => "has lost messages",
-        "lost" => "has lost data",
-        "damaged" => "has damaged history",
-        "refused" | "refusing" => "is refusing data",
-        "rejected" => "has undelivered messages",
-        "held" => "is holding data back",
-        "behind" => "is falling behind",
-        "expiring" => "has messages that will expire soon",
-        "filling" => "is filling up",
-        "scarce" => "has too little free space",
-        "full" => "has reached a limit",
-        "conflict" => "is claimed by several gateways",
-        "overlap" => "overwrites values of discovered devices",
-        "fallback" => "uses a fallback address",
-        "paused" => "is paused",
-        "quarantined" => "is quarantined",
-        _ => "needs attention",
+fn component_sentence(component: Component, condition: Condition) -> Option<&'static str> {
+    Some(match (component, condition) {
+        (Component::Gateway, Condition::Clock) => "The gateway's clock is not set",
+        (Component::Gateway, Condition::Restored) => "Settings are missing after a restore",
+        (Component::Gateway, Condition::Unapplied) => "The site file could not be applied",
+        (Component::Tls, _) => "The gateway's certificate needs attention",
+        (Component::Logins, _) => "Logins are being refused",
+        (Component::Connections, _) => "Connections were closed at a limit",
+        (Component::Publications, _) => "MQTT publications are being refused",
+        (Component::Mqtt, Condition::Missing) => "The anonymous MQTT user does not exist",
+        (Component::Inputs, Condition::Open) => "An input lets restricted users write to other devices",
+        (Component::Streams, Condition::Open) => "A stream is open to all tenants",
+        _ => return None,
+    })
+}
+
+fn noun_phrase(subject: &Subject) -> String {
+    match subject {
+        Subject::Component(Component::Mqtt) => "The MQTT broker".to_owned(),
+        Subject::Component(Component::Kafka) => "The Kafka connection".to_owned(),
+        Subject::Component(Component::Streams) => "A stream".to_owned(),
+        _ => format!("The {subject}"),
+    }
+}
+
+fn predicate(condition: Condition) -> &'static str {
+    match condition {
+        Condition::Failing | Condition::Faulty | Condition::Unready => "is failing",
+        Condition::Offline => "is down",
+        Condition::Silent => "does not respond",
+        Condition::Dropped | Condition::Dropping | Condition::Parked => "has lost messages",
+        Condition::Lost => "has lost data",
+        Condition::Damaged => "has damaged history",
+        Condition::Refused | Condition::Refusing => "is refusing data",
+        Condition::Rejected => "has undelivered messages",
+        Condition::Held => "is holding data back",
+        Condition::Behind => "is falling behind",
+        Condition::Expiring => "has messages that will expire soon",
+        Condition::Filling => "is filling up",
+        Condition::Scarce => "has too little free space",
+        Condition::Full => "has reached a limit",
+        Condition::Conflict => "is claimed by several gateways",
+        Condition::Overlap => "overwrites values of discovered devices",
+        Condition::Fallback => "uses a fallback address",
+        Condition::Paused => "is paused",
+        Condition::Quarantined => "is quarantined",
+        Condition::Clock
+        | Condition::Limited
+        | Condition::Missing
+        | Condition::Open
+        | Condition::Restored
+        | Condition::Unapplied => "needs attention",
     }
 }

@@ -1,11 +1,12 @@
 //! The `sites` lines of a central gateway's status. A site's own problems are only counted: it raises their alarms.
 
+use tidegate_base::problems::{ItemKind, Subject};
 use tidegate_fleet::sites::{SiteState, SiteStatus};
 
 use super::{StatusProblem, format_bytes, pluralize};
 
-pub(crate) fn site_subject(site: &SiteStatus) -> String {
-    format!("site {}", site.name)
+pub(crate) fn site_subject(site: &SiteStatus) -> Subject {
+    Subject::item(ItemKind::Site, &site.name)
 }
 
 pub(super) fn check_sites(sites: &[SiteStatus]) -> (String, Vec<StatusProblem>) {

@@ -1,5 +1,6 @@
 //! The status of stored data: an incomplete restore, and messages or history that have become unreadable.
 
+use tidegate_base::problems::Condition;
 use tidegate_base::telemetry::{CORRUPT_REASON, MESSAGES_DROPPED};
 use tidegate_store::damaged_chunks;
 
@@ -9,13 +10,13 @@ use crate::AdminState;
 pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
     let mut problems = StatusProblems::new();
     if let Some(missing_settings) = app.restore_check.problem(&app.clock) {
-        problems.push(("restored", missing_settings));
+        problems.push((Condition::Restored, missing_settings));
     }
     let corrupt = MESSAGES_DROPPED.counts().into_iter().find(|(reason, _)| *reason == CORRUPT_REASON);
     if let Some((_, count @ 1..)) = corrupt {
         let messages = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "corrupt held message");
-        problems.push(("lost", format!("{messages} dropped since startup; check the disk")));
+        problems.push((Condition::Lost, format!("{messages} dropped since startup; check the disk")));
     }
-    problems.extend(damaged_chunks().iter().map(|chunk| ("damaged", chunk.to_string())));
+    problems.extend(damaged_chunks().iter().map(|chunk| (Condition::Damaged, chunk.to_string())));
     problems
 }

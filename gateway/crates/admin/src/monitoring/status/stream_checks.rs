@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use tidegate_base::problems::Condition;
 use tidegate_dsh::live::LatestUsage;
 
 use super::{NEARLY_FULL_PERCENT, StatusProblems, abbreviate_list, format_bytes, percent, pluralize};
@@ -23,7 +24,7 @@ pub(super) fn check_streams(mut usages: Vec<(Arc<str>, LatestUsage)>, limit: u64
             format_bytes(limit),
             pluralize(usage.values, "topic")
         );
-        ("filling", description)
+        (Condition::Filling, description)
     };
     let percentages: Vec<_> = usages.iter().map(|(name, usage)| format!("{name} {} %", used_percent(usage))).collect();
     let summary =
@@ -33,11 +34,11 @@ pub(super) fn check_streams(mut usages: Vec<(Arc<str>, LatestUsage)>, limit: u64
 
 /// Reports streams without a list of tenants. Once there are several tenants, each tenant's services can use those
 /// streams.
-pub(super) fn check_open_streams(app: &AdminState) -> Option<(&'static str, String)> {
+pub(super) fn check_open_streams(app: &AdminState) -> Option<(Condition, String)> {
     let open_streams: Vec<_> = app.dsh.streams.open_to_all_tenants().iter().map(ToString::to_string).collect();
     (!open_streams.is_empty() && app.auth.has_several_tenants()).then(|| {
         (
-            "open",
+            Condition::Open,
             format!(
                 "services of all tenants can read and write {}: set `tenants` in each stream",
                 abbreviate_list(&open_streams)

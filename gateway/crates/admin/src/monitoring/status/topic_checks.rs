@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use tidegate_engine::dead_letters::ConsumerList;
@@ -29,12 +30,16 @@ fn is_filling(topic: &TopicStatistics) -> bool {
 }
 
 /// The state of a topic's most severe problem, if it has one.
-pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<&'static str> {
-    is_filling(topic).then_some("filling").or(topic.held.values().any(|held| held.messages > 0).then_some("held"))
+pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<Condition> {
+    is_filling(topic).then_some(Condition::Filling).or(topic
+        .held
+        .values()
+        .any(|held| held.messages > 0)
+        .then_some(Condition::Held))
 }
 
 /// The state of a consumer that lags.
-pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatistics) -> Option<&'static str> {
+pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatistics) -> Option<Condition> {
     classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
 }
 
@@ -61,11 +66,11 @@ pub(super) fn check_topics<'a>(
             } else {
                 format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
             };
-            problems.push((Reverse(percent), "filling", description, &topic.key));
+            problems.push((Reverse(percent), Condition::Filling, description, &topic.key));
         }
         if let Some(drops) = describe_queue_drops(topic) {
             let description = format!("{}: {drops}", names.topic(&topic.key));
-            problems.push((Reverse(100), "dropped", description, &topic.key));
+            problems.push((Reverse(100), Condition::Dropped, description, &topic.key));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
@@ -76,7 +81,7 @@ pub(super) fn check_topics<'a>(
             } else if let Some((id, _)) = topic.held.iter().find(|(_, held)| held.messages > 0) {
                 description += &format!("; see `tidegate plugin usage {id}`");
             }
-            problems.push((Reverse(0), "held", description, &topic.key));
+            problems.push((Reverse(0), Condition::Held, description, &topic.key));
         }
     }
     problems.sort_by(|left, right| (left.0, left.1, &left.2).cmp(&(right.0, right.1, &right.2)));
@@ -124,7 +129,7 @@ pub(super) fn check_dead_letters(list: &ConsumerList, names: &DisplayNames<'_>) 
     let (state, text) = dead_letter_problem(list.letters.totals(), &command)?;
     if list.letters.is_full() {
         let text = format!("its list of dead letters is full, so a failed message blocks its device; {text}");
-        return Some(names.consumer_problem(key, &list.consumer, "failing", &text));
+        return Some(names.consumer_problem(key, &list.consumer, Condition::Failing, &text));
     }
     Some(names.consumer_problem(key, &list.consumer, state, &text))
 }
@@ -143,12 +148,12 @@ enum ConsumerLag {
 }
 
 impl ConsumerLag {
-    fn state(self) -> &'static str {
+    fn state(self) -> Condition {
         match self {
-            Self::Expiring => "expiring",
-            Self::OversizedMessage => "refusing",
-            Self::Parked => "parked",
-            Self::Behind => "behind",
+            Self::Expiring => Condition::Expiring,
+            Self::OversizedMessage => Condition::Refusing,
+            Self::Parked => Condition::Parked,
+            Self::Behind => Condition::Behind,
         }
     }
 
@@ -199,6 +204,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use tidegate_engine::backlog::{HeldStatistics, TopicPolicy};
+
+    use tidegate_base::problems::{ItemKind, Subject};
 
     use super::*;
 
@@ -272,7 +279,15 @@ mod tests {
         let (_, problems) = check_consumers(&topics, &HashSet::new(), &DisplayNames::for_tests());
         let expected =
             "gone of pumps: 5 messages pending; the oldest is 1 d 3 h old and expires in 9 h; no client is connected";
-        assert_eq!(problems[0], StatusProblem::about("consumer gone of pumps".into(), "", "expiring", expected.into()));
+        assert_eq!(
+            problems[0],
+            StatusProblem::about(
+                Subject::item(ItemKind::Consumer, "gone of pumps"),
+                "",
+                Condition::Expiring,
+                expected.into()
+            )
+        );
     }
 
     #[test]
@@ -291,15 +306,16 @@ mod tests {
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
         assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
         let expected = [
-            ("queue full", "filling", "full uses 80 % of its quota; new messages are refused at 100 %"),
+            ("queue full", Condition::Filling, "full uses 80 % of its quota; new messages are refused at 100 %"),
             (
                 "queue held",
-                "held",
+                Condition::Held,
                 "held: 7 messages pending because a plugin is failing; see `tidegate plugin usage 1`",
             ),
         ];
-        let expected =
-            expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), "", state, text.into()));
+        let expected = expected.map(|(subject, state, text)| {
+            StatusProblem::about(Subject::from_key(subject).expect("a problem"), "", state, text.into())
+        });
         assert_eq!(problems, expected);
     }
 }

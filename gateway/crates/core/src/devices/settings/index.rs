@@ -101,11 +101,15 @@ impl SettingsIndex {
     }
 
     /// The name in the settings that a new object with these external ids will have.
-    pub(crate) fn name_of_new_device(&self, tenant: &Tenant, ids: &[ExternalId]) -> Option<String> {
+    pub(crate) fn name_of_new_device<'a>(
+        &self,
+        tenant: &Tenant,
+        ids: impl IntoIterator<Item = &'a ExternalId>,
+    ) -> Option<String> {
         let tenants = self.tenants.read();
         let stored = &tenants.get(tenant)?.by_external_id;
-        let is_free = |id: &&ExternalId| self.inventory.find_external_id(tenant, SERIAL_TYPE, &id.value).is_none();
-        let addresses = ids.iter().filter(|id| stored.contains_key(&*id.value)).filter(is_free);
+        let is_free = |id: &&ExternalId| self.inventory.preferred_object(tenant, &id.value).is_none();
+        let addresses = ids.into_iter().filter(|id| stored.contains_key(&*id.value)).filter(is_free);
         let first = addresses.min_by_key(|id| (&*id.kind != SERIAL_TYPE, *id))?;
         stored.get(&*first.value)?.name.clone()
     }

@@ -10,10 +10,11 @@ use hyper::StatusCode;
 use jiff::tz::TimeZone;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
-use tidegate_base::reading::StoredReadings;
+use tidegate_base::reading::{MAX_AHEAD_MS, StoredReadings};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::writer::Change;
 use tidegate_store::chunk::{ChunkRow, Position, table};
+use tidegate_store::current_numbers::{NumberSource, save_statements};
 use tidegate_store::{Snapshot, Statement, StoreError, Value};
 
 use super::boundaries::Boundaries;
@@ -70,10 +71,10 @@ pub fn backfill<'a>(
             new_values += round.iter().map(|measurement| measurement.new_values).sum::<usize>();
             let sources = Vec::from_iter(round.chunk_by(|a, b| a.source == b.source).map(|run| run[0].source));
             let first_id = app.ids.allocate(round.len() as u64, &app.writer).await?;
-            let written = write(&lock, tenant, kind, round, first_id).await;
+            let written = write(&lock, tenant, kind, round, first_id, app.clock.now_ms()).await;
             // A failed round may have committed a part.
             for source in sources {
-                app.current_values.restart_search(source);
+                app.current_values.note_change(tenant, Some(source));
             }
             written?;
         }
@@ -122,6 +123,7 @@ pub(super) async fn write(
     kind: &'static str,
     measurements: Vec<PastMeasurement>,
     first_id: u64,
+    now_ms: i64,
 ) -> Result<(), ApiError> {
     let mut queue = Queue::with_capacity(measurements.len());
     for (id, new) in (first_id..).zip(measurements) {
@@ -134,7 +136,7 @@ pub(super) async fn write(
         let step;
         (step, queue) = lock.history.reads.read_step(gather).await?;
         // Encode after the read, because a snapshot keeps the write-ahead log from restarting.
-        let encoded = tokio::task::spawn_blocking(move || step.into_statements());
+        let encoded = tokio::task::spawn_blocking(move || step.into_statements(now_ms));
         let statements = encoded.await.map_err(|error| StoreError::Database(error.into()))??;
         lock.commit(Change { statements, is_urgent: true, ..Change::default() }).await?;
         fault_points::async_point("backfill-committed").await;
@@ -149,8 +151,8 @@ struct BackfillStep {
     drafts: Vec<Draft>,
     rewritten_bytes: usize,
     replaced_ids: Vec<u64>,
-    /// The indexes of a draft and of a row in it, for each source and combination of series.
-    examples: BTreeMap<(u64, u64), (usize, usize)>,
+    /// The indexes of a draft and of a row in it, for the new measurements of each source and combination of series.
+    added: BTreeMap<(u64, u64), Vec<(usize, usize)>>,
     /// A damaged chunk that a measurement falls into.
     damaged: Option<ChunkEntry>,
 }
@@ -164,7 +166,7 @@ impl BackfillStep {
             drafts: Vec::new(),
             rewritten_bytes: 0,
             replaced_ids: Vec::new(),
-            examples: BTreeMap::new(),
+            added: BTreeMap::new(),
             damaged: None,
         };
         while step.rewritten_bytes < MAX_STORED_BYTES
@@ -219,7 +221,10 @@ impl BackfillStep {
             let row = ChunkRow { position, kind: kind.into(), body: new.body };
             let find_sealed = |_| rows[..sealed_count].binary_search_by_key(&position, |row| row.position).ok();
             let sealed = new.replaces.and_then(find_sealed);
-            self.examples.insert((new.source, new.series_hash), (draft_index, sealed.unwrap_or(rows.len())));
+            self.added
+                .entry((new.source, new.series_hash))
+                .or_default()
+                .push((draft_index, sealed.unwrap_or(rows.len())));
             self.replaced_ids.extend(new.replaces);
             match sealed {
                 Some(index) => rows[index] = row,
@@ -228,13 +233,14 @@ impl BackfillStep {
         }
     }
 
-    fn into_statements(self) -> Result<Vec<Statement>, ApiError> {
+    fn into_statements(self, now_ms: i64) -> Result<Vec<Statement>, ApiError> {
         if let Some(ChunkEntry { source, first, .. }) = self.damaged {
             let time = format_ms(first.time_ms);
             let message = format!("The history of id:{source} is damaged from {time}. Run `tidegate recover` first.");
             return Err(ApiError::new(StatusCode::CONFLICT, "history/Damaged", message));
         }
         let mut statements = self.series_statements();
+        statements.extend(save_statements(&self.newest_measurements(now_ms)));
         // That includes superseded rows, from which a recovery would restore the old bodies.
         statements.push(table::delete_rows(&self.replaced_ids));
         for mut draft in self.drafts {
@@ -252,10 +258,29 @@ impl BackfillStep {
         Ok(statements)
     }
 
+    /// The new measurements whose numbers may be current.
+    fn newest_measurements(&self, now_ms: i64) -> Vec<NumberSource> {
+        let to_source = |(&(device, _), added): (&(u64, u64), &Vec<(usize, usize)>)| {
+            let mut rows = added.iter().map(|&(draft, row)| &self.drafts[draft].rows[row]);
+            let ChunkRow { position, body, .. } = rows.rfind(|row| row.position.time_ms <= now_ms + MAX_AHEAD_MS)?;
+            let time_ms = position.time_ms;
+            Some(NumberSource {
+                device,
+                position: *position,
+                time_ms,
+                arrival_ms: now_ms,
+                body: body.clone().into(),
+                is_doubtful: false,
+            })
+        };
+        self.added.iter().filter_map(to_source).collect()
+    }
+
     /// Adds the entries of `measurement_series` that are missing or stale.
     fn series_statements(&self) -> Vec<Statement> {
         let mut positions = BTreeMap::new();
-        for (&(source, _), &(draft, row)) in &self.examples {
+        for (&(source, _), added) in &self.added {
+            let (draft, row) = added[added.len() - 1];
             let row = &self.drafts[draft].rows[row];
             StoredReadings::Measurement(&row.body).for_each(|reading| {
                 let key = (source, reading.name.fragment.to_owned(), reading.name.series.to_owned());

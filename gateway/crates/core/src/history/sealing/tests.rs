@@ -83,6 +83,7 @@ impl Fixture {
                 body,
                 series: 0,
                 typed: None,
+                current_ms: None,
             });
         }
         self.history.writer.commit(Change { measurements: measurements.clone(), ..Change::default() }).await?;
@@ -412,12 +413,12 @@ async fn backfilled_measurements_join_chunks_and_replace_stored_ones() {
         new.push(past(1, *time_ms, Some(*id)));
     }
     let lock = fixture.history.lock().await;
-    backfill::write(&lock, &"edge".into(), "t", new, 5000).await.unwrap();
+    backfill::write(&lock, &"edge".into(), "t", new, 5000, 0).await.unwrap();
     fixture.verify();
     assert_eq!(fixture.numbers(ROWS), [1]);
     assert_eq!(fixture.numbers("SELECT source FROM measurement_series WHERE name = 't'"), [1, 2]);
 
     fixture.execute("UPDATE measurement_chunk SET data = x'01'").await;
-    let refused = backfill::write(&lock, &"edge".into(), "t", vec![past(1, 1, None)], 20_000).await;
+    let refused = backfill::write(&lock, &"edge".into(), "t", vec![past(1, 1, None)], 20_000, 0).await;
     assert!(refused.unwrap_err().message.contains("tidegate recover"));
 }

@@ -214,7 +214,7 @@ impl CommitLoop {
             }
             // A full store is already logged when producers are refused.
             let indexed = if matches!(indexed, Err(StoreError::Full)) { Ok(()) } else { indexed };
-            self.warn_on_error(indexed, "cannot index measurements by source");
+            self.warn_on_error(indexed, "cannot index measurements, or save their current numbers");
         }
         if self.maintenance.next_run_at <= Instant::now() {
             self.maintenance.next_run_at = Instant::now() + SPACE_CHECK_INTERVAL;

@@ -362,6 +362,7 @@ impl CommitLoop {
                     transaction.effect = transaction.effect.max(change.effect);
                 }
                 transaction.invalidates_series |= change.invalidates_series;
+                transaction.changes_history |= change.changes_history;
                 transaction.statements.extend_from_slice(&change.statements);
                 transaction.measurements.extend_from_slice(&change.measurements);
                 transaction.events.extend_from_slice(&change.events);

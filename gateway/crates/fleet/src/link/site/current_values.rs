@@ -11,11 +11,12 @@ use tidegate_base::message::{Action, Message};
 use tidegate_base::reading::{DiscreteValue, Quality};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::api::Api;
+use tidegate_core::current_values;
+use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::settings::DeviceSettings;
-use tidegate_core::devices::status::{DeviceStatus, current_values};
+use tidegate_core::devices::status::DeviceStatus;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
-use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::state_message::STATES;
@@ -46,7 +47,7 @@ impl SiteLink {
         for device in devices {
             // A change of state holds this lock until it is in the queue, so the older state cannot follow it.
             let _lock = app.object_locks.lock(device.id).await;
-            let mut values = current_values(app, &[device.id]).await?.swap_remove(0);
+            let mut values = current_values::get(app, &[device.id]).await?.swap_remove(0);
             values.retain(|value| sends_numbers || matches!(value.data, ValueData::Discrete(_)));
             if let Some(is_online) = derived_online(device) {
                 values.retain(|value| !value.name().is_displayed_as(ONLINE));

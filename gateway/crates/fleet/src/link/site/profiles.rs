@@ -10,10 +10,10 @@ use std::time::Duration;
 use tidegate_base::reading::{DiscreteValue, Quality};
 use tidegate_base::text::shorten;
 use tidegate_client::failure::ClientFailure;
+use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::listing::{self, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
-use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_core::paging::PageRequest;
 use tidegate_input::command::link::SiteSettable;
 use tidegate_server::access::{Role, Roles};
@@ -180,7 +180,7 @@ impl SiteLink {
 }
 
 fn values_of(device: &DeviceStatus) -> &[CurrentValue] {
-    device.values.as_ref().map_or(&[], |found| &found.values)
+    device.values.as_deref().unwrap_or_default()
 }
 
 /// Many clients create a device and give it its external id in a second request, which changes its address.
@@ -211,7 +211,6 @@ fn fingerprint(profile: &DeviceProfile, device: &DeviceStatus) -> u64 {
     device.id.hash(&mut hasher);
     to_json(profile).hash(&mut hasher);
     derived_online(device).hash(&mut hasher);
-    device.values.as_ref().map(|found| found.is_complete).hash(&mut hasher);
     for value in values_of(device).iter().filter(|value| value.is_retained) {
         (value.name(), to_json(&value.data)).hash(&mut hasher);
     }

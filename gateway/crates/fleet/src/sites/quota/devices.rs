@@ -13,6 +13,7 @@ use tidegate_core::devices::creation::store_new_objects;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::devices::managed_object::{self, NewManagedObject};
+use tidegate_core::devices::site_prefixes::SITE_SEPARATOR;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_core::processing_mode::ProcessingOptions;
@@ -27,7 +28,7 @@ use crate::sites::site::Site;
 const DEVICE_TYPE: &str = "tidegate_SiteDevice";
 
 fn serial(site: &Site, local_id: &str) -> String {
-    [&site.name, ":device:", local_id].concat()
+    [&site.name, SITE_SEPARATOR, local_id].concat()
 }
 
 fn check_local_id(site: &Site, local_id: &str) -> Result<(), ApiError> {

@@ -63,6 +63,7 @@ impl Fixture {
             body: row.body.clone().into(),
             series: 0,
             typed: None,
+            current_ms: None,
         };
         let measurements = rows.iter().map(to_object).collect();
         self.store.writer.commit(&Transaction { statements, measurements, ..Transaction::default() }).await.unwrap();

@@ -7,7 +7,7 @@
 //! | `Failed` | The command has failed. | When a message suggests that it was lost; a safe value also by timer |
 //! | `Due` | The device has, or may have, another value. | After the backoff |
 //! | `AwaitsReading` | The rule's decision is of unknown age. | When a live reading shows that it still holds |
-//! | `Ended` | A person has taken over, or it must not be repeated. | Never |
+//! | `Ended` | A person has taken over, or it must not be repeated. | A safe value that a person has ended, as `reassertion.rs` says |
 //!
 //! # Stored format
 //!
@@ -106,6 +106,9 @@ pub(in crate::logic) struct DesiredValue {
     /// may be missing, or dated by another clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_manually_changed: bool,
+    /// Whether a person's command has ended it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_taken_over: bool,
     /// Whether the device has not reported the value since a start that may have lost commits.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_unverified: bool,
@@ -165,6 +168,7 @@ impl DesiredValue {
             is_unstored: false,
             is_failing: false,
             is_manually_changed: false,
+            is_taken_over: false,
             is_unverified: false,
             traits: TargetTraits::default(),
             progress: Progress::default(),
@@ -187,16 +191,21 @@ impl DesiredValue {
             is_unstored,
             is_failing,
             is_manually_changed,
+            is_taken_over,
             is_unverified,
             traits,
             progress: _,
         } = self;
-        let flags = [is_unstored, is_failing, is_manually_changed, is_unverified];
+        let flags = [is_unstored, is_failing, is_manually_changed, is_taken_over, is_unverified];
         (command, owner, branch, requested_ms, lifetime, phase, flags, traits)
     }
 
     pub(super) fn is_safe(&self) -> bool {
         self.options().is_safe
+    }
+
+    pub(in crate::logic) fn lasts_with_state(&self) -> bool {
+        self.lifetime == Lifetime::State
     }
 
     pub(in crate::logic) fn is_orphan(&self) -> bool {
@@ -267,6 +276,7 @@ impl DesiredValue {
         self.progress.has_restarted_device = false;
         self.progress.has_returned = false;
         self.is_manually_changed = false;
+        self.is_taken_over = false;
         // Delivery alone can confirm a command, so a restarted device still has to show that it is safe.
         if !self.is_safe() || self.progress.reported.is_some() {
             self.end_verification();
@@ -487,6 +497,7 @@ impl DesiredValue {
         } else if self.is_held() && self.options().upkeep.enforces {
             self.make_due(now_ms + MIN_BACKOFF_MS);
         } else {
+            self.is_taken_over |= self.is_held();
             self.end();
             self.is_failing = false;
         }
@@ -495,6 +506,17 @@ impl DesiredValue {
     /// Whether a manual change overrides this value. With `refresh` it does not: the device is expected to revert.
     pub(super) fn has_given_way(&self) -> bool {
         self.is_manually_changed && self.options().upkeep.refresh_ms.is_none()
+    }
+
+    /// Whether a person has changed the target while its rule is still in the state that has set it.
+    pub(super) fn is_changed_by_person(&self) -> bool {
+        let has_returned = self.progress.reported.as_ref().is_some_and(|reported| self.matches(reported));
+        let is_changed = match self.phase {
+            Phase::Settled => self.has_given_way(),
+            Phase::Ended => self.is_taken_over && !has_returned,
+            _ => false,
+        };
+        is_changed && self.lifetime == Lifetime::State
     }
 
     /// Keeps all durations running as if the clock had not jumped. The request stays before the times of day that a

@@ -7,7 +7,8 @@
 //!
 //! - A target has at most one desired value. The request that was due last wins.
 //! - A safe value outlasts its rule, restarts and deadlines, until it is settled or replaced.
-//! - A person's change stands, unless the rule has `enforce` or, for a change at the device, `refresh`.
+//! - A person's change stands, unless the rule has `enforce` or, for a change at the device, `refresh`. A declared
+//!   safe state is also sent again when it newly becomes urgent.
 //! - The alarm `rule-command:RULE` is open on a device exactly while one of that rule's values on it is failing.
 
 mod desired_value;
@@ -24,7 +25,6 @@ use self::desired_value::Phase;
 pub(super) use self::desired_value::{DesiredValue, Lifetime};
 pub(super) use self::released_format::ReleasedCommand;
 pub use self::status::DesiredStatus;
-pub(crate) use self::status::FAILED_SET;
 use self::table::DesiredTable;
 use self::timers::Repetition;
 use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};
@@ -322,6 +322,15 @@ impl Reconciler {
         );
     }
 
+    /// Sends the safe values again that a person has changed.
+    pub(super) fn reassert(&mut self, owner: &InstanceKey, now_ms: i64) {
+        self.update_owned(owner, is_changed_safe_value, |desired| desired.make_due(now_ms));
+    }
+
+    pub(super) fn has_changed_safe_value(&self, owner: &InstanceKey) -> bool {
+        self.table.of_owner(owner).any(|(_, desired)| is_changed_safe_value(desired))
+    }
+
     /// The state of the instance is known to be current.
     pub(super) fn confirm_state(&mut self, owner: &InstanceKey, now_ms: i64) {
         self.update_owned(owner, |desired| desired.phase == Phase::AwaitsReading, |desired| desired.make_due(now_ms));
@@ -384,6 +393,10 @@ impl Reconciler {
             self.update(&target, Cause::Removed, |desired| desired.shift(jump_ms, now_ms));
         }
     }
+}
+
+fn is_changed_safe_value(desired: &DesiredValue) -> bool {
+    desired.is_safe() && desired.is_changed_by_person()
 }
 
 fn failure_alarm(desired: &DesiredValue, value: &ValueRef) -> Effect {

@@ -22,7 +22,7 @@ impl DesiredValue {
         let is_reached = report.get(&target.value).map(|value| self.matches(value));
         let is_reached = if is_disabled { Some(false) } else { is_reached };
         match report.origin {
-            Freshness::Stored if self.is_manually_changed => {
+            Freshness::Stored if self.is_manually_changed || (self.is_taken_over && is_reached == Some(false)) => {
                 self.progress.differs_ms.get_or_insert(report.time_ms);
             }
             Freshness::Stored => {}

@@ -7,10 +7,11 @@ use super::Reconciler;
 use super::desired_value::Lifetime;
 use crate::logic::firing::Target;
 use crate::logic::index::InstanceKey;
+use crate::logic::values::MINUTE_MS;
 use crate::spec::Name;
 
-/// How a rule's problem begins if a command does not reach its device. That problem raises an alarm of its own.
-pub(crate) const FAILED_SET: &str = "could not set";
+/// A person's change is a problem after this long, if the rule has a safe state and no `manualOverride`.
+const MAX_CHANGE_MS: i64 = 15 * MINUTE_MS;
 
 /// A value that a rule wants a device to have.
 #[derive(Debug)]
@@ -61,9 +62,23 @@ impl Reconciler {
         let remark =
             if desired.lifetime == Lifetime::Orphan { ", its last safe command; the gateway keeps trying" } else { "" };
         Some(match target {
-            Target::Value(value) => format!("{FAILED_SET} {value}{remark}"),
+            Target::Value(value) => format!("could not set {value}{remark}"),
             Target::Topic(topic) => format!("could not publish on {topic}{remark}; no subscriber has received it"),
         })
+    }
+
+    /// A target that a person has changed, and that has had another value than the rule's for too long.
+    pub(in crate::logic) fn lasting_change(&self, owner: &InstanceKey, now_ms: i64) -> Option<&Target> {
+        let mut changed = self.table.of_owner(owner).filter(|(_, desired)| desired.is_changed_by_person());
+        let is_old = |since_ms: i64| now_ms - since_ms >= MAX_CHANGE_MS;
+        changed.find(|(_, desired)| desired.differs_since_ms().is_some_and(is_old)).map(|(target, _)| target)
+    }
+
+    /// Whether one of the rule's values has the alarm for a failed command.
+    pub(in crate::logic) fn has_command_alarm(&self, rule: &str) -> bool {
+        let mut values =
+            self.table.owners().filter(|owner| &*owner.rule == rule).flat_map(|owner| self.table.of_owner(owner));
+        values.any(|(target, desired)| desired.is_failing && matches!(target, Target::Value(_)))
     }
 
     /// The problems of the instances for which `has_ended` is true, each with the name of its rule.

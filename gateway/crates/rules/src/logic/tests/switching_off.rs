@@ -197,3 +197,82 @@ fn a_discarded_on_waits_for_a_reading() {
         site.expect(9, &[expected]);
     }
 }
+
+const THERMOSTAT: &str = "values.t = 'room/t'; when = 't < 19'; until = 't > 21'; maxAge = '1h'; safe = 'else'
+    then = [{ set = 'plug/POWER', to = true }]; else = [{ set = 'plug/POWER', to = false }]";
+
+/// The heater is off at 20 degrees.
+fn resting(rule: &str) -> Site {
+    let mut site = heating(rule);
+    site.read("room/t", &[(1, 22)]);
+    site.finish(1, "rule", "plug", false, CONFIRMED);
+    site.read("plug/POWER", &[(1, false)]);
+    site.read("room/t", &[(2, 20)]);
+    site.expect(2, &["1 plug off"]);
+    site
+}
+
+#[test]
+fn a_heater_that_a_person_has_switched_on_goes_off_at_the_threshold() {
+    for is_command in [false, true] {
+        let mut site = resting(THERMOSTAT);
+        if is_command {
+            site.send(3, Event::ManualSet(report(3, "plug/POWER", true, Freshness::Live)));
+        }
+        site.read("plug/POWER", &[(3, true)]);
+        site.read("room/t", &[(4, 21)]);
+        site.restart(5);
+        site.read("room/t", &[(6, 22)]);
+        site.finish(6, "rule", "plug", false, CONFIRMED);
+        site.read("plug/POWER", &[(6, false)]);
+        site.expect(7, &["6 plug off"]);
+
+        // Beyond the threshold, the person knows better, until the sensor dies.
+        site.read("plug/POWER", &[(8, true)]);
+        site.read("room/t", &[(9, 23)]);
+        site.restart(10);
+        site.read("room/t", &[(11, 24)]);
+        site.expect(70, &[]);
+        site.expect(72, &["71 plug off"]);
+    }
+}
+
+#[test]
+fn a_lasting_change_by_hand_is_a_problem_only_with_a_declared_safe_state() {
+    for (rule, is_problem) in [(THERMOSTAT, true), (HEAT, false)] {
+        let mut site = heating(rule);
+        site.finish(0, "rule", "plug", true, CONFIRMED);
+        site.read("plug/POWER", &[(0, true), (1, false)]);
+        site.read("room/t", &[(10, -3)]);
+        site.expect(16, &[]);
+        assert!(site.status(15, "rule")["problem"].is_null());
+        let problem = site.status(16, "rule")["problem"].take();
+        assert_eq!(problem.as_str().is_some_and(|text| text.starts_with("plug/POWER was changed by hand")), is_problem);
+    }
+}
+
+#[test]
+fn a_rule_that_cannot_decide_has_a_problem() {
+    let problem = |site: &Site, minute| site.status(minute, "rule")["problem"].as_str().map(str::to_owned);
+    let mut site = Site::with(THERMOSTAT);
+    assert_eq!(problem(&site, 60), None);
+    assert_eq!(problem(&site, 61).unwrap(), "room/t has no reading, so the rule cannot decide; check the sensor");
+    site.read("room/t", &[(62, 22)]);
+    site.finish(62, "rule", "plug", false, CONFIRMED);
+    assert_eq!(problem(&site, 122), None);
+    assert_eq!(
+        problem(&site, 123).unwrap(),
+        "room/t has no recent reading, so the rule cannot decide; check the sensor"
+    );
+}
+
+#[test]
+fn an_edit_that_ends_the_state_switches_off() {
+    let pulse = "then = [{ set = 'plug/POWER', to = true }, { set = 'plug/POWER', to = false, after = '5m' }]";
+    for trigger in ["on = 't'; when = 't < 10'", "when = 't < 19'", "every = '24h'; when = 't < 10'"] {
+        let mut site = heating(HEAT);
+        site.finish(0, "rule", "plug", true, CONFIRMED);
+        site.put(1, "rule", &fields(&format!("values.t = 'room/t'; {trigger}; {pulse}")));
+        site.expect(1, &["1 plug off"]);
+    }
+}

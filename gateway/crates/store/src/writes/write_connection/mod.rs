@@ -24,7 +24,8 @@ use crate::disk_space::{
 };
 use crate::measurements::index::MeasurementIndexer;
 use crate::measurements::series::SeriesCache;
-use crate::measurements::watch::MeasurementWatch;
+use crate::measurements::unsaved::{UnsavedMeasurements, watermark_statement};
+use crate::measurements::value_feed::ValueFeed;
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
 use crate::wal::unclean_stop::CLEAR_RUNNING;
@@ -71,7 +72,8 @@ pub struct WriteConnection {
     long_reads: LongReads,
     indexer: MeasurementIndexer,
     series: SeriesCache,
-    watch: MeasurementWatch,
+    unsaved: UnsavedMeasurements,
+    feed: ValueFeed,
     checkpointer: BackgroundCheckpointer,
     /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
     /// checkpoint.
@@ -120,7 +122,8 @@ impl WriteConnection {
         let mut writer = Self {
             indexer: MeasurementIndexer::load(&direct_connection)?,
             series: SeriesCache::default(),
-            watch: MeasurementWatch::default(),
+            unsaved: UnsavedMeasurements::default(),
+            feed: ValueFeed::default(),
             direct_connection,
             connection,
             held_reserve: HeldReserve::new(&directory, config.reserve_bytes),
@@ -175,6 +178,14 @@ impl WriteConnection {
     ///
     /// Not cancel safe: dropping the future would leave the transaction open.
     pub async fn commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        if transaction.changes_history && self.unsaved.must_precede_history_change() {
+            // A full store must still delete. The numbers then stay in memory.
+            let _ = self.save_current_numbers().await;
+        }
+        self.commit_rows(transaction).await
+    }
+
+    async fn commit_rows(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         if transaction.is_empty() {
             return Ok(());
         }
@@ -203,7 +214,8 @@ impl WriteConnection {
         }
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
-        self.watch.record(&transaction.measurements);
+        self.unsaved.record(&transaction.measurements);
+        self.feed.offer_measurements(&transaction.measurements);
         self.is_writing_bulk |= transaction.measurements.len() >= BULK_MEASUREMENTS;
         if let Some(periodic_flush) = &mut self.periodic_flush {
             periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
@@ -260,8 +272,9 @@ impl WriteConnection {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
         self.long_reads.inserts.set_in_flight(transaction.measurements.iter().map(|row| row.id).min());
-        let committed =
-            transaction.run(&self.direct_connection, &new_series, must_index).map_err(|error| self.record_error(error));
+        let watermark = self.unsaved.lower_watermark_for(&transaction.measurements).map(watermark_statement);
+        let committed = transaction.run(&self.direct_connection, &new_series, must_index, watermark.as_ref());
+        let committed = committed.map_err(|error| self.record_error(error));
         self.long_reads.inserts.set_in_flight(None);
         if committed.is_err() {
             self.roll_back().await;
@@ -288,10 +301,19 @@ impl WriteConnection {
         self.execute("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
     }
 
-    /// Reports the measurements that this connection commits.
+    /// The measurements whose numbers this connection has not saved yet, and the feed of those that it commits.
     #[must_use]
-    pub fn measurement_watch(&self) -> MeasurementWatch {
-        self.watch.clone()
+    pub fn live_values(&self) -> (UnsavedMeasurements, ValueFeed) {
+        (self.unsaved.clone(), self.feed.clone())
+    }
+
+    async fn save_current_numbers(&mut self) -> Result<(), StoreError> {
+        let Some(save) = self.unsaved.begin_save() else { return Ok(()) };
+        for transaction in save {
+            self.commit_rows(&transaction).await?;
+        }
+        self.unsaved.finish_save();
+        Ok(())
     }
 
     /// The value of `store.max_commit_delay_ms`.
@@ -312,8 +334,12 @@ impl WriteConnection {
         self.disk_failure.clone().map(StoreError::DiskFailed)
     }
 
-    /// Moves measurements into the index by source while too many are pending; see `measurements/index.rs`.
+    /// Saves the current numbers, and moves measurements into the index by source, if too many are pending; see
+    /// `measurements/`.
     pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
+        if self.unsaved.is_save_due() {
+            self.save_current_numbers().await?;
+        }
         while self.indexer.needs_move() {
             fault_points::point("place");
             let transaction =
@@ -412,7 +438,9 @@ impl WriteConnection {
     }
 
     /// Checkpoints the WAL and closes the database.
-    pub async fn close(self) -> Result<(), StoreError> {
+    pub async fn close(mut self) -> Result<(), StoreError> {
+        // After an error, the next start reads the measurements again.
+        let _ = self.save_current_numbers().await;
         let Self { direct_connection, mut connection, checkpointer, directory, wal, .. } = self;
         drop((direct_connection, checkpointer, wal));
         if let Err(error) = connection.execute(CLEAR_RUNNING).await {

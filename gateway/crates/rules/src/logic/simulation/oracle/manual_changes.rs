@@ -1,12 +1,13 @@
 //! Invariant 3: a person's change is undone only where the rule says so.
 //!
 //! A rule says so with `enforce`, with `refresh` for a change at the device, and when it decides anew. A request counts
-//! as a new decision only if something has given occasion for it. Any other request is a repetition.
+//! as a new decision only if something has given occasion for it. Any other request is a repetition. A declared safe state
+//! has occasion whenever its threshold or its maximum age is newly reached.
 
 use tidegate_input::command::CommandState;
 
 use super::situation::{Situation, Violation};
-use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, Purpose, UpkeepOption};
+use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, MAX_AGE_MS, Purpose, UpkeepOption};
 use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
 use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
 
@@ -39,6 +40,8 @@ pub(super) struct ManualChangeCheck {
     may_secure: bool,
     /// Whether the last decisive reading has called for the other state. A limit may have dropped that request.
     has_left_safe_range: bool,
+    /// The true time of the last live reading, and whether that was at the safe threshold. Unknown after a load or an edit.
+    last_reading: Option<(i64, bool)>,
     change: Option<PersonsChange>,
     is_connected: bool,
     /// Whether the store has missed that the device is online.
@@ -72,6 +75,7 @@ impl ManualChangeCheck {
     ) -> Result<(), Violation> {
         let circuit = situation.circuit;
         let safe = circuit.safe_value();
+        self.follow_urgency(observation, situation);
         match *observation {
             Observation::RulesCreated => {
                 self.has_rules = true;
@@ -168,6 +172,26 @@ impl ManualChangeCheck {
             _ => {}
         }
         Ok(())
+    }
+
+    fn follow_urgency(&mut self, observation: &Observation, situation: &Situation<'_>) {
+        let circuit = situation.circuit;
+        if !circuit.declares_safety || !circuit.has_state() || circuit.publishes {
+            return;
+        }
+        let safe = circuit.safe_value();
+        let is_expired = |(time_ms, _)| situation.true_ms - time_ms >= MAX_AGE_MS - MINUTE_MS;
+        let mut is_urgent = circuit.has_max_age && self.last_reading.is_none_or(is_expired);
+        match *observation {
+            Observation::Reading { value, is_backlog } => {
+                let is_at_threshold = value == if safe { LOW } else { HIGH };
+                is_urgent |= is_at_threshold && self.last_reading.is_none_or(|(_, was_at_threshold)| !was_at_threshold);
+                self.last_reading = (!is_backlog).then_some((situation.true_ms, is_at_threshold));
+            }
+            Observation::Started(_) | Observation::Reloaded | Observation::RulesEdited => self.last_reading = None,
+            _ => {}
+        }
+        self.occasions[usize::from(safe)] |= is_urgent;
     }
 
     fn confirm(&mut self, is_on: bool) {

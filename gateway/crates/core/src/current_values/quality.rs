@@ -10,20 +10,20 @@ use std::ops::Range;
 use tidegate_base::clock::Clock;
 use tidegate_base::reading::Quality;
 
-use super::descriptions::DeviceDescription;
+use super::value::{CurrentValue, ValueData};
+use crate::devices::descriptions::DeviceDescription;
 use crate::discrete::ONLINE;
 use crate::discrete::outages::Outages;
-use crate::measurements::value_search::{CurrentValue, ValueData};
 
 /// Orders the times of readings. Those that the gateway dated while its clock was ahead count as the oldest.
-pub(super) struct TimeOrder(Range<i64>);
+pub(crate) struct TimeOrder(Range<i64>);
 
 impl TimeOrder {
-    pub(super) fn new(clock: &Clock) -> Self {
+    pub(crate) fn new(clock: &Clock) -> Self {
         Self(clock.misdated_times())
     }
 
-    pub(super) fn key(&self, time_ms: i64) -> (bool, i64) {
+    pub(crate) fn key(&self, time_ms: i64) -> (bool, i64) {
         (!self.0.contains(&time_ms), time_ms)
     }
 }
@@ -40,7 +40,7 @@ pub(super) fn mark_unavailable(values: &mut [CurrentValue], outages: &Outages, o
 }
 
 /// Marks the good values that are too old, or whose device is offline.
-pub(super) fn mark_stale(
+pub(crate) fn mark_stale(
     values: &mut [CurrentValue],
     description: &DeviceDescription,
     is_offline: bool,
@@ -69,6 +69,8 @@ pub(super) async fn devices_to_check(connection: &mut sqlx::SqliteConnection) ->
     let sql = "SELECT device FROM value_description WHERE instr(body, '\"maxAgeSeconds\"')
                UNION SELECT source FROM unavailable_value AS outage
                WHERE EXISTS (SELECT 1 FROM discrete_value WHERE source = outage.source AND name = outage.name)
+                  OR EXISTS (SELECT 1 FROM current_number WHERE device = outage.source
+                             AND iif(fragment = name, name, fragment || '.' || name) = outage.name)
                   OR EXISTS (SELECT 1 FROM measurement_series WHERE source = outage.source
                              AND iif(fragment = name, name, fragment || '.' || name) = outage.name)";
     let devices: Vec<u64> = sqlx::query_scalar(sql).fetch_all(connection).await?;

@@ -10,10 +10,10 @@ use sqlx::SqlitePool;
 use tidegate_base::reading::ValueName;
 use tidegate_store::{Statement, Value};
 
-use super::descriptions::MAX_DESCRIBED_VALUES;
+use super::value::CurrentValue;
 use crate::device_data::table_mapping::id_list;
+use crate::devices::descriptions::MAX_DESCRIBED_VALUES;
 use crate::error::ApiError;
-use crate::measurements::value_search::CurrentValue;
 use crate::paging::check_value_bytes;
 use crate::reported::ReportedValues;
 
@@ -72,8 +72,8 @@ mod tests {
     use tidegate_base::reading::DiscreteValue;
     use tidegate_store::{Store, Transaction};
 
-    use super::super::descriptions::{self, ValueDescription, describe_statement, forget_statement};
     use super::*;
+    use crate::devices::descriptions::{self, ValueDescription, describe_statement, forget_statement};
 
     async fn commit(store: &mut Store, statements: Vec<Statement>) {
         store.writer.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();

@@ -1,0 +1,34 @@
+//! The one owner of the current values of devices. Everything else reads them with [`get`], and follows them with
+//! [`CurrentValues::watch`].
+//!
+//! | What | Table | Written | Newer data in memory |
+//! |---|---|---|---|
+//! | Numbers | `current_number` | In batches | `tidegate_store::UnsavedMeasurements` |
+//! | On/off and text values, outages | `discrete_value`, `unavailable_value` | With each change | `crate::discrete` |
+//! | Retained states | `retained_value` | With each change | |
+//!
+//! So an ordinary reading costs no further write, memory does not grow with the number of devices, and a value outlasts
+//! its history. The history is searched only for *doubtful* numbers: those that a user may have deleted, and those from
+//! before the table existed (`numbers.rs`).
+//!
+//! `source_clocks.rs` has the one rule for what a reading's time means.
+
+pub mod doubtful;
+pub mod forecasts;
+mod numbers;
+pub(crate) mod quality;
+mod reading;
+pub(crate) mod retained;
+pub(crate) mod schedule;
+mod search;
+pub(crate) mod source_clocks;
+mod table;
+mod value;
+pub mod value_names;
+
+pub use tidegate_store::{ChangedDevices, DeviceWatcher};
+
+pub use self::reading::{get, get_for_command};
+pub use self::table::CurrentValues;
+pub(crate) use self::table::DeletedNumbers;
+pub use self::value::{CurrentValue, ValueData};

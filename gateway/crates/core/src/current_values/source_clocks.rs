@@ -1,0 +1,396 @@
+//! The one rule for what the time of a reading means. It does no I/O.
+//!
+//! A reading's *offset* is its time minus that of its arrival. An offset that stays the same from one reading to the next
+//! is an error of the source's clock, or of ours. The offsets of a backlog or a forecast differ from reading to reading.
+//!
+//! | The reading is | It counts |
+//! |---|---|
+//! | On time, or late | As it is dated |
+//! | Off by its source's steady error | From its time minus that error |
+//! | Ahead, and its source has been on time, or sends several times at once | From its time on, as a forecast |
+//! | Ahead, and nothing is known of its source | From its arrival, so that control goes on |
+//!
+//! The history keeps the times of measurements as they are dated.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::reading::MAX_AHEAD_MS;
+
+use crate::device_data::object::{Arrival, Timing};
+
+/// A reading that is behind by no more than this is on time.
+const MAX_BEHIND_MS: i64 = 5_000;
+/// Two offsets are compared only if their readings have arrived at least this far apart.
+const MIN_SPAN_MS: i64 = 5_000;
+/// How much the delay of readings may vary, for example because a sender collects them.
+const MAX_JITTER_MS: i64 = 20_000;
+/// A daily forecast for the next day has a steady offset too, so further apart, two offsets ahead prove nothing.
+const MAX_FORECAST_SPAN_MS: i64 = 3_600_000;
+/// A reading that may have waited longer at another broker says nothing about its source's clock.
+const MAX_DELAY_MS: u32 = 120_000;
+/// At this many devices, those without an error are forgotten. Each takes about 100 bytes.
+const MAX_DEVICES: usize = 50_000;
+
+/// The steady error of a source's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClockError {
+    /// Negative for a slow clock.
+    pub(crate) ahead_ms: i64,
+    /// The hash of the names in the reading that has shown it. A device can have several sources.
+    pub(crate) series: u64,
+}
+
+/// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
+pub(crate) struct DatedReading<'a> {
+    pub(crate) device: u64,
+    /// A hash of its names.
+    pub(crate) series: u64,
+    pub(crate) time_ms: i64,
+    pub(crate) arrival: &'a mut Arrival,
+}
+
+impl DatedReading<'_> {
+    fn offset_ms(&self) -> i64 {
+        self.time_ms - self.arrival.received_ms
+    }
+
+    fn is_fresh(&self) -> bool {
+        !self.arrival.is_retained && !self.arrival.is_late && self.arrival.max_delay_ms <= MAX_DELAY_MS
+    }
+}
+
+/// A reading that was not on time, and that the next one is compared with.
+#[derive(Clone, Copy)]
+struct Sample {
+    offset_ms: i64,
+    received_ms: i64,
+    series: u64,
+}
+
+#[derive(Default)]
+struct SourceClock {
+    error: Option<ClockError>,
+    sample: Option<Sample>,
+    /// The hash of the last reading that was on time or a forecast.
+    known_series: Option<u64>,
+}
+
+/// The clocks of all devices.
+pub(crate) struct SourceClocks(Mutex<ClockTable>);
+
+struct ClockTable {
+    by_device: FastHashMap<u64, SourceClock>,
+    /// The sum of the jumps of the gateway's clock that the errors include.
+    jumps_ms: Option<i64>,
+    /// The devices whose stored error is out of date.
+    changed: BTreeSet<u64>,
+}
+
+impl SourceClocks {
+    pub(super) fn new(errors: FastHashMap<u64, ClockError>) -> Self {
+        let restore = |(device, error)| (device, SourceClock { error: Some(error), ..SourceClock::default() });
+        let by_device = errors.into_iter().map(restore).collect();
+        Self(Mutex::new(ClockTable { by_device, jumps_ms: None, changed: BTreeSet::new() }))
+    }
+
+    /// Sets the timing of readings that arrive together. It is harmless to show the same readings again. `jumps_ms` is the
+    /// sum of all jumps of the gateway's clock.
+    pub(crate) fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
+        let mut table = self.0.lock();
+        table.follow_jumps(jumps_ms);
+        let mut others = Vec::new();
+        // Without an offset, the gateway has dated the reading. Without an arrival, it has made the reading itself.
+        for reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
+            if !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&reading.offset_ms()) {
+                others.push(reading);
+            } else if reading.is_fresh() {
+                table.update(reading.device, |clock| clock.note_on_time(reading.series));
+            }
+        }
+        others.sort_by_key(|reading| (reading.device, reading.time_ms));
+        for readings in others.chunk_by_mut(|left, right| left.device == right.device) {
+            table.update(readings[0].device, |clock| {
+                clock.learn(readings);
+                for reading in readings {
+                    reading.arrival.timing = clock.timing_of(reading);
+                }
+            });
+        }
+    }
+
+    /// The errors that matter to users, by device.
+    pub(super) fn errors(&self) -> Vec<(u64, i64)> {
+        let table = self.0.lock();
+        let errors = table.by_device.iter().filter_map(|(device, clock)| Some((*device, clock.error?.ahead_ms)));
+        let mut errors: Vec<_> = errors.filter(|(_, ahead_ms)| ahead_ms.abs() > MAX_AHEAD_MS).collect();
+        errors.sort_unstable();
+        errors
+    }
+
+    /// The errors that have to be stored or deleted.
+    pub(super) fn take_changes(&self) -> Vec<(u64, Option<ClockError>)> {
+        let mut table = self.0.lock();
+        let changed = std::mem::take(&mut table.changed);
+        changed.into_iter().map(|device| (device, table.by_device.get(&device).and_then(|clock| clock.error))).collect()
+    }
+
+    /// Call this if the changes could not be stored.
+    pub(super) fn restore_changes(&self, devices: impl Iterator<Item = u64>) {
+        self.0.lock().changed.extend(devices);
+    }
+}
+
+impl ClockTable {
+    fn update(&mut self, device: u64, change: impl FnOnce(&mut SourceClock)) {
+        if self.by_device.len() >= MAX_DEVICES {
+            self.by_device.retain(|_, clock| clock.error.is_some());
+            if self.by_device.len() >= MAX_DEVICES / 2 {
+                self.by_device.clear();
+            }
+        }
+        let clock = self.by_device.entry(device).or_default();
+        let before = clock.error;
+        change(clock);
+        let has_changed = match (before, clock.error) {
+            (Some(before), Some(after)) => (before.ahead_ms - after.ahead_ms).abs() > MAX_JITTER_MS,
+            (before, after) => before != after,
+        };
+        if has_changed {
+            self.changed.insert(device);
+        }
+    }
+
+    /// A jump of our clock changes the offsets of all sources at once.
+    fn follow_jumps(&mut self, jumps_ms: i64) {
+        let jump_ms = jumps_ms - self.jumps_ms.replace(jumps_ms).unwrap_or(jumps_ms);
+        if jump_ms == 0 {
+            return;
+        }
+        for (device, clock) in &mut self.by_device {
+            clock.sample = None;
+            let before = clock.error.or(clock.known_series.map(|series| ClockError { ahead_ms: 0, series }));
+            let after = before.map(|error| ClockError { ahead_ms: error.ahead_ms - jump_ms, ..error });
+            clock.error = after.filter(|error| !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&error.ahead_ms));
+            self.changed.insert(*device);
+        }
+    }
+}
+
+impl SourceClock {
+    fn note_on_time(&mut self, series: u64) {
+        self.known_series = Some(series);
+        self.error.take_if(|error| error.series == series);
+        self.sample.take_if(|sample| sample.series == series);
+    }
+
+    /// Learns from the newest of the readings, which are sorted by time.
+    fn learn(&mut self, readings: &[DatedReading<'_>]) {
+        let Some(newest) = readings.last() else { return };
+        let offset_ms = newest.offset_ms();
+        if self.error.is_some_and(|error| (offset_ms - error.ahead_ms).abs() <= MAX_BEHIND_MS) {
+            self.sample = None;
+            return;
+        }
+        let is_earlier_forecast =
+            |other: &DatedReading<'_>| (MAX_AHEAD_MS..offset_ms - MAX_AHEAD_MS).contains(&other.offset_ms());
+        if readings.iter().any(is_earlier_forecast) {
+            self.known_series = Some(newest.series);
+            self.sample = None;
+        } else if newest.is_fresh() {
+            self.compare(newest);
+        }
+    }
+
+    fn compare(&mut self, reading: &DatedReading<'_>) {
+        let DatedReading { series, .. } = *reading;
+        let new = Sample { offset_ms: reading.offset_ms(), received_ms: reading.arrival.received_ms, series };
+        if let Some(old) = self.sample {
+            let span_ms = new.received_ms - old.received_ms;
+            let difference_ms = (new.offset_ms - old.offset_ms).abs();
+            if span_ms < 0 || (span_ms < MIN_SPAN_MS && difference_ms <= MAX_JITTER_MS) {
+                return;
+            }
+            // Times in whole seconds differ by one, and a clock drifts.
+            let tolerance_ms = (1000 + span_ms / 4).min(MAX_JITTER_MS + span_ms / 1000);
+            let may_be_daily = new.offset_ms > 0 && span_ms > MAX_FORECAST_SPAN_MS && self.expects_forecasts(reading);
+            if span_ms < MIN_SPAN_MS && new.offset_ms > 0 && old.offset_ms > 0 {
+                self.known_series = Some(series);
+            } else if difference_ms <= tolerance_ms && !may_be_daily {
+                // The reading with the shorter delay is closer to the error.
+                self.error = Some(ClockError { ahead_ms: old.offset_ms.max(new.offset_ms), series });
+                self.sample = None;
+                return;
+            }
+        }
+        self.sample = Some(new);
+    }
+
+    fn expects_forecasts(&self, reading: &DatedReading<'_>) -> bool {
+        self.known_series.is_some() || self.error.is_some() || reading.arrival.may_be_forecast
+    }
+
+    fn timing_of(&self, reading: &DatedReading<'_>) -> Timing {
+        let offset_ms = reading.offset_ms();
+        let is_ahead = offset_ms > MAX_AHEAD_MS;
+        let tolerance_ms = if is_ahead { MAX_AHEAD_MS } else { MAX_JITTER_MS };
+        // A late reading with other names may be dated by another clock.
+        let has_error = |error: &ClockError| {
+            offset_ms <= error.ahead_ms + tolerance_ms
+                && (is_ahead || error.series == reading.series || offset_ms >= error.ahead_ms - MAX_JITTER_MS)
+        };
+        match self.error.filter(has_error) {
+            Some(error) => Timing::Corrected { ahead_ms: error.ahead_ms.max(offset_ms) },
+            _ if !is_ahead => Timing::AsDated,
+            _ if self.expects_forecasts(reading) && !reading.arrival.is_current => Timing::Forecast,
+            _ => Timing::Corrected { ahead_ms: offset_ms },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START_MS: i64 = 1_800_000_000_000;
+    const HOUR: i64 = 3600;
+
+    /// What rules make of a reading.
+    #[derive(Debug, PartialEq, Clone, Copy)]
+    enum Seen {
+        Live,
+        Late,
+        Later,
+    }
+    use Seen::{Late, Later, Live};
+
+    struct Source {
+        clocks: SourceClocks,
+        arrival: Arrival,
+        series: u64,
+        jumps_s: i64,
+    }
+
+    impl Source {
+        fn new() -> Self {
+            Self {
+                clocks: SourceClocks::new(FastHashMap::default()),
+                arrival: Arrival::default(),
+                series: 1,
+                jumps_s: 0,
+            }
+        }
+
+        /// Sends readings with these offsets at once. All numbers are seconds.
+        fn send_all(&self, at: i64, offsets: &[i64]) -> Vec<Seen> {
+            let received_ms = START_MS + at * 1000 + 7;
+            let time_of = |offset: &i64| START_MS + (at + offset) * 1000;
+            let mut arrivals = vec![Arrival { received_ms, ..self.arrival }; offsets.len()];
+            let readings = offsets.iter().zip(&mut arrivals);
+            let readings = readings.map(|(offset, arrival)| DatedReading {
+                device: 1,
+                series: self.series,
+                time_ms: time_of(offset),
+                arrival,
+            });
+            self.clocks.classify(readings, self.jumps_s * 1000);
+            let to_seen = |(offset, arrival): (&i64, &Arrival)| match arrival.current_ms(time_of(offset)) {
+                None => Later,
+                Some(time_ms) if (received_ms - time_ms).abs() <= MAX_AHEAD_MS => Live,
+                Some(_) => Late,
+            };
+            offsets.iter().zip(&arrivals).map(to_seen).collect()
+        }
+
+        /// Sends pairs of arrival and offset, one after another.
+        fn send(&self, readings: &[(i64, i64)]) -> Vec<Seen> {
+            readings.iter().flat_map(|&(at, offset)| self.send_all(at, &[offset])).collect()
+        }
+    }
+
+    #[test]
+    fn a_steady_error_hides_no_reading_after_the_first() {
+        for error in [-130, -HOUR, -50 * 365 * 24 * HOUR] {
+            let source = Source::new();
+            assert_eq!(
+                source.send(&[(0, error), (140, error), (141, error - 8), (90_000, error + 2)]),
+                [Late, Live, Live, Live]
+            );
+            assert_eq!(source.send(&[(90_010, error - 600)]), [Late], "a backlog of that source");
+            assert_eq!(source.send(&[(90_020, 0), (90_030, error)]), [Live, Late], "after the clock was set");
+            assert_eq!(source.clocks.take_changes(), [(1, None)]);
+        }
+        let source = Source::new();
+        assert_eq!(source.send(&[(0, 2 * HOUR), (1, 2 * HOUR), (3 * HOUR, 2 * HOUR)]), [Live; 3]);
+        assert_eq!(source.clocks.errors(), [(1, 2 * HOUR * 1000 - 7)]);
+    }
+
+    #[test]
+    fn a_backlog_stays_late_at_any_speed_but_that_of_the_clock() {
+        for speed in [0, 2, 10, 1000] {
+            let readings = Vec::from_iter((0..60).map(|at| (at, -1_000_000 + at * (speed - 1))));
+            assert_eq!(Source::new().send(&readings), [Late; 60], "{speed}");
+        }
+        let bridged = Source { arrival: Arrival { max_delay_ms: u32::MAX, ..Arrival::default() }, ..Source::new() };
+        assert_eq!(bridged.send(&[(0, -HOUR), (10, -HOUR), (20, -HOUR)]), [Late; 3]);
+    }
+
+    #[test]
+    fn a_forecast_stays_in_the_future() {
+        let source = Source::new();
+        assert_eq!(source.send(&[(0, 0), (0, 24 * HOUR), (9, 70_000 * HOUR), (20, 0)]), [Live, Later, Later, Live]);
+        for at in [60, 120, 180] {
+            assert_eq!(source.send_all(at, &[0, HOUR]), [Live, Later]);
+        }
+        let hourly = Source::new();
+        for at in [0, HOUR, 2 * HOUR] {
+            assert_eq!(hourly.send_all(at, &[HOUR, 2 * HOUR, 48 * HOUR]), [Later; 3]);
+        }
+        let daily = Source { arrival: Arrival { may_be_forecast: true, ..Arrival::default() }, ..Source::new() };
+        assert_eq!(daily.send(&[(0, 10 * HOUR), (24 * HOUR, 10 * HOUR), (48 * HOUR, 10 * HOUR)]), [Later; 3]);
+        assert_eq!(Source::new().send(&[(0, HOUR), (1, 2 * HOUR), (1, 3 * HOUR)]), [Live, Later, Later]);
+    }
+
+    #[test]
+    fn what_a_site_has_made_current_is_no_forecast() {
+        let site = Source { arrival: Arrival { is_current: true, ..Arrival::default() }, ..Source::new() };
+        assert_eq!(site.send(&[(0, 0), (1, HOUR)]), [Live, Live]);
+    }
+
+    #[test]
+    fn another_source_of_the_device_does_not_hide_the_error() {
+        let mut source = Source::new();
+        let mut seen = Vec::new();
+        for at in [0, 10, 20] {
+            source.series = 1;
+            assert_eq!(source.send(&[(at, 0)]), [Live]);
+            source.series = 2;
+            seen.extend(source.send(&[(at + 1, HOUR)]));
+        }
+        assert_eq!(seen, [Later, Live, Live]);
+    }
+
+    #[test]
+    fn a_jump_of_the_gateways_clock_hides_no_reading() {
+        for jump in [HOUR, -HOUR] {
+            let mut source = Source::new();
+            assert_eq!(source.send(&[(0, 0)]), [Live]);
+            source.jumps_s = jump;
+            assert_eq!(source.send(&[(jump + 10, -jump)]), [Live]);
+            source.jumps_s = 0;
+            assert_eq!(source.send(&[(20, 0)]), [Live]);
+            assert_eq!(source.clocks.errors(), []);
+        }
+    }
+
+    #[test]
+    fn the_table_is_bounded() {
+        let clocks = SourceClocks::new(FastHashMap::default());
+        let mut table = clocks.0.lock();
+        for device in 0..=MAX_DEVICES as u64 {
+            table.update(device, |clock| clock.note_on_time(1));
+        }
+        assert_eq!(table.by_device.len(), 1);
+    }
+}

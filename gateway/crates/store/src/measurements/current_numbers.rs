@@ -1,0 +1,126 @@
+//! The table `current_number`, and the rule that decides which of two numbers is current.
+
+use bytes::Bytes;
+use serde_json::Number;
+use tidegate_base::reading::{MAX_AHEAD_MS, NamedValue, for_each_value};
+
+use crate::chunk::Position;
+use crate::{Statement, Value};
+
+/// Longer units are cut off, to limit the memory of a value.
+const MAX_UNIT_CHARS: usize = 100;
+/// A number outlasts its history, so a device that keeps inventing names loses those that it has reported longest ago.
+const MAX_ROWS_PER_DEVICE: i64 = 4000;
+
+/// The condition is that of [`NumberSource::supersedes`].
+const SAVE: &str =
+    "INSERT INTO current_number(device, fragment, name, json, unit, time, dated, measurement, since, doubts)
+    SELECT id, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?8, ?9 FROM managed_object WHERE id = ?1
+    ON CONFLICT DO UPDATE SET json = ?4, unit = ?5, time = ?6, dated = ?7, measurement = ?8, since = ?8,
+      doubts = iif(?9, doubts + 1, 0)
+    WHERE (?6, ?8) >= (time, measurement) OR time > ?10 AND since < ?8";
+const MARK_CURRENT: &str = "UPDATE current_number SET since = max(since, ifnull((SELECT max(id) FROM measurement), 0))
+    WHERE device = ? AND measurement = ?";
+/// A search that has started earlier may have missed the new measurements.
+const RENEW_DOUBTS: &str = "UPDATE current_number INDEXED BY current_number_doubtful SET doubts = doubts + 1
+    WHERE doubts > 0 AND device IN (SELECT value FROM json_each(?))";
+const TRIM: &str = "DELETE FROM current_number WHERE (device, fragment, name) IN (
+    SELECT device, fragment, name FROM (
+      SELECT device, fragment, name, row_number() OVER (PARTITION BY device ORDER BY time DESC, fragment, name) AS rank
+      FROM current_number WHERE device IN (
+        SELECT value FROM json_each(?1) WHERE (SELECT count(*) FROM current_number WHERE device = value) > ?2))
+    WHERE rank > ?2)";
+
+/// A measurement whose numbers may be current.
+#[derive(Clone, Debug)]
+pub struct NumberSource {
+    /// The id of its device.
+    pub device: u64,
+    /// Its own time and id.
+    pub position: Position,
+    /// Its time by the gateway's clock.
+    pub time_ms: i64,
+    /// When it has reached the gateway.
+    pub arrival_ms: i64,
+    /// See [`crate::ObjectRow::body`].
+    pub body: Bytes,
+    /// Whether it may have been deleted.
+    pub is_doubtful: bool,
+}
+
+impl NumberSource {
+    /// Whether its numbers replace those of the measurement `id` from `time_ms`, which have been current since the
+    /// measurement `since_id`. A time that was current but still in the future when this one arrived comes from a wrong
+    /// clock, and must not freeze a value.
+    #[must_use]
+    pub fn supersedes(&self, time_ms: i64, id: u64, since_id: u64) -> bool {
+        let is_newer = (self.time_ms, self.position.id) >= (time_ms, id);
+        is_newer || (time_ms > self.horizon_ms() && since_id < self.position.id)
+    }
+
+    fn horizon_ms(&self) -> i64 {
+        self.arrival_ms.saturating_add(MAX_AHEAD_MS)
+    }
+
+    /// Visits each number with its name and unit.
+    pub fn for_each_number(&self, mut visit: impl FnMut(&NamedValue<'_>, Number, String)) {
+        let json = ["{", &String::from_utf8_lossy(&self.body), "}"].concat();
+        // A damaged body has no further numbers.
+        let _ = for_each_value(&json, |value| {
+            if let Some((number, unit)) = number_and_unit(&value) {
+                visit(&value, number, unit);
+            }
+            Ok(())
+        });
+    }
+
+    pub(super) fn add_statements(&self, statements: &mut Vec<Statement>) {
+        self.for_each_number(|value, number, unit| {
+            let values = vec![
+                Value::Int(self.device.cast_signed()),
+                Value::Text(value.name.fragment.to_owned()),
+                Value::Text(value.name.series.to_owned()),
+                Value::Text(number.to_string()),
+                Value::Text(unit),
+                Value::Int(self.time_ms),
+                Value::Int(self.position.time_ms),
+                Value::Int(self.position.id.cast_signed()),
+                Value::Int(self.is_doubtful.into()),
+                Value::Int(self.horizon_ms()),
+            ];
+            statements.push(Statement { sql: SAVE, values });
+        });
+    }
+}
+
+/// The form in which a number is current. An integer that fits into an `i64` keeps all its digits.
+#[must_use]
+pub fn number_and_unit(value: &NamedValue<'_>) -> Option<(Number, String)> {
+    let number = match value.text.parse::<i64>() {
+        Ok(integer) => Number::from(integer),
+        Err(_) => Number::from_f64(value.number)?,
+    };
+    Some((number, value.unit.chars().take(MAX_UNIT_CHARS).collect()))
+}
+
+/// Returns the statements that make the numbers of forecasts or imported measurements current, where they are newer.
+#[must_use]
+pub fn save_statements(sources: &[NumberSource]) -> Vec<Statement> {
+    let mut statements = Vec::new();
+    for source in sources {
+        source.add_statements(&mut statements);
+        let values = [source.device, source.position.id].map(|id| Value::Int(id.cast_signed())).to_vec();
+        statements.push(Statement { sql: MARK_CURRENT, values });
+    }
+    finish_statements(sources, &mut statements);
+    statements
+}
+
+pub(super) fn finish_statements(sources: &[NumberSource], statements: &mut Vec<Statement>) {
+    if sources.is_empty() {
+        return;
+    }
+    let devices = Value::Text(sources.iter().map(|source| source.device).collect::<serde_json::Value>().to_string());
+    statements.push(Statement { sql: RENEW_DOUBTS, values: vec![devices.clone()] });
+    statements.push(Statement { sql: TRIM, values: vec![devices, Value::Int(MAX_ROWS_PER_DEVICE)] });
+}

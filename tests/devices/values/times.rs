@@ -1,0 +1,193 @@
+//! What the time of a reading means: forecasts, wrong clocks, expired history, and values that never arrive.
+#![cfg(debug_assertions)]
+
+use jiff::Timestamp;
+
+use super::*;
+use crate::rules::{StoppedClock, connect_devices, expect_message, post_number, rule_status};
+use crate::storage::history::select_number;
+use crate::storage::upgrades::write_database;
+
+const START: &str = "2027-07-01T12:00:00Z";
+const HOUR: i64 = 3600;
+const STATUS: &str = "/tidegate/v1/status";
+
+/// This many seconds after [`START`].
+fn at(seconds: i64) -> Timestamp {
+    Timestamp::from_second(START.parse::<Timestamp>().unwrap().as_second() + seconds).unwrap()
+}
+
+async fn echo(gateway: &Gateway, value: &str) {
+    let rule = json!({"values": {"v": value}, "on": "v", "then": [{"publish": "down/echo", "payload": "{v}"}]});
+    put_rule(gateway, "echo", &rule).await.expect(201);
+}
+
+async fn values_lines(gateway: &Gateway) -> Vec<Value> {
+    let mut parts = gateway.get(STATUS).await.expect(200).json()["parts"].as_array().unwrap().clone();
+    parts.retain(|part| part["part"] == "values");
+    parts
+}
+
+#[tokio::test]
+async fn a_forecast_becomes_current_at_its_time_also_after_a_kill() {
+    let mut clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().start().await;
+    let mut devices = connect_devices(&gateway).await;
+    echo(&gateway, "grid:price/price.value").await;
+    gateway.call("POST", "/influx/query?q=CREATE+DATABASE+grid").await.expect(200);
+    let point =
+        |price: u32, seconds: i64| format!("price value={price},tier=\"t{price}\" {}\n", at(seconds).as_second());
+    for lines in [point(3, 24 * HOUR), point(21, 70_000 * HOUR) + &point(9, HOUR), point(40, 0)] {
+        gateway.call("POST", "/influx/write?db=grid&precision=s").body("text/plain", lines).await.expect(204);
+    }
+    expect_message(&mut devices, "down/echo", "40").await;
+    let current = json!({"price.value": 40, "price.tier": "t40"});
+    assert_eq!(numbers(&gateway, "grid:price").await, current);
+    assert_eq!(get_device(&gateway, "grid:price").await["lastSeen"], "2027-07-01T12:00:00.000Z");
+    assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement").await, 4);
+
+    gateway.kill9();
+    gateway.start_process().await;
+    let mut devices = connect_devices(&gateway).await;
+    assert_eq!(numbers(&gateway, "grid:price").await, current);
+    for (seconds, price) in [(HOUR, 9), (23 * HOUR, 3)] {
+        clock.advance(seconds * 1000);
+        let mut message = devices.receive().await;
+        // The kill may have come before the first message was recorded as delivered.
+        if seconds == HOUR && message.payload == b"40" {
+            message = devices.receive().await;
+        }
+        assert_eq!(message.payload, price.to_string().as_bytes());
+        let expected = json!({"price.value": price, "price.tier": format!("t{price}")});
+        eventually("the forecast is current", async || {
+            (numbers(&gateway, "grid:price").await == expected).then_some(())
+        })
+        .await;
+    }
+    assert_eq!(select_number(&gateway, "SELECT count(*) FROM value_change").await, 4);
+}
+
+#[tokio::test]
+async fn a_wrong_clock_hides_no_reading_and_is_shown() {
+    for error in [-130, 2 * HOUR] {
+        let mut clock = StoppedClock::at(START);
+        let mut gateway = clock.gateway().start().await;
+        let tank = create_device(&gateway, "Tank", SERIAL, "tank").await;
+        post_number(&gateway, &tank, "level", 10, at(error)).await.expect(201);
+        echo(&gateway, "tank/level").await;
+        let mut devices = connect_devices(&gateway).await;
+        clock.advance(140_000);
+        post_number(&gateway, &tank, "level", 95, at(140 + error)).await.expect(201);
+        expect_message(&mut devices, "down/echo", "95").await;
+        let problem = rule_status(&gateway, "echo").await["problem"].take();
+        assert!(problem.as_str().unwrap().starts_with("acts on readings of tank that are dated 2"), "{problem}");
+        let notice = values_lines(&gateway).await[0]["about"].take();
+        assert!(notice.as_str().unwrap().starts_with("notice: 1 device with a wrong clock: Tank is 2"), "{notice}");
+
+        let is_stored =
+            async || (select_number(&gateway, "SELECT count(*) FROM source_clock").await == 1).then_some(());
+        eventually("the error is stored", is_stored).await;
+        gateway.kill9();
+        gateway.start_process().await;
+        let mut devices = connect_devices(&gateway).await;
+        let level = get_device(&gateway, "tank").await["values"]["level"].take();
+        assert_eq!((&level["value"], &level["time"]), (&json!(95), &json!("2027-07-01T12:02:20.000Z")));
+        clock.advance(60_000);
+        post_number(&gateway, &tank, "level", 1, at(200 + error - 600)).await.expect(201);
+        post_number(&gateway, &tank, "level", 50, at(200 + error)).await.expect(201);
+        expect_message(&mut devices, "down/echo", "50").await;
+
+        // The device's clock is set.
+        clock.advance(60_000);
+        post_number(&gateway, &tank, "level", 60, at(259)).await.expect(201);
+        expect_message(&mut devices, "down/echo", "60").await;
+        assert_eq!(numbers(&gateway, "tank").await, json!({"level": 60}));
+        assert_eq!(rule_status(&gateway, "echo").await["problem"], Value::Null);
+    }
+}
+
+#[tokio::test]
+async fn a_value_outlasts_its_history_until_it_is_deleted() {
+    let clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().default_retention().start().await;
+    let boiler = create_device(&gateway, "Boiler", SERIAL, "boiler").await;
+    for name in ["setpoint", "limit"] {
+        post_number(&gateway, &boiler, name, 60, at(-2000 * HOUR)).await.expect(201);
+    }
+    gateway.put("/tidegate/v1/retention", &json!({"measurementsDays": 30})).await.expect(200);
+    let is_expired =
+        async || gateway.get(MEASUREMENTS).await.json()["measurements"].as_array()?.is_empty().then_some(());
+    eventually("the history has expired", is_expired).await;
+    gateway.kill9();
+    gateway.start_process().await;
+    assert_eq!(numbers(&gateway, "boiler").await, json!({"setpoint": 60, "limit": 60}));
+
+    gateway.delete(&format!("{DEVICES}/boiler/values/limit")).await.expect(200);
+    gateway.delete(&format!("{MEASUREMENTS}?source={boiler}&type=other")).await.expect(204);
+    assert_eq!(numbers(&gateway, "boiler").await, json!({"setpoint": 60}));
+    gateway.delete(&format!("{MEASUREMENTS}?source={boiler}")).await.expect(204);
+    assert_eq!(numbers(&gateway, "boiler").await, json!({}));
+}
+
+#[tokio::test]
+async fn an_upgrade_finds_the_current_values_and_leaves_out_those_in_the_future() {
+    let mut gateway = Gateway::start().await;
+    gateway.stop().await;
+    let now_ms = Timestamp::now().as_millisecond();
+    let mut rows = r#"INSERT OR REPLACE INTO tenant(name, created, rest) VALUES ('edge', 0, 1);
+        INSERT INTO user(tenant, name, hash, roles, profile)
+        VALUES ('edge', 'admin', 'HASH', 'ROLE_INVENTORY_READ,ROLE_MEASUREMENT_READ', '{}');
+        INSERT INTO managed_object VALUES (7, 'edge', NULL, 0, 0, CAST('"c8y_IsDevice":{}' AS BLOB));"#
+        .to_owned();
+    for (id, name, number, hours) in
+        [(11, "a", 1, -9), (12, "a", 2, -2), (13, "a", 3, -5), (14, "a", 4, 24), (15, "b", 5, -90)]
+    {
+        let time_ms = now_ms + hours * HOUR * 1000;
+        rows += &format!(
+            r#"INSERT INTO measurement(id, tenant, source, type, time, body)
+               VALUES ({id}, 'edge', 7, 't', {time_ms}, CAST('"{name}":{{"{name}":{{"value":{number}}}}}' AS BLOB));
+               INSERT OR IGNORE INTO measurement_series(source, fragment, name, measurement) VALUES (7, '{name}', '{name}', {id});"#
+        );
+    }
+    write_database(&gateway, 54, &rows).await;
+    gateway.start_process().await;
+    assert_eq!(numbers(&gateway, "id:7").await, json!({"a": 2, "b": 5}));
+    let sql = "SELECT count(*) FROM current_number WHERE doubts = 0";
+    eventually("the search is saved", async || (select_number(&gateway, sql).await == 2).then_some(())).await;
+    assert_eq!(select_number(&gateway, "SELECT id FROM forecast WHERE NOT fires_rules").await, 14);
+}
+
+#[tokio::test]
+async fn a_forecast_replaces_a_reading_that_has_arrived_after_it() {
+    let mut clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().start().await;
+    let grid = create_device(&gateway, "Grid", SERIAL, "grid").await;
+    for (price, seconds) in [(1, -2), (3, HOUR), (2, -1)] {
+        post_number(&gateway, &grid, "price", price, at(seconds)).await.expect(201);
+    }
+    clock.advance(HOUR * 1000);
+    let expected = json!({"price": 3});
+    eventually("the forecast is current", async || (numbers(&gateway, "grid").await == expected).then_some(())).await;
+    gateway.restart().await;
+    assert_eq!(numbers(&gateway, "grid").await, expected);
+}
+
+#[tokio::test]
+async fn a_declared_value_that_never_arrives_is_a_problem() {
+    let mut clock = StoppedClock::at(START);
+    let gateway = clock.gateway().start().await;
+    let settings = json!({"values": {"temperature": {"maxAge": "1m"}}});
+    gateway.put("/tidegate/v1/device-settings/coldroom", &settings).await.expect(200);
+    assert_eq!(values_lines(&gateway).await, Vec::<Value>::new());
+    clock.advance(61_000);
+    let line = values_lines(&gateway).await.remove(0);
+    assert_eq!(
+        (&line["state"], &line["summary"]),
+        (&json!("missing"), &json!("The device coldroom has never reported a value."))
+    );
+    assert_eq!(gateway.get(STATUS).await.json()["isWell"], false);
+
+    let room = create_device(&gateway, "Cold room", SERIAL, "coldroom").await;
+    post_number(&gateway, &room, "temperature", 4, at(61)).await.expect(201);
+    assert_eq!(values_lines(&gateway).await, Vec::<Value>::new());
+}
