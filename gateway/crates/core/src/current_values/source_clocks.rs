@@ -258,12 +258,12 @@ mod tests {
 
     /// What rules make of a reading.
     #[derive(Debug, PartialEq, Clone, Copy)]
-    enum Seen {
+    enum Outcome {
         Live,
         Late,
         Later,
     }
-    use Seen::{Late, Later, Live};
+    use Outcome::{Late, Later, Live};
 
     struct Source {
         clocks: SourceClocks,
@@ -283,7 +283,7 @@ mod tests {
         }
 
         /// Sends readings with these offsets at once. All numbers are seconds.
-        fn send_all(&self, at: i64, offsets: &[i64]) -> Vec<Seen> {
+        fn send_all(&self, at: i64, offsets: &[i64]) -> Vec<Outcome> {
             let received_ms = START_MS + at * 1000 + 7;
             let time_of = |offset: &i64| START_MS + (at + offset) * 1000;
             let mut arrivals = vec![Arrival { received_ms, ..self.arrival }; offsets.len()];
@@ -295,16 +295,16 @@ mod tests {
                 arrival,
             });
             self.clocks.classify(readings, self.jumps_s * 1000);
-            let to_seen = |(offset, arrival): (&i64, &Arrival)| match arrival.current_ms(time_of(offset)) {
+            let to_outcome = |(offset, arrival): (&i64, &Arrival)| match arrival.current_ms(time_of(offset)) {
                 None => Later,
                 Some(time_ms) if (received_ms - time_ms).abs() <= MAX_AHEAD_MS => Live,
                 Some(_) => Late,
             };
-            offsets.iter().zip(&arrivals).map(to_seen).collect()
+            offsets.iter().zip(&arrivals).map(to_outcome).collect()
         }
 
         /// Sends pairs of arrival and offset, one after another.
-        fn send(&self, readings: &[(i64, i64)]) -> Vec<Seen> {
+        fn send(&self, readings: &[(i64, i64)]) -> Vec<Outcome> {
             readings.iter().flat_map(|&(at, offset)| self.send_all(at, &[offset])).collect()
         }
     }

@@ -79,7 +79,7 @@ pub struct Arrival {
     pub max_delay_ms: u32,
     /// Whether its values are only kept as retained values, and not stored as readings.
     pub skips_history: bool,
-    /// Whether forecasts are ordinary data on its way in, so that a time ahead is one unless it proves to be an error.
+    /// Whether its API often carries forecasts. A time ahead then counts as one, unless it proves to be an error.
     pub may_be_forecast: bool,
     /// Whether its sender has already made it current, so that it is no forecast whatever its time.
     pub is_current: bool,

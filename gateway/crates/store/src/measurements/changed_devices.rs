@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tokio::sync::Notify;
 
-/// Beyond this many devices, a watcher is told to read all of them, which bounds its memory.
+/// Beyond this many devices, a watcher reads all of them, which bounds its memory.
 const MAX_LISTED_DEVICES: usize = 4096;
 
 /// The devices that a watcher has to read again.
