@@ -332,13 +332,27 @@ test("the values of an ordinary device", async (t) => {
     await visit(page, `#/devices/${objectId}`);
   });
 
-  await t.test("stay when it is renamed, and go when it is deleted", async () => {
+  await t.test("stay when it is renamed", async () => {
     await click("Rename");
     await label("Name").fill("Entrance");
     await confirm("Save");
     await seePage("Entrance");
     await see("21.5");
     assert.deepEqual((await listed()).map(({ id, name }) => [id, name]), [["hall", "Entrance"]]);
+  });
+
+  await t.test("continue with new hardware, and go when it is deleted", async () => {
+    const reportNew = (temperature) => client.publishAsync("rooms/0x51", JSON.stringify({ temperature }), { qos: 1 });
+    await reportNew(25);
+    const spare = await eventually("the new device exists", async () => (await listed()).find(({ id }) => id === "0x51"));
+    await click("Replace");
+    await page.getByRole("searchbox", { name: "Find a device by name or ID" }).fill("0x51");
+    await click("Choose 0x51");
+    await confirm("Replace");
+    await see("The device continues with the new hardware.");
+    await reportNew(17.5);
+    await see("17.5");
+    await gateway.api("DELETE", `/tidegate/v1/devices/id:${spare.objectId}`);
     await click("Delete");
     await confirm("Delete");
     await see("No devices yet");

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::{Value, json};
 
 use crate::devices::inputs::{connect, create_input, json_input, publish, register_device};
-use crate::harness::{Gateway, MockEndpoint, MockReply, PASSWORD, alarm, eventually};
+use crate::harness::{Gateway, MockEndpoint, MockReply, Mqtt5Login, PASSWORD, alarm, eventually};
 use crate::rules::{StoppedClock, put_rule, wait_for_json};
 
 const SETTINGS: &str = "/tidegate/v1/site/settings";
@@ -98,6 +99,50 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
         "CLEARED: door: No recent reading of open",
     ];
     expect_messages(&mut clock, &mut phone, &messages).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn last_will_of_a_hub_takes_its_devices_offline_with_one_alarm() {
+    const STATE: &str = "zigbee2mqtt/bridge/state";
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
+    let decoder = json!({"plugin": "json", "settings": {"family": "zigbee2mqtt"}});
+    create_input(&gateway, "zigbee", &json!({"topic": "zigbee2mqtt/#", "decoder": decoder})).await;
+    run(&gateway, &["problem-alarms", "on"]);
+    let wait_for = async |gateway: &Gateway, device: &str, fields: Value| {
+        wait_for_json(gateway, &format!("/tidegate/v1/devices/{device}"), "", &fields).await;
+    };
+    let mut hub = connect(&gateway, "hub").await;
+    publish(&mut hub, STATE, r#"{"state":"online"}"#).await;
+    for device in ["freezer", "fridge", "sold", "flat"] {
+        publish(&mut hub, &format!("zigbee2mqtt/{device}"), r#"{"temperature":-19}"#).await;
+    }
+    wait_for(&gateway, "flat", json!({"id": "flat"})).await;
+    gateway.delete("/tidegate/v1/devices/sold").await.expect(204);
+    publish(&mut hub, "zigbee2mqtt/flat/availability", r#"{"state":"offline"}"#).await;
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: flat: Offline"]).await;
+
+    // The gateway remembers the hub's devices.
+    gateway.restart().await;
+    let will = Will::new(STATE.into(), r#"{"state":"offline"}"#.into(), 1, true);
+    drop(Mqtt5Login::new("hub").will(will).connect(gateway.listener_addr("mqtt")).await);
+    wait_for(&gateway, "freezer", json!({"online": false})).await;
+    gateway.get("/tidegate/v1/devices/sold").await.expect(404);
+    let text = "Tidegate: A hub is offline at the input zigbee";
+    expect_messages(&mut clock, &mut phone, &[&format!("ACTIVE: {text}")]).await;
+    let status = gateway.get("/tidegate/v1/status").await.json();
+    let part = status["parts"].as_array().unwrap().iter().find(|part| part["state"] == "silent").unwrap();
+    assert_eq!(part["subject"], json!({"kind": "input", "name": "zigbee"}));
+    assert!(part["remedy"].as_str().unwrap().starts_with("Start the hub"), "{part}");
+
+    gateway.restart().await;
+    clock.advance(1000);
+    publish(&mut connect(&gateway, "hub").await, STATE, r#"{"state":"online"}"#).await;
+    wait_for(&gateway, "fridge", json!({"online": true})).await;
+    wait_for(&gateway, "flat", json!({"online": false})).await;
+    expect_messages(&mut clock, &mut phone, &[&format!("CLEARED: {text}")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -226,3 +226,21 @@ async fn lease_runs_the_timer_of_a_tasmota() {
 async fn lease_runs_the_timer_of_a_shelly() {
     check_lease(Firmware::Shelly).await;
 }
+
+#[tokio::test]
+async fn timer_that_the_firmware_lacks_is_a_problem_of_the_rule() {
+    let mut site = PlugSite::start("2027-01-10T12:00:00Z", &[]).await;
+    let page = include_str!(concat!(repository_root!(), "/docs/reference/encoders.md"));
+    site.apply(page.split("```").find_map(|block| block.strip_prefix("toml")).unwrap());
+    let mut relay = connect(&site.gateway, "relay").await;
+    relay.subscribe("cmnd/heater/#", 0).await;
+    relay.publish("tele/heater/STATE", 1, r#"{"POWER":"OFF"}"#).await;
+    wait_until_settable(&site.gateway, "heater", "POWER").await;
+    site.apply(&recipe("heat").replace("to = true", r#"to = true, lease = "10m""#));
+    site.report("inside", json!({"temperature": 18})).await;
+    assert_eq!(relay.receive().await.topic_name, "cmnd/heater/TimedPower1");
+    relay.publish("stat/heater/RESULT", 1, r#"{"Command":"Unknown"}"#).await;
+    let problem = async || rule_status(&site.gateway, "heat").await["problem"].as_str().map(str::to_owned);
+    let problem = eventually("the problem", problem).await;
+    assert!(problem.starts_with("the lease of heater/POWER has no effect"), "{problem}");
+}

@@ -17,6 +17,7 @@ mod plugins;
 mod quality;
 mod random_week;
 mod repetition;
+mod replacement;
 mod restarts;
 mod safety_checks;
 mod scenes;

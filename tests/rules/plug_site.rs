@@ -12,7 +12,8 @@ use super::{
     MINUTE_MS, StoppedClock, administration, parse_ms, put_rule, rule_status, wait_for_rule, wait_until_settable,
 };
 use crate::devices::inputs::{connect, create_input, publish};
-use crate::harness::{Gateway, Mqtt5Client, TEST_TIMEOUT, eventually, restore_plugin_cache};
+use crate::harness::{Gateway, Mqtt5Client, TEST_TIMEOUT, eventually};
+use crate::storage::backup::prepare_restore;
 
 /// The name of a device with a button, and of a rule that reads it. They show when the gateway has caught up.
 const MARKER: &str = "marker";
@@ -232,13 +233,9 @@ impl PlugSite {
         eventually("the rules notice the jump", async || (next_timer().await != before).then_some(())).await;
     }
 
-    /// Starts the gateway from a backup. It gets compiled plugins, because a debug build needs long to compile them.
+    /// Starts the gateway from a backup.
     pub(crate) async fn restore(&mut self, backup: &Path) {
-        self.gateway.kill9();
-        let data = self.gateway.data_dir();
-        fs::remove_dir_all(&data).unwrap();
-        restore_plugin_cache(&data);
-        fs::copy(backup, data.join("tidegate.db")).unwrap();
+        prepare_restore(&mut self.gateway, backup);
         self.boot().await;
     }
 }

@@ -45,6 +45,15 @@ pub(crate) async fn restore(gateway: &mut Gateway, file: &Path) {
     gateway.start_process().await;
 }
 
+/// Like [`restore`] without the start. It adds compiled plugins, because a debug build needs long to compile them.
+#[cfg(debug_assertions)]
+pub(crate) fn prepare_restore(gateway: &mut Gateway, file: &Path) {
+    gateway.kill9();
+    fs::remove_dir_all(gateway.data_dir()).unwrap();
+    crate::harness::restore_plugin_cache(&gateway.data_dir());
+    fs::copy(file, gateway.data_dir().join("tidegate.db")).unwrap();
+}
+
 /// Posts increasing values until `stop` is set. Returns the accepted values.
 async fn produce(producer: Producer, device: String, from: u64, mode: &'static str, stop: Arc<AtomicBool>) -> Vec<u64> {
     let mut accepted = Vec::new();

@@ -1,4 +1,4 @@
-//! Reports the availability that the devices of a family publish, as the on/off value `online`.
+//! Reports the availability that the devices of a family publish, as the on/off value `online`, and that of their hub.
 
 use readings::RawMessage;
 use readings::discrete::DiscreteValue;
@@ -14,6 +14,11 @@ const NAME: &str = "online";
 
 /// Does nothing for other topics and for unreadable payloads.
 pub(crate) fn report(decoder: &Json, family: Family, message: &RawMessage<'_>) {
+    if let Some(hub) = family.hub_of_status(message.topic)
+        && let Some(is_online) = read_payload(message.payload)
+    {
+        message.host.report_hub(hub, Some(is_online));
+    }
     if let Some(base_name) = family.availability_of(message.topic)
         && decoder.rules.keeps(NAME, NAME)
         && let Some(is_online) = read_payload(message.payload)
@@ -22,6 +27,16 @@ pub(crate) fn report(decoder: &Json, family: Family, message: &RawMessage<'_>) {
     {
         let values = vec![(NAME.to_owned(), DiscreteValue::OnOff(is_online))];
         message.host.report_values(&device, decoder.target.id_type.as_deref(), None, values);
+        name_hub(decoder, family, message, base_name);
+    }
+}
+
+/// Tells the gateway behind which hub the device of a message is, unless the user has excluded `online`.
+pub(crate) fn name_hub(decoder: &Json, family: Family, message: &RawMessage<'_>, base_name: &str) {
+    if let Some(hub) = family.hub_of_device(message.topic, base_name)
+        && decoder.rules.keeps(NAME, NAME)
+    {
+        message.host.report_hub(hub, None);
     }
 }
 

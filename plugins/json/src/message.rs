@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use readings::discrete::{DiscreteValue, MAX_VALUES};
 use readings::document::{Document, Error, Kind, Pointer, Value};
-use readings::family::{Family, Layout, TopicKind};
+use readings::family::{Family, Layout, TopicKind, is_unknown_tasmota_command};
 use readings::measurement::{Budget, Measurement, event, selector};
 use readings::notices::Notices;
 use readings::number::DecimalSeparator;
@@ -18,6 +18,8 @@ use crate::usage::SelectorUsage;
 use crate::values::LeftOut;
 use crate::{DecodedMessage, Json, availability};
 
+/// The id for `commands.acknowledge` if an answer does not say to which command it belongs.
+const UNNAMED_COMMAND: u64 = 0;
 const NOT_TEXT: &str = "the payload is not UTF-8 text; binary payloads need a decoder of their own";
 
 pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<DecodedMessage, String> {
@@ -41,6 +43,9 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
         }
         (_, None) => None,
     };
+    if let Some((family, layout)) = decoder.family.zip(layout) {
+        availability::name_hub(decoder, family, message, layout.device);
+    }
     let text = text::from_payload(message.payload);
     let is_utf8 = matches!(text, Cow::Borrowed(_));
     let document = parse(&text, decoder.values.separator)?;
@@ -142,6 +147,13 @@ impl<'a> MessageState<'a> {
             let device = decoder.target.device(self.placeholders(&in_payload), &mut self.notices)?;
             self.feedback.push(Feedback::Reply { device, id, failure });
             return Ok(());
+        }
+        if decoder.family == Some(Family::Tasmota)
+            && is_unknown_tasmota_command(payload)
+            && let Ok(device) = decoder.target.device(self.placeholders(&in_payload), &mut self.notices)
+        {
+            let failure = Some("its firmware does not know the command".to_owned());
+            self.feedback.push(Feedback::Reply { device, id: UNNAMED_COMMAND, failure });
         }
         let mut has_time = decoder.time.is_some() && in_payload.last().is_some_and(Option::is_some);
         let root = self.find_root()?;

@@ -36,6 +36,8 @@ impl decoding::Guest for Component {
 
     fn decode(message: RawMessage, mut state: Vec<u8>) -> Result<Decoded, String> {
         let decoded = decode(&message.payload, &mut state)?;
+        // A subscription delivers each change at once, whichever clock has given it its SourceTimestamp.
+        quality::mark_live();
         let device = &decoded.device;
         for (time, values) in &decoded.discrete {
             values::report(device, None, *time, values);

@@ -122,6 +122,19 @@ impl Family {
         }
     }
 
+    /// Returns the hub whose own availability a topic has.
+    pub fn hub_of_status(self, topic: &str) -> Option<&str> {
+        topic.strip_suffix("/bridge/state").filter(|_| self == Self::Zigbee2Mqtt)
+    }
+
+    /// Returns the hub through which a device publishes on this topic. Zigbee2MQTT's is named by its base topic.
+    pub fn hub_of_device<'a>(self, topic: &'a str, device: &str) -> Option<&'a str> {
+        if self != Self::Zigbee2Mqtt {
+            return None;
+        }
+        topic.strip_suffix("/availability").unwrap_or(topic).strip_suffix(device)?.strip_suffix('/')
+    }
+
     /// Whether the device's factory name is that of a model that sleeps between reports. Its last will then follows
     /// each report, and does not mean that it has failed.
     #[must_use]
@@ -243,6 +256,12 @@ fn is_shelly_reading(fragment: &str, key: &str) -> bool {
                 )
         }
     }
+}
+
+/// Whether the payload is Tasmota's answer to a command that its firmware does not have.
+#[must_use]
+pub fn is_unknown_tasmota_command(payload: Value<'_>) -> bool {
+    payload.field("Command").is_some_and(|answer| answer.text() == "Unknown")
 }
 
 /// Reads an entry of `NotifyEvent`, such as the press of a button. The firmware's own events are left out.

@@ -75,6 +75,10 @@ macro_rules! export_decoder {
                 tidegate::plugin::sender::user()
             }
 
+            fn report_hub(&self, name: &str, is_online: Option<bool>) {
+                tidegate::plugin::quality::report_hub(name, is_online);
+            }
+
             fn report_values(
                 &self,
                 device: &str,

@@ -17,6 +17,8 @@ pub trait Host: Debug {
     fn user(&self) -> Option<String>;
     /// Reports on/off, text and unavailable values of the current message.
     fn report_values(&self, device: &str, id_type: Option<&str>, time: Option<i64>, values: NamedValues);
+    /// Names the hub that the current message comes from. Only the hub's own status says whether it is online.
+    fn report_hub(&self, name: &str, is_online: Option<bool>);
 }
 
 /// A setting that should match some message.

@@ -31,6 +31,8 @@ impl decoding::Guest for Component {
             bindings: &discovery::bindings(),
         };
         let outcome = decode(&message, &mut state);
+        // Older values are marked as historical, and never reach rules.
+        quality::mark_live();
         if let Some(announcement) = &outcome.announcement {
             discovery::announce(announcement);
         }

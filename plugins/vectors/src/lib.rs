@@ -103,6 +103,9 @@ impl Host for RecordingHost {
         self.user.clone()
     }
 
+    /// The gateway's own tests cover hubs, because it is the gateway that follows them.
+    fn report_hub(&self, _name: &str, _is_online: Option<bool>) {}
+
     fn report_values(&self, device: &str, _id_type: Option<&str>, _time: Option<i64>, values: NamedValues) {
         for (name, value) in values {
             let value = match value {

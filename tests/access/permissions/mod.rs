@@ -181,6 +181,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices/{id}/commands", COMMAND_READERS),
     ("GET", "/tidegate/v1/devices/{id}/commands/{commandId}", COMMAND_READERS),
     ("DELETE", "/tidegate/v1/devices/{id}/commands/{commandId}", Roles("TIDEGATE_VALUE_SET")),
+    ("POST", "/tidegate/v1/devices/{id}/replacement", Roles("INVENTORY_ADMIN+IDENTITY_ADMIN")),
     ("PUT", "/tidegate/v1/devices/{id}/values/{name}", Roles("TIDEGATE_VALUE_SET")),
     ("DELETE", "/tidegate/v1/devices/{id}/values/{name}", Roles("MEASUREMENT_ADMIN")),
     ("DELETE", "/tidegate/v1/devices/{id}/values/{name}/readings", Roles("MEASUREMENT_ADMIN")),

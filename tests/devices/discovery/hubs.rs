@@ -130,3 +130,46 @@ async fn states_that_answer_the_birth_message_are_read() {
     tokio::join!(create_home(&gateway), answer);
     wait_for_level(&gateway, "tank", 7).await;
 }
+
+#[tokio::test]
+async fn shared_availability_topic_is_one_problem_of_the_input() {
+    let gateway = Gateway::start().await;
+    create_home(&gateway).await;
+    let mut hub = connect(&gateway, USER).await;
+    for name in ["tank", "well"] {
+        let entity = json!({"name": "Level", "stat_t": name, "avty_t": "hub/state", "dev": device(name)});
+        hub.retain(&format!("homeassistant/sensor/{name}/level/config"), entity.to_string()).await;
+    }
+    hub.publish("hub/state", 1, "offline").await;
+    wait_for_device(&gateway, "well", json!({"online": false})).await;
+    let shows_hub = async || {
+        gateway.get("/tidegate/v1/status").await.text().contains("the hub hub/state is offline, which affects 2")
+    };
+    eventually("the problem", async || shows_hub().await.then_some(())).await;
+    hub.publish("hub/state", 1, "online").await;
+    eventually("the end of the problem", async || (!shows_hub().await).then_some(())).await;
+}
+
+#[tokio::test]
+async fn replaced_device_follows_the_announcements_of_its_new_hardware() {
+    let mut gateway = Gateway::start().await;
+    create_home(&gateway).await;
+    let announce = async |gateway: &Gateway, name: &str, level: u32| {
+        let mut hub = connect(gateway, USER).await;
+        hub.retain(&format!("homeassistant/sensor/{name}/level/config"), sensor(&device(name), name, "cm")).await;
+        hub.publish(name, 1, level.to_string()).await;
+    };
+    for (name, level) in [("tank", 1), ("spare", 2)] {
+        announce(&gateway, name, level).await;
+        wait_for_level(&gateway, name, level).await;
+    }
+    let replaced =
+        gateway.post(&format!("{DEVICES}/tank/replacement"), &json!({"with": "spare"})).await.expect(200).json();
+    for level in [3, 4] {
+        announce(&gateway, "spare", level).await;
+        announce(&gateway, "tank", 10 * level).await;
+        wait_for_level(&gateway, replaced["retired"].as_str().unwrap(), 10 * level).await;
+        wait_for_level(&gateway, "tank", level).await;
+        gateway.restart().await;
+    }
+}

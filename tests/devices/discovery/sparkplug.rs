@@ -283,3 +283,14 @@ async fn device_moves_between_brokers_only_with_an_approval() {
         .await;
     assert_notice(&gateway, "remote", "timeout:plant/far", "has not answered").await;
 }
+
+#[tokio::test]
+async fn first_message_of_a_node_with_a_slow_clock_reaches_rules() {
+    let (gateway, mut node) = start("").await;
+    let rule = json!({"values": {"v": "*/level"}, "on": "v", "then": [{"publish": "echo", "payload": "{v}"}]});
+    put_rule(&gateway, "echo", &rule).await.expect(201);
+    node.subscribe("echo", 0).await;
+    let timestamp = Timestamp::now().as_millisecond() - 130_000;
+    send(&mut node, "NBIRTH", 0, &[Metric { timestamp, ..named("level", 1, 7) }]).await;
+    assert_eq!(node.receive().await.payload, b"7");
+}

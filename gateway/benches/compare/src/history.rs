@@ -8,5 +8,6 @@ pub(crate) mod influxdb;
 pub(crate) mod replay;
 pub(crate) mod sealing;
 pub(crate) mod sizes;
+pub(crate) mod starts;
 pub(crate) mod store;
 pub(crate) mod year;

@@ -8,6 +8,7 @@ mod executables;
 mod filtered;
 mod flash_wear;
 mod history;
+mod home_assistant;
 mod influx;
 mod inputs;
 mod jetstream;

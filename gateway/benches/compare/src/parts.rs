@@ -11,8 +11,8 @@ use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
-    executables, filtered, flash_wear, history, influx, inputs, latency, measurements, modbus, opcua, outputs, page,
-    rules, sites, suite_sections, topics,
+    executables, filtered, flash_wear, history, home_assistant, influx, inputs, latency, measurements, modbus, opcua,
+    outputs, page, rules, sites, suite_sections, topics,
 };
 
 pub(crate) struct Part {
@@ -29,7 +29,7 @@ const INFLUX: &str = "influx";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 23] = [
+static PARTS: [Part; 25] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
@@ -41,6 +41,7 @@ static PARTS: [Part; 23] = [
     Part { name: "sizes", group: HISTORY, peers: &[&INFLUXDB], measure: history::sizes::measure },
     Part { name: "year", group: HISTORY, peers: &[&INFLUXDB], measure: history::year::measure },
     Part { name: "sealing", group: HISTORY, peers: &[], measure: history::sealing::measure },
+    Part { name: "starts", group: HISTORY, peers: &[], measure: history::starts::measure },
     Part { name: "influx-writes", group: INFLUX, peers: &[&INFLUXDB], measure: influx::writes::measure },
     Part { name: "influx-panels", group: INFLUX, peers: &[&INFLUXDB], measure: influx::panels::measure },
     Part { name: "influx-import", group: INFLUX, peers: &[], measure: influx::import::measure },
@@ -49,6 +50,7 @@ static PARTS: [Part; 23] = [
     Part { name: "tenths", group: DELIVERY, peers: &[&NATS], measure: filtered::measure_tenths },
     Part { name: "replay", group: DELIVERY, peers: &[], measure: history::replay::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },
+    Part { name: "home-assistant", group: DELIVERY, peers: &[], measure: home_assistant::measure },
     Part { name: "sites", group: DELIVERY, peers: &[], measure: sites::measure },
     Part { name: "resources", group: SUITE, peers: &[], measure: suite_sections::measure_resources },
     Part { name: "plugins", group: SUITE, peers: &[], measure: suite_sections::measure_plugins },

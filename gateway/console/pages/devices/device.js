@@ -20,6 +20,7 @@ import { desiredCard } from "./desired.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
 import { removeValueButton } from "./removal.js";
+import { replaceButton } from "./replacement.js";
 import { settingsCard } from "./settings.js";
 import { valueCards } from "./values.js";
 
@@ -134,6 +135,7 @@ function deviceActions(page, device) {
   }, field("Name", input("name", device.name, { required: true }), "Its ID stays the same."));
   return [
     button("Rename", rename),
+    hasRole("IDENTITY_ADMIN") && replaceButton(page, device),
     deleteButton({
       what: `the device ${deviceName(device)}`,
       consequence: "Its values, history and alarms are deleted, but its settings stay. " +

@@ -10,7 +10,7 @@ import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { button, muted, row, timeAgo } from "../../lib/ui.js";
-import { awaitsApproval, problemsCard, statusProblems } from "../overview/health.js";
+import { problemsCard, statusProblems } from "../overview/health.js";
 import { loadOpenAlarms } from "./alarms.js";
 
 /** @import { Problem } from "../overview/health.js" */
@@ -105,7 +105,7 @@ export function attentionSection(signal) {
     const alarms = alarmProblems(open, alarmLimit);
     alarmCount = open.total;
     // Approvals have their own notice.
-    if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !awaitsApproval(check));
+    if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !check.awaitsApproval);
     // A problem alarm repeats the sentence of the status, which has the details.
     const ofStatus = statusProblems(overview);
     const others = alarms.filter((alarm) =>

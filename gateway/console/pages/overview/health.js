@@ -40,29 +40,6 @@ const PARTS = {
   disk: ["Disk"],
 };
 
-/**
- * For the problems whose own text has no advice, or only a command.
- * @type {Record<string, string>}
- */
-const ADVICE = {
-  "gateway unready": "Check the gateway's disk and its log.",
-  "logins refused": "Correct the client's login, or add its user.",
-  "publications refused": "Correct the client's topic, payload or permissions.",
-  "inputs held": "Look at the messages. Discard damaged ones, or change the input if it should read them.",
-  "inputs behind": "Find the device that sends too much, or make the decoder faster.",
-  "inputs failing": "Check the input's source or equipment, and the disk.",
-  "topics filling": "Start the consumer that is behind, remove it, or raise the quota.",
-  "topics held": "Correct the subscription's plugin in the workbench, which releases the messages.",
-  "queues filling": "Repair or resume the output, or raise its quota.",
-  "queues held": "Correct the output's plugin in the workbench, or discard the messages.",
-  "consumers behind": "Start the consumer's client, or remove the consumer if nobody needs it.",
-  "consumers expiring": "Start the consumer's client soon, or raise the queue's time to live.",
-  "consumers parked": "Connect the consumer's client again, or remove the consumer.",
-  "consumers refusing": "Raise the client's limit on the size of a message.",
-  "endpoints failing": "Check the address and the credentials. The gateway keeps the messages and retries.",
-  "plugins quarantined": "Correct the plugin, or release it.",
-};
-
 /** More would push the rest of the page off the screen. */
 const MAX_OPEN_PROBLEMS = 4;
 /** In these states, messages are being lost or cannot move on. */
@@ -73,11 +50,6 @@ export function toneOf(state) {
   if (state === "ok") return "good";
   if (state === "disabled") return "neutral";
   return SEVERE_STATES.includes(state) ? "bad" : "warning";
-}
-
-/** @param {Check} check */
-export function awaitsApproval({ about }) {
-  return about.includes("`tidegate input approve ");
 }
 
 /** @param {Health} health */
@@ -103,23 +75,24 @@ function withCode(text) {
 }
 
 /**
- * Finds the page of what a problem is about. The status names it only at the start of the text.
+ * Finds the page of what a problem is about.
  * @param {Check} problem
  * @param {Overview} overview
  * @returns {[action: string, address: string] | undefined}
  */
-function subjectOf({ part, about }, { inputs, topics }) {
-  const isAbout = (/** @type {string} */ name) => about.startsWith(`${name}: `) || about.startsWith(`${name} uses `);
-  const rule = part === "rules" && /^([\w-]+): /.exec(about)?.[1];
-  if (rule) return ["Open the rule", path`#/rules/${rule}`];
-  const input = part === "inputs" && inputs?.items.find(({ name }) => isAbout(name));
-  if (input) return ["Open the input", path`#/inputs/${input.name}`];
+function pageOf({ part, subject }, { topics }) {
+  if (!subject) return undefined;
+  const { kind, name } = subject;
+  if (kind === "rule") return ["Open the rule", path`#/rules/${name}`];
+  if (kind === "input") return ["Open the input", path`#/inputs/${name}`];
   for (const topic of topics?.items ?? []) {
-    const owner = topic.output && isAbout(`output ${topic.output}`) && topic.consumers.items[0]?.output;
+    const owner = kind === "output" && topic.output === name && topic.consumers.items[0]?.output;
     if (owner) return ["Open the output", path`#/outputs/${owner.id}`];
-    const consumer = topic.consumers.items.find(({ name }) => isAbout(`${name} of ${topic.name}`));
-    if (part === "endpoints" && consumer?.output) return ["Open the output", path`#/outputs/${consumer.output.id}`];
-    if (part === "topics" ? isAbout(topic.name) : part === "consumers" && consumer) {
+    const consumer = kind === "consumer" && topic.consumers.items.find((one) => `${one.name} of ${topic.name}` === name);
+    if (part === "endpoints" && consumer && consumer.output) {
+      return ["Open the output", path`#/outputs/${consumer.output.id}`];
+    }
+    if (kind === "queue" ? topic.name === name : part === "consumers" && consumer) {
       return ["Open the queue", `#${topicPath(topic)}`];
     }
   }
@@ -133,17 +106,15 @@ function subjectOf({ part, about }, { inputs, topics }) {
  */
 function toProblem(checks, overview) {
   const [first] = checks;
-  const { state, about, summary = about } = first;
-  // The advice for a consumer's client does not suit an output.
-  const part = first.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : first.part;
-  const advice = !/^and \d+ more$/.test(about) && !awaitsApproval(first) && ADVICE[`${part} ${state}`];
+  const { state, about, summary = about, remedy } = first;
+  const part = first.subject?.kind === "output" ? "endpoints" : first.part;
   return {
     key: keyOf(first),
     symbol: "warning",
     tone: toneOf(state),
     sentence: summary,
-    details: [advice && h("p", null, advice), ...checks.map(({ about }) => muted(withCode(about)))],
-    action: subjectOf(first, overview) ?? PARTS[part]?.slice(1) ?? [],
+    details: [remedy && h("p", null, remedy), ...checks.map(({ about }) => muted(withCode(about)))],
+    action: pageOf(first, overview) ?? PARTS[part]?.slice(1) ?? [],
   };
 }
 

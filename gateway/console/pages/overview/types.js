@@ -7,7 +7,10 @@
  * @typedef {{total: number, items: Item[]}} List
  */
 /** @typedef {{count: number, rate: number}} Counter */
-/** @typedef {{part: string, state: string, about: string, summary?: string}} Check */
+/**
+ * @typedef {{part: string, state: string, about: string, summary?: string, subject?: {kind: string, name: string},
+ *   remedy?: string, awaitsApproval?: boolean}} Check
+ */
 /**
  * @typedef {{protocol: string, tenant: string | null, reason: string, about: string, count: number, ageSeconds: number,
  *   isProblem: boolean, hasLoggedIn: boolean, user?: string | null, address?: string,

@@ -76,6 +76,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::devices::commands::routes(),
         api::devices::handlers::routes(),
         api::devices::pins::routes(),
+        api::devices::replacement::routes(),
         api::devices::settings::routes(),
         api::devices::value_deletion::routes(),
         api::held_messages::routes(),

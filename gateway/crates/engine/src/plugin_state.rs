@@ -145,6 +145,13 @@ pub struct PreparedStates {
     new_segments: Vec<Segment>,
 }
 
+impl PreparedStates {
+    /// The scope of each state that the commit writes.
+    pub fn scopes(&self) -> impl Iterator<Item = usize> {
+        self.states.keys().map(|(scope, _)| *scope)
+    }
+}
+
 struct Segment {
     number: i64,
     keys: Vec<StateKey>,
@@ -267,6 +274,15 @@ impl StateTable {
         let committed =
             committed.filter(move |(key, _)| !is_uncommitted(key) && !self.committing.states.contains_key(key));
         self.uncommitted.states.iter().chain(committing).chain(committed).filter(|(_, state)| !state.is_empty())
+    }
+
+    /// Returns all states as if `changes` were committed, in no particular order.
+    pub fn iter_staged<'a>(
+        &'a self,
+        changes: &'a StateChanges,
+    ) -> impl Iterator<Item = (&'a StateKey, &'a SourceState)> {
+        let unchanged = self.iter_latest().filter(|(key, _)| !changes.states.contains_key(key));
+        changes.states.iter().filter(|(_, state)| !state.is_empty()).chain(unchanged)
     }
 
     /// What the table would use if `changes` were committed.

@@ -208,9 +208,8 @@ impl SnapshotReader<'_> {
     }
 
     fn is_address_of(&self, address: &str, device: u64) -> bool {
-        let mut is_match = address.strip_prefix("id:").is_some_and(|id| id.parse() == Ok(device));
-        self.context.app.inventory.for_each_external_id(device, |external_id| is_match |= external_id == address);
-        is_match
+        address.strip_prefix("id:").is_some_and(|id| id.parse() == Ok(device))
+            || self.context.app.inventory.has_address(self.tenant, device, address)
     }
 
     async fn add_device(

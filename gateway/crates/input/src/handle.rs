@@ -34,6 +34,7 @@ use super::status::notices::InputNotice;
 use super::status::shared_values::SharedValue;
 use super::worker::InputWorker;
 use super::worker::batch::BatchKind;
+use crate::hubs::{OfflineHub, offline_hubs};
 
 /// The delay after the store has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -56,6 +57,11 @@ pub struct Input {
 }
 
 impl Input {
+    /// The hubs that are offline and still have devices. A disabled input has none.
+    pub fn offline_hubs(&self) -> Vec<OfflineHub> {
+        offline_hubs(&self.context.app, &self.queue)
+    }
+
     /// The current definition.
     pub fn active(&self) -> Arc<ActiveInput> {
         self.active.read().clone()

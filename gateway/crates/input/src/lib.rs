@@ -38,6 +38,7 @@ mod device_directory;
 mod discovery;
 mod driver;
 mod handle;
+pub mod hubs;
 mod origins;
 mod queue;
 mod registry;

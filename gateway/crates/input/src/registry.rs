@@ -52,7 +52,7 @@ pub struct Inputs {
     /// Routes the commands for the devices of sites. Set at startup.
     pub sites: OnceLock<Arc<dyn SiteDirectory>>,
     pub(super) served: Arc<ServedDevices>,
-    origins: Arc<ValueOrigins>,
+    pub(super) origins: Arc<ValueOrigins>,
     budget: Arc<InputBudget>,
     catalog_budget: Arc<CatalogBudget>,
     declarers: Arc<TopicDeclarers>,

@@ -46,7 +46,7 @@ pub use self::calls::encoder::{EncodeRequest, EncodedCommand, TimerRequest};
 pub use self::calls::live_driver::LiveDriver;
 use self::calls::outcome::Interest;
 pub use self::calls::outcome::{
-    BatchResults, NewBody, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
+    BatchResults, HubReport, NewBody, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
 };
 pub use self::calls::rule::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
 pub use self::calls::stateful::{StatefulEvent, StatefulInput};

@@ -1,8 +1,8 @@
-//! `tidegate device rename` and `delete`
+//! `tidegate device rename`, `replace` and `delete`
 
 use clap::Args;
 use serde_json::json;
-use tidegate_admin::api::devices::{Device, DeviceName};
+use tidegate_admin::api::devices::{Device, DeviceName, NewHardware, ReplacedDevice};
 
 use super::values::device_path;
 use crate::cli::client::GatewayClient;
@@ -32,6 +32,34 @@ pub(super) async fn rename(client: &GatewayClient, args: &RenameArgs) -> anyhow:
     let response = client.put(&device_path(&args.target.device), &DeviceName { name: args.name.clone() }).await?;
     print_response(args.target.json, &response, |device: &Device| {
         vec![format!("renamed {} to {}", device.id, device.name.as_deref().unwrap_or_default())]
+    })
+}
+
+/// `tidegate device replace`
+#[derive(Args, Debug)]
+pub(super) struct ReplaceArgs {
+    /// The device that goes on, with its history, settings and rules
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    old: String,
+    /// The device that the new hardware has appeared as
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    new: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn replace(client: &GatewayClient, args: &ReplaceArgs) -> anyhow::Result<()> {
+    let path = format!("{}/replacement", device_path(&args.old));
+    let response = client.post(&path, &NewHardware { with: args.new.clone() }).await?;
+    print_response(args.json, &response, |ReplacedDevice { device, retired, rules }: &ReplacedDevice| {
+        let mut lines = vec![format!("{device} now continues with the hardware of {}", args.new)];
+        if !rules.is_empty() {
+            lines.push(format!("rules that use it: {}", rules.join(", ")));
+        }
+        lines.push(format!("{retired} has the old hardware, and what the new one has reported so far"));
+        lines.push(format!("once the old hardware is disconnected, you can run: tidegate device delete {retired}"));
+        lines
     })
 }
 

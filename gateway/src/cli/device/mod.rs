@@ -20,7 +20,7 @@ use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 
 use self::commands::{CancelArgs, SetArgs};
 use self::list::ListArgs;
-use self::manage::{RenameArgs, TargetArgs};
+use self::manage::{RenameArgs, ReplaceArgs, TargetArgs};
 use self::pins::{PinArgs, PinnedValueArgs, PinsArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
@@ -69,6 +69,8 @@ enum DeviceCommand {
     Settings(SettingsArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
+    /// Let a new sensor or plug continue the history, settings and rules of an old one
+    Replace(ReplaceArgs),
     /// Delete wrong readings of a value; the device's other values stay
     DeleteReadings(DeleteReadingsArgs),
     /// Delete a value with its history; it returns if it is reported again
@@ -98,6 +100,7 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Settings(args) => settings::show(&client, &args).await,
         DeviceCommand::Update(args) => settings::update(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
+        DeviceCommand::Replace(args) => manage::replace(&client, &args).await,
         DeviceCommand::DeleteReadings(args) => value_deletion::delete_readings(&client, &args).await,
         DeviceCommand::DeleteValue(args) => value_deletion::delete_value(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::fleet::{DeviceMessage, Fleet};
 use crate::admin_requests::exchange;
-use crate::gateway::{Gateway, USER};
+use crate::gateway::{Gateway, GatewayBinary, USER};
 use crate::http_client::{HttpClient, post};
 use crate::report::log_progress;
 use crate::scenario::create_device;
@@ -27,6 +27,8 @@ pub(super) struct HistoryStore<'a> {
     testbed: &'a Testbed<'a>,
     dir: PathBuf,
     fleet: &'a Fleet,
+    /// The binary that the next start runs.
+    pub(super) binary: &'a GatewayBinary,
     /// The id of each device of the fleet.
     pub(super) sources: Vec<String>,
 }
@@ -34,7 +36,11 @@ pub(super) struct HistoryStore<'a> {
 impl<'a> HistoryStore<'a> {
     /// Creates a store with the fleet's devices, and without measurements.
     pub(super) fn create(testbed: &'a Testbed<'a>, fleet: &'a Fleet) -> Result<Self> {
-        let mut store = Self { testbed, dir: testbed.new_path(), fleet, sources: Vec::new() };
+        Self::create_with(testbed, fleet, &testbed.run.current)
+    }
+
+    pub(super) fn create_with(testbed: &'a Testbed<'a>, fleet: &'a Fleet, binary: &'a GatewayBinary) -> Result<Self> {
+        let mut store = Self { testbed, dir: testbed.new_path(), fleet, binary, sources: Vec::new() };
         let gateway = store.start()?;
         let mut http = HttpClient::connect(gateway.http)?;
         store.sources = (0..fleet.devices).map(|number| create_device(&mut http, number)).collect::<Result<_>>()?;
@@ -57,7 +63,7 @@ impl<'a> HistoryStore<'a> {
     pub(super) fn start_sealing_after(&self, seconds: u64) -> Result<Gateway> {
         let seconds = seconds.to_string();
         let settings = [("TIDEGATE_STORE__SEAL_INTERVAL_SECONDS", seconds.as_str())];
-        self.testbed.start_gateway_in(&self.dir, &self.testbed.run.current, &settings)
+        self.testbed.start_gateway_in(&self.dir, self.binary, &settings)
     }
 
     /// Posts the messages of these days, in the order of their arrival.
@@ -96,7 +102,7 @@ impl<'a> HistoryStore<'a> {
         gateway.stop()
     }
 
-    fn post_all(&self, gateway: &Gateway, messages: &[DeviceMessage]) -> Result<()> {
+    pub(super) fn post_all(&self, gateway: &Gateway, messages: &[DeviceMessage]) -> Result<()> {
         let mut http = HttpClient::connect(gateway.http)?;
         for batch in messages.chunks(MESSAGES_PER_REQUEST) {
             exchange(&mut http, &self.bulk_request(batch)?).context(MEASUREMENTS)?;

@@ -15,6 +15,13 @@ use crate::testbed::Testbed;
 const OUTPUT_TOPIC: &str = "measurements";
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Node-RED has no setting for this. With Nagle's algorithm, a single message would wait 40 ms for a delayed ACK.
+const DISABLE_NAGLE: &str = "
+const { Socket } = require('node:net');
+const connect = Socket.prototype.connect;
+Socket.prototype.connect = function (...options) { return connect.apply(this.setNoDelay(), options); };
+";
+
 const FUNCTION_BODY: &str = "
 const payload = toMeasurement(msg.payload, new Date());
 payload.source = { id: msg.topic.split('/')[1] };
@@ -50,7 +57,7 @@ pub(crate) fn start_servers(testbed: &Testbed<'_>, function: &str) -> Result<Bro
             "externalModules": {"autoInstall": false, "palette": {"allowInstall": false}},
             "telemetry": {"enabled": false, "updateNotification": false},
         });
-        format!("module.exports = {settings};")
+        format!("{DISABLE_NAGLE}module.exports = {settings};")
     };
     let (node_red, _) = NODE_RED.start(testbed, &node_red_dir, settings)?;
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;

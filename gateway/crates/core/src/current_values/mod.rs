@@ -13,7 +13,7 @@
 //!
 //! `source_clocks.rs` has the one rule for what a reading's time means.
 
-pub mod doubtful;
+pub mod checks;
 pub mod forecasts;
 mod numbers;
 pub(crate) mod quality;
@@ -21,7 +21,7 @@ mod reading;
 pub(crate) mod retained;
 pub(crate) mod schedule;
 mod search;
-pub(crate) mod source_clocks;
+pub mod source_clocks;
 mod table;
 mod value;
 pub mod value_names;

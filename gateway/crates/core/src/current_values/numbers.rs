@@ -139,16 +139,20 @@ async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>
     }
     // With a clock that may be behind, the whole history could look like a forecast.
     let until_ms = if app.clock.is_trusted() { app.clock.now_ms() + MAX_AHEAD_MS } else { i64::MAX };
-    let mut search = HistorySearch::new(devices, until_ms);
+    let mut search = HistorySearch::new(devices);
     for (&device, numbers) in by_device.iter_mut().filter(|(_, numbers)| has_doubts(numbers)) {
         let doubtful: Vec<_> = numbers.extract_if(.., |_, entry| entry.is_doubtful).collect();
         let all_found;
-        (search, all_found) = search.run(&app.long_reads, device, doubtful.iter().map(|(key, _)| key.clone())).await?;
+        let ahead_ms = app.current_values.clocks.ahead_ms(device).max(0);
+        let series = doubtful.iter().map(|(key, _)| key.clone());
+        (search, all_found) = search.run(&app.long_reads, device, until_ms.saturating_add(ahead_ms), series).await?;
         let mut statements = Vec::new();
         for ((key, entry), found) in doubtful.into_iter().zip(all_found) {
-            statements.extend(entry.saved_doubts.map(|doubts| result_statement(device, &key, doubts, found.as_ref())));
+            let dated_ms = found.as_ref().map_or(0, |found| found.position.time_ms);
+            let time_ms = if dated_ms > until_ms { dated_ms - ahead_ms } else { dated_ms };
+            let result = found.as_ref().map(|found| (found, time_ms));
+            statements.extend(entry.saved_doubts.map(|doubts| result_statement(device, &key, doubts, result)));
             if let Some(FoundNumber { position, number, unit }) = found {
-                let time_ms = position.time_ms;
                 numbers.insert(
                     key,
                     NumberEntry { number, unit, time_ms, measurement: position.id, is_doubtful: false, ..entry },
@@ -160,12 +164,13 @@ async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>
     Ok(())
 }
 
-/// It has no effect if the device's history has changed during the search.
+/// `found` comes with its time by the gateway's clock. The statement has no effect if the device's history has changed
+/// during the search.
 fn result_statement(
     device: u64,
     (fragment, series): &SeriesKey,
     doubts: i64,
-    found: Option<&FoundNumber>,
+    found: Option<(&FoundNumber, i64)>,
 ) -> Statement {
     let mut values = vec![
         Value::Int(device.cast_signed()),
@@ -173,13 +178,13 @@ fn result_statement(
         Value::Text(series.clone()),
         Value::Int(doubts),
     ];
-    let Some(FoundNumber { position, number, unit }) = found else {
+    let Some((FoundNumber { position, number, unit }, time_ms)) = found else {
         let sql = "DELETE FROM current_number WHERE (device, fragment, name, doubts) = (?, ?, ?, ?)";
         return Statement { sql, values };
     };
     values.extend([Value::Text(number.to_string()), Value::Text(unit.clone())]);
-    values.extend([position.time_ms, position.id.cast_signed()].map(Value::Int));
-    let sql = "UPDATE current_number SET json = ?5, unit = ?6, time = ?7, dated = ?7, measurement = ?8, doubts = 0,
+    values.extend([position.time_ms, position.id.cast_signed(), time_ms].map(Value::Int));
+    let sql = "UPDATE current_number SET json = ?5, unit = ?6, time = ?9, dated = ?7, measurement = ?8, doubts = 0,
                  since = max(?8, ifnull((SELECT max(id) FROM measurement), 0))
                WHERE (device, fragment, name, doubts) = (?1, ?2, ?3, ?4)";
     Statement { sql, values }

@@ -49,9 +49,8 @@ pub(super) struct HistorySearch {
 }
 
 impl HistorySearch {
-    pub(super) fn new(devices: Vec<u64>, until_ms: i64) -> Self {
-        let until = Position { time_ms: until_ms, ..Position::MAX };
-        Self { devices, until, recent: None, found: BTreeMap::new(), cursor: until }
+    pub(super) fn new(devices: Vec<u64>) -> Self {
+        Self { devices, until: Position::MAX, recent: None, found: BTreeMap::new(), cursor: Position::MAX }
     }
 
     /// Returns a result for each series, in their sorted order.
@@ -59,9 +58,11 @@ impl HistorySearch {
         mut self,
         reads: &LongReads,
         device: u64,
+        until_ms: i64,
         series: impl Iterator<Item = SeriesKey>,
     ) -> Result<(Self, Vec<Option<FoundNumber>>), StoreError> {
         self.found = series.map(|key| (key, None)).collect();
+        self.until = Position { time_ms: until_ms, ..Position::MAX };
         self.cursor = self.until;
         let mut step_rows = FIRST_STEP_ROWS;
         while !self.is_complete() {

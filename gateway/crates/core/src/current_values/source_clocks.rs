@@ -10,6 +10,9 @@
 //! | Ahead, and its source has been on time, or sends several times at once | From its time on, as a forecast |
 //! | Ahead, and nothing is known of its source | From its arrival, so that control goes on |
 //!
+//! A slow clock shows only with its second reading. So for rules, a reading that its decoder has marked as live is never
+//! more than a few seconds old; see [`time_for_rules`].
+//!
 //! The history keeps the times of measurements as they are dated.
 
 use std::collections::BTreeSet;
@@ -19,6 +22,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::reading::MAX_AHEAD_MS;
 
 use crate::device_data::object::{Arrival, Timing};
+use crate::devices::pair::DevicePair;
 
 /// A reading that is behind by no more than this is on time.
 const MAX_BEHIND_MS: i64 = 5_000;
@@ -33,6 +37,12 @@ const MAX_DELAY_MS: u32 = 120_000;
 /// At this many devices, those without an error are forgotten. Each takes about 100 bytes.
 const MAX_DEVICES: usize = 50_000;
 
+/// The time from which rules count a reading. `current_ms` is its time by the gateway's clock. The result keeps the order
+/// of a source's readings.
+pub fn time_for_rules(current_ms: i64, arrival: &Arrival) -> i64 {
+    if arrival.is_live { current_ms.max(arrival.received_ms - MAX_BEHIND_MS) } else { current_ms }
+}
+
 /// The steady error of a source's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockError {
@@ -43,12 +53,15 @@ pub(crate) struct ClockError {
 }
 
 /// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
-pub(crate) struct DatedReading<'a> {
-    pub(crate) device: u64,
+pub struct DatedReading<'a> {
+    /// The id of its device.
+    pub device: u64,
     /// A hash of its names.
-    pub(crate) series: u64,
-    pub(crate) time_ms: i64,
-    pub(crate) arrival: &'a mut Arrival,
+    pub series: u64,
+    /// As its source has dated it.
+    pub time_ms: i64,
+    /// Receives the result.
+    pub arrival: &'a mut Arrival,
 }
 
 impl DatedReading<'_> {
@@ -78,8 +91,10 @@ struct SourceClock {
 }
 
 /// The clocks of all devices.
-pub(crate) struct SourceClocks(Mutex<ClockTable>);
+#[derive(Default)]
+pub struct SourceClocks(Mutex<ClockTable>);
 
+#[derive(Default)]
 struct ClockTable {
     by_device: FastHashMap<u64, SourceClock>,
     /// The sum of the jumps of the gateway's clock that the errors include.
@@ -97,7 +112,7 @@ impl SourceClocks {
 
     /// Sets the timing of readings that arrive together. It is harmless to show the same readings again. `jumps_ms` is the
     /// sum of all jumps of the gateway's clock.
-    pub(crate) fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
+    pub fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
         let mut table = self.0.lock();
         table.follow_jumps(jumps_ms);
         let mut others = Vec::new();
@@ -118,6 +133,20 @@ impl SourceClocks {
                 }
             });
         }
+    }
+
+    /// Gives each of two devices the clock of the other.
+    pub(crate) fn exchange(&self, devices: DevicePair) {
+        let mut table = self.0.lock();
+        let clocks =
+            devices.both().map(|device| table.by_device.remove(&device).map(|clock| (devices.swap(device), clock)));
+        table.by_device.extend(clocks.into_iter().flatten());
+        table.changed.extend(devices.both());
+    }
+
+    /// The steady error of a device's clock, or 0.
+    pub(super) fn ahead_ms(&self, device: u64) -> i64 {
+        self.0.lock().by_device.get(&device).and_then(|clock| clock.error).map_or(0, |error| error.ahead_ms)
     }
 
     /// The errors that matter to users, by device.

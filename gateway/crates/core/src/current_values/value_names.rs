@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::TryStreamExt as _;
 use sqlx::SqliteExecutor;
+use tidegate_base::reading::ValueName;
 
 use crate::App;
 use crate::device_data::table_mapping::id_list;
@@ -21,6 +23,21 @@ pub async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sqlx::Res
     sqlx::query_as(sql).bind(device.cast_signed()).bind(MAX_NAMES).fetch_all(store).await
 }
 
+/// Calls `visit` for each name that is stored or described for one of these devices. A name can come more than once.
+pub async fn for_each(app: &App, devices: &[u64], mut visit: impl FnMut(u64, ValueName<'_>)) -> sqlx::Result<()> {
+    let sql = "WITH own AS (SELECT value FROM json_each(?))
+               SELECT source, fragment, name FROM measurement_series WHERE source IN own
+               UNION ALL SELECT source, name, name FROM discrete_value WHERE source IN own
+               UNION ALL SELECT source, name, name FROM unavailable_value WHERE source IN own
+               UNION ALL SELECT device, name, name FROM retained_value WHERE device IN own
+               UNION ALL SELECT device, name, name FROM value_description WHERE device IN own";
+    let mut rows = sqlx::query_as::<_, (u64, String, String)>(sql).bind(id_list(devices)).fetch(&app.store);
+    while let Some((device, fragment, series)) = rows.try_next().await? {
+        visit(device, ValueName { fragment: &fragment, series: &series });
+    }
+    Ok(())
+}
+
 /// The devices of all tenants that have a value with one of these names.
 pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sqlx::Result<Vec<u64>> {
     let sql = "SELECT source FROM measurement_series
@@ -33,7 +50,7 @@ pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sql
 }
 
 /// The value `online` of those devices that have it.
-pub(crate) async fn reported_online(app: &App, devices: &[u64]) -> sqlx::Result<BTreeMap<u64, bool>> {
+pub async fn reported_online(app: &App, devices: &[u64]) -> sqlx::Result<BTreeMap<u64, bool>> {
     let sql = "SELECT id, state = 'true' FROM (
                  SELECT wanted.value AS id, coalesce(
                    (SELECT own.json FROM discrete_value AS own WHERE source = wanted.value AND name = ?2),

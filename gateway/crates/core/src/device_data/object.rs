@@ -83,6 +83,8 @@ pub struct Arrival {
     pub may_be_forecast: bool,
     /// Whether its sender has already made it current, so that it is no forecast whatever its time.
     pub is_current: bool,
+    /// Whether its decoder has said that it has the present state of its source, so that it cannot be late.
+    pub is_live: bool,
     /// What its time means. The core sets this.
     pub timing: Timing,
 }
@@ -106,7 +108,7 @@ pub enum Timing {
 
 impl Arrival {
     /// The time by the gateway's clock of a reading that is dated `time_ms`. `None` for a forecast.
-    pub(crate) fn current_ms(&self, time_ms: i64) -> Option<i64> {
+    pub fn current_ms(&self, time_ms: i64) -> Option<i64> {
         match self.timing {
             Timing::AsDated | Timing::Due => Some(time_ms),
             Timing::Corrected { ahead_ms } => Some(time_ms - ahead_ms),

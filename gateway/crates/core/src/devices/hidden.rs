@@ -4,6 +4,7 @@ use tidegate_base::message::Tenant;
 
 use super::external_id_index::SERIAL_TYPE;
 use super::listing::ids_with_settings;
+use super::replacement::RETIRED_TYPE;
 use crate::error::ApiError;
 use crate::{App, current_values};
 
@@ -12,7 +13,7 @@ pub const RULES_DEVICE: &str = "tidegate-rules";
 /// Their values are read for each page, and a central gateway can have thousands of them.
 const MAX_GATEWAY_OBJECTS: i64 = 100;
 
-/// Returns the devices that users have hidden, and the gateway's own while they have no values to show.
+/// Returns the devices that users have hidden, the retired ones, and the gateway's own while they have no values to show.
 pub async fn hidden_ids(app: &App, tenant: &Tenant) -> Result<Vec<u64>, ApiError> {
     let sql = "SELECT id FROM managed_object_key WHERE tenant = ? AND type = 'tidegate_Gateway' LIMIT ?";
     let query = sqlx::query_scalar(sql).bind(tenant.as_str()).bind(MAX_GATEWAY_OBJECTS);
@@ -20,6 +21,8 @@ pub async fn hidden_ids(app: &App, tenant: &Tenant) -> Result<Vec<u64>, ApiError
     own.extend(app.inventory.find_external_id(tenant, SERIAL_TYPE, RULES_DEVICE).filter(|id| !own.contains(id)));
 
     let mut hidden = ids_with_settings(app, tenant, |settings| settings.is_hidden == Some(true)).await?;
+    let query = sqlx::query_scalar::<_, u64>("SELECT id FROM managed_object_key WHERE tenant = ? AND type = ?");
+    hidden.extend(query.bind(tenant.as_str()).bind(RETIRED_TYPE).fetch_all(&app.store).await?);
     for (id, values) in own.iter().zip(current_values::get(app, &own).await?) {
         if values.is_empty() {
             hidden.push(*id);

@@ -12,7 +12,8 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use tidegate_plugin::SourceDirectory;
 
-use super::external_id_index::ExternalIdIndex;
+use super::external_id::ExternalId;
+use super::external_id_index::{ExternalIdIndex, precedence};
 use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::site_prefixes::SitePrefixes;
@@ -100,7 +101,9 @@ impl InventoryIndex {
 
     /// The name of a device in the audit log: its external id, which still means something after its deletion.
     pub fn audit_name(&self, id: u64) -> String {
-        self.read().external_ids.main_id(id).map_or_else(|| format!("id:{id}"), str::to_owned)
+        let state = self.read();
+        let main_id = state.by_id.get(&id).and_then(|object| state.external_ids.main_id(&object.tenant, id));
+        main_id.map_or_else(|| format!("id:{id}"), str::to_owned)
     }
 
     /// Returns the number of objects and links of a tenant.
@@ -163,6 +166,33 @@ impl InventoryIndex {
     /// Calls `visit` with the value of each of the object's external ids, while the index is locked.
     pub fn for_each_external_id(&self, id: u64, visit: impl FnMut(&str)) {
         self.read().external_ids.ids_of(id).map(|(_, value)| value).for_each(visit);
+    }
+
+    /// The object's external ids, starting with the one that is its usual address.
+    pub fn external_ids(&self, id: u64) -> Vec<ExternalId> {
+        let state = self.read();
+        let mut ids: Vec<_> = state.external_ids.ids_of(id).collect();
+        ids.sort_by_key(|id| precedence(*id));
+        ids.into_iter().map(|(kind, value)| ExternalId { kind: kind.into(), value: value.into() }).collect()
+    }
+
+    /// Whether the object has an external id with this value, and that address does not mean another object.
+    pub fn has_address(&self, tenant: &Tenant, id: u64, address: &str) -> bool {
+        self.find_by_address(tenant, id, |own| (own == address).then_some(())).is_some()
+    }
+
+    /// Replaces the external ids of objects at once, so that no input finds one unbound.
+    pub(super) fn set_external_ids(&self, tenant: &Tenant, objects: &[(u64, &[ExternalId])], kept: (u64, &[Box<str>])) {
+        let mut state = self.write();
+        for &(id, _) in objects {
+            state.external_ids.remove_object(id);
+        }
+        for &(id, external_ids) in objects {
+            external_ids.iter().for_each(|new| state.external_ids.bind(tenant, &new.kind, &new.value, id));
+        }
+        let (keeper, addresses) = kept;
+        addresses.iter().for_each(|address| state.external_ids.keep(tenant, address, keeper));
+        state.revision += 1;
     }
 
     /// Returns the first result of `lookup` for an external id that addresses the object, while the index is locked.
@@ -342,7 +372,7 @@ impl InventoryIndex {
 impl SourceDirectory for InventoryIndex {
     fn external_id(&self, tenant: &Tenant, source: &str) -> Option<String> {
         let id = source.parse().ok().filter(|id| self.exists(tenant, *id))?;
-        self.read().external_ids.main_id(id).map(str::to_owned)
+        self.read().external_ids.main_id(tenant, id).map(str::to_owned)
     }
 
     fn name(&self, tenant: &Tenant, source: &str) -> Option<String> {

@@ -33,15 +33,7 @@ impl ContestedAddresses {
 
     /// These belong in the commit that binds the new ids.
     pub(super) fn statements(&self, tenant: &Tenant) -> Vec<Statement> {
-        // The device may lose its id before the commit.
-        let sql = "INSERT OR IGNORE INTO kept_address(tenant, address, device)
-                   SELECT tenant, value, object FROM external_id WHERE object = ? AND tenant = ? AND value = ?";
-        let to_statement = |(address, device): &(Box<str>, u64)| {
-            let values =
-                [Value::Int(device.cast_signed()), Value::Text(tenant.to_string()), Value::Text(address.to_string())];
-            Statement { sql, values: values.into() }
-        };
-        self.0.iter().map(to_statement).collect()
+        self.0.iter().map(|(address, device)| keep_statement(tenant, address, *device)).collect()
     }
 
     /// Call this after the commit, and before the new ids enter the index.
@@ -50,4 +42,13 @@ impl ContestedAddresses {
             app.inventory.keep_address(tenant, &address, device);
         }
     }
+}
+
+/// It has no effect if the device has lost that external id before the commit.
+pub(super) fn keep_statement(tenant: &Tenant, address: &str, device: u64) -> Statement {
+    let sql = "INSERT OR IGNORE INTO kept_address(tenant, address, device)
+               SELECT tenant, value, object FROM external_id WHERE object = ? AND tenant = ? AND value = ?";
+    let values =
+        vec![Value::Int(device.cast_signed()), Value::Text(tenant.to_string()), Value::Text(address.to_owned())];
+    Statement { sql, values }
 }

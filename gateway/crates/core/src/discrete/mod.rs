@@ -9,6 +9,7 @@
 
 pub mod cache;
 pub mod device_state;
+pub mod history_sql;
 pub(crate) mod messages;
 pub(crate) mod outages;
 pub mod rows;

@@ -10,7 +10,6 @@ use tidegate_base::message::{Message, Tenant};
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_plugin::SourceDirectory as _;
 
-use crate::devices::external_id_index::SERIAL_TYPE;
 use crate::devices::hierarchy::InventoryIndex;
 use crate::fields::{parse_id, parse_id_address};
 
@@ -45,10 +44,11 @@ impl DeviceSelector {
         }
     }
 
-    /// Resolves the address as an external id of `id_type` or, without a type, as `id:42` or a serial number.
+    /// Resolves the address as an external id of `id_type` or, without a type, as `id:42`, a kept address or a serial number.
     pub fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
-        let number = parse_id_address(&self.address).filter(|_| self.id_type.is_none());
-        let id_type = self.id_type.as_deref().unwrap_or(SERIAL_TYPE);
-        number.or_else(|| inventory.find_external_id(tenant, id_type, &self.address))
+        match &self.id_type {
+            Some(id_type) => inventory.find_external_id(tenant, id_type, &self.address),
+            None => parse_id_address(&self.address).or_else(|| inventory.preferred_object(tenant, &self.address)),
+        }
     }
 }

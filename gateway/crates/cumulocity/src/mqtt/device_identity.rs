@@ -53,8 +53,7 @@ impl DeviceIdentity {
     /// The id of the managed object, if there is one.
     pub(super) async fn find(&self) -> Result<Option<u64>, RequestFailure> {
         let mut id = self.id.lock().await;
-        // The cached object may have been deleted.
-        if id.is_none_or(|id| !self.exists(id)) {
+        if id.is_none_or(|id| !self.is_still_own(id)) {
             *id = self.look_up(SERIAL_TYPE, &self.serial).await.map_err(|failure| self.explain_forbidden(failure))?;
             self.mark_connected(*id);
         }
@@ -65,9 +64,11 @@ impl DeviceIdentity {
         *self.connection.lock() = id.map(|id| self.app.device_connections.add(id));
     }
 
-    /// Whether the tenant has this managed object.
-    pub(super) fn exists(&self, id: u64) -> bool {
-        self.app.inventory.exists(&self.tenant, id)
+    /// Whether a cached object is still the client's. It may have been deleted, or a replacement may have given the serial
+    /// number to another one.
+    pub(super) fn is_still_own(&self, id: u64) -> bool {
+        let bound = self.app.inventory.find_external_id(&self.tenant, SERIAL_TYPE, &self.serial);
+        self.app.inventory.exists(&self.tenant, id) && bound.is_none_or(|bound| bound == id)
     }
 
     /// Adds advice to a 403. A user without a role can only use its own devices.

@@ -119,9 +119,9 @@ impl JsonTopic {
 pub(super) struct CachedSource(Option<(u64, String)>);
 
 impl CachedSource {
-    /// Whether the device has been deleted since the lookup.
+    /// Whether the device has been deleted or replaced since the lookup.
     pub(super) fn is_stale(&self, device: &DeviceIdentity) -> bool {
-        self.0.as_ref().is_some_and(|(id, _)| !device.exists(*id))
+        self.0.as_ref().is_some_and(|(id, _)| !device.is_still_own(*id))
     }
 }
 

@@ -4,6 +4,7 @@
 //! At its limit, a map is emptied and replaced by the most cautious assumption for all devices.
 
 use tidegate_base::fast_hash::FastHashMap;
+use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::DeviceValue;
 use tokio::time::Instant;
@@ -52,6 +53,30 @@ impl DeviceMemory {
                 self.forgotten_ms = self.forgotten_ms.max(forgotten.last_sent_ms().unwrap_or(i64::MIN));
                 self.forgotten_timer_end = self.forgotten_timer_end.max(forgotten.timer_end);
             }
+        }
+    }
+
+    /// Takes a refusal that names no command. `pending_timers` are the values for which a timer is being started.
+    pub(super) fn note_refusal(&mut self, device: u64, pending_timers: &[String], now_ms: i64) {
+        for name in pending_timers {
+            self.update_history(device, name, |history| history.note_refusal(true, now_ms));
+        }
+        for (_, history) in self.histories.iter_mut().filter(|((other, _), _)| *other == device) {
+            history.note_refusal(false, now_ms);
+        }
+    }
+
+    pub(super) fn refused_timers(&self) -> Vec<(u64, String)> {
+        self.histories.iter().filter(|(_, history)| history.has_refused_timer()).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Gives each of two devices the history of the other. Their reports so far confirm nothing.
+    pub(super) fn exchange(&mut self, devices: DevicePair, now_ms: i64) {
+        let moved: Vec<_> = self.histories.extract_if(|(device, _), _| devices.both().contains(device)).collect();
+        self.histories
+            .extend(moved.into_iter().map(|((device, name), history)| ((devices.swap(device), name), history)));
+        for device in devices.both() {
+            self.note_unreliable_report(device, now_ms);
         }
     }
 

@@ -52,7 +52,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::devices::replacement::Replacement;
+use tidegate_core::error::ApiError;
+use tidegate_core::exchange_statements;
+use tidegate_core::reported::ValueReport;
+use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
+use tidegate_server::http::caller::Caller;
 use tokio::sync::{Notify, watch};
 
 use self::limits::CommandLimits;
@@ -68,6 +74,7 @@ pub use self::staging::{StagedCommands, convert_value};
 use crate::Inputs;
 
 const TENANT_DELETED: &str = "the tenant was deleted";
+const DEVICE_REPLACED: &str = "its device was replaced";
 const RULE_CHANGED: &str = "its rule was changed or deleted";
 
 /// The commands of all tenants.
@@ -157,6 +164,40 @@ impl Commands {
                 }
             }
         });
+    }
+
+    /// The values whose device has refused to start its timer, each with the id of that device. It covers all tenants.
+    pub fn refused_timers(&self) -> Vec<(u64, String)> {
+        self.outbox.state.lock().memory.refused_timers()
+    }
+
+    /// Commits the replacement of a device together with `request`, and moves what the inputs know about its hardware.
+    /// Pending commands of both devices are discarded, because the wrong hardware would get or confirm them. Returns the
+    /// reports that the rules must see. It must run to completion.
+    pub async fn replace_device(
+        &self,
+        caller: &Caller,
+        replacement: &Replacement,
+        mut request: PipelineRequest,
+    ) -> Result<Vec<ValueReport>, ApiError> {
+        let devices = replacement.devices;
+        self.outbox.update(|outbox| {
+            for id in outbox.pending_ids(&caller.principal.tenant) {
+                let target = outbox.get_mut(id).and_then(|pending| Some(pending.command.target()?.0));
+                if target.is_some_and(|device| devices.both().contains(&device)) {
+                    outbox.finish(id, CommandOutcome::new(CommandState::Discarded, DEVICE_REPLACED));
+                }
+            }
+        });
+        let statements = &mut request.change.statements;
+        statements.extend(exchange_statements!("input_device", devices));
+        statements.extend(exchange_statements!("device_claim", devices));
+        statements.extend(exchange_statements!("value_origin", devices));
+        let reports = replacement.commit(&self.app, caller, request).await?;
+        self.inputs.served.exchange(devices);
+        self.inputs.origins.exchange(devices);
+        self.outbox.state.lock().memory.exchange(devices, self.app.clock.now_ms());
+        Ok(reports)
     }
 
     /// Cancels the commands of a tenant that was deleted.

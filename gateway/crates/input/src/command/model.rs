@@ -106,7 +106,7 @@ pub enum CommandState {
     Cancelled,
     /// It may have been sent before a restart or the end of a driver's connection, and must not be sent twice.
     Unknown,
-    /// After a restart, the clock could not show whether its deadline had passed.
+    /// After a restart, the clock could not show whether its deadline had passed, or its device was replaced.
     Discarded,
 }
 

@@ -23,6 +23,8 @@ use super::model::{
     MAX_TIMEOUT_MS, PostedOperation,
 };
 
+/// The id with which a decoder reports a refusal that does not say to which command it belongs.
+const UNNAMED_COMMAND: u64 = 0;
 /// How long a cancellation waits for its commit.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limit on the JSON of a value, which is kept as it was requested. It allows for the longest text with escapes.
@@ -163,6 +165,11 @@ impl CommandExecutor for Commands {
 
     fn acknowledge(&self, device: u64, id: u64, failure: Option<&str>) {
         self.outbox.update(|outbox| {
+            if id == UNNAMED_COMMAND && failure.is_some() {
+                let leased = outbox.pending_of(device).filter(|command| command.body.policy.lease_ms.is_some());
+                let names: Vec<_> = leased.filter_map(|command| Some(command.target()?.1.to_owned())).collect();
+                return outbox.memory.note_refusal(device, &names, self.app.clock.now_ms());
+            }
             let Some(pending) = outbox.get_mut(id) else { return };
             let is_for_device = pending.command.target().is_some_and(|(target, _)| target == device);
             if is_for_device && pending.progress().was_sent() {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
+use tidegate_core::devices::pair::DevicePair;
 use tidegate_plugin::Settable;
 use tidegate_store::{Statement, StoreError, Value};
 
@@ -126,6 +127,18 @@ impl ServedDevices {
             *bytes += name.len();
             devices.bytes += name.len();
             devices.unsaved.insert(id);
+        }
+    }
+
+    /// Gives each of two devices the entries of the other.
+    pub(crate) fn exchange(&self, pair: DevicePair) {
+        for devices in self.0.lock().values_mut() {
+            let moved = pair.both().map(|id| devices.by_id.remove(&id).map(|entry| (pair.swap(id), entry)));
+            for (id, entry) in moved.into_iter().flatten() {
+                devices.by_id.insert(id, entry);
+                // A batch that was under way may have written the row under the other id.
+                devices.unsaved.insert(id);
+            }
         }
     }
 

@@ -7,7 +7,7 @@
 //! What the sources of a device have said is kept beside the decoder's states, so it is committed, discarded and
 //! restored with them. A repetition writes nothing.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -25,7 +25,7 @@ use super::entry::{CatalogEntry, EntryState};
 use crate::queue::InputQueue;
 
 /// In the input's [`StateTable`], where the decoder has step 0. The source is the device's serial number.
-const STATE_STEP: usize = 1;
+pub(crate) const STATE_STEP: usize = 1;
 
 /// A hash of a source. It is stored, so the function must never change.
 type SourceHash = u64;
@@ -92,6 +92,31 @@ impl AvailabilityTracker<'_> {
         }
         reported
     }
+}
+
+/// The availability topics that have taken several devices offline, as a hub's does. Each comes with their serial numbers.
+pub(super) fn shared_outages(catalog: &Catalog, states: &StateTable) -> BTreeMap<String, BTreeSet<String>> {
+    let mut by_topic = BTreeMap::<String, BTreeSet<String>>::new();
+    for entry in catalog.one_per_device() {
+        let Some((serial, identity)) = entry.external_id.as_deref().zip(entry.identity()) else { continue };
+        let reports: SourceReports =
+            serde_json::from_slice(&states.get(&(STATE_STEP, serial.into()))).unwrap_or_default();
+        if reports.values().all(|report| report.is_available) {
+            continue;
+        }
+        let entries = catalog.of_device(EntryState::Active, identity);
+        let device = Device::of(&entries);
+        if device.is_online(&reports) != Some(false) {
+            continue;
+        }
+        for (source, read) in device.0.iter().flat_map(Entity::reads) {
+            if reports.get(&source).is_some_and(|report| !report.is_available) {
+                by_topic.entry(read.topic.clone()).or_default().insert(serial.to_owned());
+            }
+        }
+    }
+    by_topic.retain(|_, serials| serials.len() > 1);
+    by_topic
 }
 
 /// Deletes the states of the devices that have left the catalog, with the input's next commit.

@@ -17,7 +17,7 @@ use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::devices::update::update_object;
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::ProcessingOptions;
-use tidegate_plugin::{AnnouncedDevice, SourceDirectory as _};
+use tidegate_plugin::AnnouncedDevice;
 use tidegate_server::http::caller::Caller;
 
 use super::authorization::Objection;
@@ -117,9 +117,9 @@ impl<'a> DeviceChanges<'a> {
     ) -> Result<Option<String>, Objection> {
         let tenant = &self.caller.principal.tenant;
         if let Some(id) = self.find(IDENTITY_TYPE, &identity.value) {
-            let main_id = self.app.inventory.external_id(tenant, &id.to_string());
-            return match main_id.filter(|serial| self.find(SERIAL_TYPE, serial) == Some(id)) {
-                Some(serial) => Ok(Some(serial)),
+            let ids = self.app.inventory.external_ids(id);
+            return match ids.into_iter().find(|id| &*id.kind == SERIAL_TYPE) {
+                Some(serial) => Ok(Some(serial.value.into())),
                 None => {
                     Err(Objection::Refusal(format!("its device id:{id} needs an external id of type {SERIAL_TYPE}")))
                 }

@@ -4,7 +4,7 @@
 //! lose the states that follow an announcement before it is decoded. Instead, the input takes all messages of a user
 //! for as long as one of that user's announcements is in its queue.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,11 +13,13 @@ use parking_lot::{Mutex, RwLock};
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_core::App;
+use tidegate_engine::plugin_state::StateTable;
 use tidegate_plugin::StatefulEvent;
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
 use tokio::time::Instant;
 
+use super::availability;
 use super::budget::CatalogBudget;
 use super::catalog::{Catalog, DiscoveryCounts};
 use super::declared_topics::TopicDeclarers;
@@ -180,6 +182,11 @@ impl Discovery {
             _ => catalog.bindings(&message.topic),
         };
         StatefulEvent::Bound(message, bindings.into_iter().collect())
+    }
+
+    /// The availability topics that have taken several devices offline, each with their serial numbers.
+    pub(crate) fn shared_outages(&self, states: &StateTable) -> BTreeMap<String, BTreeSet<String>> {
+        availability::shared_outages(&self.catalog.read(), states)
     }
 
     /// The number of devices in the catalog, and of entities in each state.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tidegate_base::reading::DiscreteValue;
+use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ParsedObject, reported};
@@ -105,6 +106,11 @@ impl ValueOrigins {
 
     pub(crate) async fn on_deleted(&self, input: u64) {
         self.on_edited(input, GRACE_MS).await;
+    }
+
+    /// Gives each of two devices the origins of the other.
+    pub(crate) fn exchange(&self, devices: DevicePair) {
+        self.table.lock().exchange(devices);
     }
 
     /// Records the values of an input that monitors its source, from the message `first_seq` on.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
+use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::discrete::ONLINE;
 
 /// The limits on memory. An input's is enough for about 35,000 values.
@@ -100,6 +101,11 @@ impl OriginTable {
         for (name, origin) in self.devices.values().flat_map(|device| &device.origins) {
             *self.bytes.entry(origin.input).or_default() += bytes_of(name);
         }
+    }
+
+    pub(super) fn exchange(&mut self, pair: DevicePair) {
+        let moved = pair.both().map(|id| self.devices.remove(&id).map(|origins| (pair.swap(id), origins)));
+        self.devices.extend(moved.into_iter().flatten());
     }
 
     pub(super) fn inputs(&self) -> Vec<u64> {

@@ -17,6 +17,7 @@ pub(crate) mod rows;
 pub(crate) mod state;
 mod unstored;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -81,6 +82,8 @@ pub struct InputQueue {
     /// What the input's driver, if any, shares with commands and the API.
     pub driver: DriverLink,
     pub(crate) failed_polls: FailedPolls,
+    /// By the name of an offline hub, the type and value of an external id for each of its devices.
+    pub(crate) hub_outages: Mutex<BTreeMap<String, Vec<(String, String)>>>,
     is_enabled: AtomicBool,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
@@ -157,6 +160,7 @@ impl InputQueue {
             notices: InputNotices::default(),
             discovery,
             driver: DriverLink::default(),
+            hub_outages: Mutex::default(),
             failed_polls: FailedPolls::default(),
             is_enabled: AtomicBool::new(true),
             wakeup: Notify::new(),

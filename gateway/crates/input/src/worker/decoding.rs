@@ -27,6 +27,7 @@ use super::late_results::LateMessage;
 use super::online_reports::online_reports;
 use super::state_shares::StateShares;
 use crate::discovery::availability::AvailabilityTracker;
+use crate::hubs::HubTracker;
 use crate::queue::InputQueue;
 use crate::queue::fair_share::Origin;
 use crate::spec::{ActiveInput, InputOnFault};
@@ -250,10 +251,16 @@ impl DecodedBatch<'_> {
                 is_overtaken: claimed.is_overtaken(),
             });
         }
-        let arrival = Arrival { is_late: claimed.held.is_some(), ..arrival_of(message, claimed.seq) };
+        let arrival =
+            Arrival { is_late: claimed.held.is_some(), is_live: outcome.is_live, ..arrival_of(message, claimed.seq) };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
         let tracker = AvailabilityTracker { app: decoder.app, queue: decoder.queue, states: decoder.states };
-        let availability = tracker.track(&mut self.states, message, outcome, claimed.is_overtaken());
+        let mut availability = tracker.track(&mut self.states, message, outcome, claimed.is_overtaken());
+        if !claimed.is_overtaken() {
+            let exists = |kind: &str, value: &str| self.devices.has(kind, value);
+            let hubs = HubTracker { app: decoder.app, queue: decoder.queue, states: decoder.states, exists: &exists };
+            availability.extend(hubs.track(&mut self.states, message, outcome));
+        }
         for reported in
             outcome.values.iter().chain(&availability).chain(&online_reports(decoder.active, message, outcome))
         {

@@ -213,6 +213,12 @@ impl<'a> DevicePlan<'a> {
         Ok(())
     }
 
+    /// Whether the device with this external id exists, or will be created.
+    pub(crate) fn has(&self, kind: &str, value: &str) -> bool {
+        self.find_existing(kind, value).is_some()
+            || self.new.contains_key(&ExternalId { kind: kind.into(), value: value.into() })
+    }
+
     pub(crate) fn new_count(&self) -> usize {
         self.new.len()
     }

@@ -20,6 +20,7 @@ use super::batch::{Batch, Disposition};
 use super::commit::BatchCommitter;
 use super::results::DecodedResults;
 use super::state_shares::StateShares;
+use crate::hubs;
 use crate::queue::handovers::Urgency;
 use crate::queue::rows::MAX_BATCH_BYTES;
 
@@ -71,6 +72,7 @@ pub(crate) struct UncommittedBatches {
 impl UncommittedBatches {
     pub(crate) fn new(committer: Arc<BatchCommitter>, states: StateTable) -> Self {
         committer.queue.update_statistics(|statistics| statistics.sources_with_state = states.source_count());
+        hubs::record_outages(&committer.queue, &states);
         Self {
             committer,
             states: Arc::new(states),
@@ -280,7 +282,13 @@ impl UncommittedBatches {
 
     fn end_commit(&mut self, result: CommitResult) -> CommitResult {
         match self.committing.take_if(|_| result.is_ok()) {
-            Some(committed) => self.states_mut().apply(committed.states),
+            Some(committed) => {
+                let affects_hubs = committed.states.scopes().any(hubs::affects_outages);
+                self.states_mut().apply(committed.states);
+                if affects_hubs {
+                    hubs::record_outages(&self.committer.queue, &self.states);
+                }
+            }
             None => self.discard(),
         }
         result

@@ -22,6 +22,7 @@ use super::devices::parse_objects;
 use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
 use crate::discovery::availability::AvailabilityTracker;
+use crate::hubs::HubTracker;
 use crate::spec::ActiveInput;
 
 const MAX_BATCH_MESSAGES: usize = 256;
@@ -100,13 +101,15 @@ impl UnstoredDecoder {
                 _ => message.time_ms,
             };
             self.last_arrival_ms = Some(message.time_ms..=received_ms);
-            let arrival = Arrival { received_ms, ..arrival_of(&message, sequence) };
+            let arrival = Arrival { received_ms, is_live: outcome.is_live, ..arrival_of(&message, sequence) };
             for (id, object) in parsed {
                 objects.extend(find(&id.kind, &id.value).map(|device| (device, object.with_arrival(arrival))));
             }
             queue.failed_polls.reset();
             let tracker = AvailabilityTracker { app, queue, states };
-            let availability = tracker.track(&mut self.scratch_states, &message, &outcome, false);
+            let mut availability = tracker.track(&mut self.scratch_states, &message, &outcome, false);
+            let hubs = HubTracker { app, queue, states, exists: &|kind, value| find(kind, value).is_some() };
+            availability.extend(hubs.track(&mut self.scratch_states, &message, &outcome));
             for reported in
                 outcome.values.iter().chain(&availability).chain(&online_reports(active, &message, &outcome))
             {

@@ -76,12 +76,16 @@ impl DecoderExports {
         host.raw_message = None;
         let notices = host.notices.take();
         let values = host.take_values();
+        let hub = host.hub.take();
+        let is_live = std::mem::take(&mut host.is_live);
         let declarations = std::mem::take(&mut host.declarations);
         let acknowledgements = std::mem::take(&mut host.acknowledgements);
         let discovery = std::mem::take(&mut host.discovery);
         Ok(decoded?.map(|(objects, state)| StatefulOutcome {
             objects,
             values,
+            hub,
+            is_live,
             declarations,
             acknowledgements,
             availability: discovery.reported_availability(),

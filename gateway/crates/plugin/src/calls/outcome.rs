@@ -126,6 +126,10 @@ pub struct StatefulOutcome {
     pub objects: Vec<DecodedObject>,
     /// A decoder's on/off, text and unavailable values.
     pub values: Vec<ReportedValues>,
+    /// The hub that a decoder's message comes from.
+    pub hub: Option<HubReport>,
+    /// Whether a decoder's message has the present state of its source, whatever its times say.
+    pub is_live: bool,
     /// What the devices of a decoder's message can set.
     pub declarations: Vec<SettableDeclaration>,
     /// The commands that a decoded message acknowledges or rejects.
@@ -150,6 +154,15 @@ pub struct StatefulOutcome {
     pub is_late: bool,
     /// What a decoder has reported besides its objects.
     pub notices: DecoderNotices,
+}
+
+/// See `quality.report-hub` in `wit/plugin.wit`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HubReport {
+    /// Identifies the hub within its input.
+    pub name: String,
+    /// `None` unless the message is the hub's own status or last will.
+    pub is_online: Option<bool>,
 }
 
 /// On/off, text and unavailable values from a decoder. See `values` and `quality` in `wit/plugin.wit`.
@@ -180,6 +193,7 @@ impl StatefulOutcome {
     pub fn has_same_results(&self, other: &Self) -> bool {
         self.objects == other.objects
             && self.values == other.values
+            && self.hub == other.hub
             && self.messages == other.messages
             && self.declarations == other.declarations
             && self.acknowledgements == other.acknowledgements

@@ -17,6 +17,7 @@ use super::json_pointer::PointerValue;
 use super::measurements::AddedMeasurements;
 use super::state_access::StateAccess;
 use super::wasi::WasiState;
+use crate::HubReport;
 use crate::model::announcement::DiscoveryCall;
 use crate::model::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
 use crate::recent_logs::RecentLogs;
@@ -145,6 +146,9 @@ pub(crate) struct HostState {
     /// The on/off and text values of a decoder's current call, and their number.
     pub(crate) values: Vec<ReportedValues>,
     pub(crate) value_count: usize,
+    /// What a decoder's current call has said through the interface `quality`.
+    pub(crate) hub: Option<HubReport>,
+    pub(crate) is_live: bool,
     /// Set during `configure`: what a decoder has declared so far, or its first mistake.
     pub(crate) command_support: Option<Result<CommandSupport, String>>,
     /// What a decoder has reported about commands during its current call.
@@ -186,6 +190,8 @@ impl HostState {
             measurements: AddedMeasurements::new(limits),
             values: Vec::new(),
             value_count: 0,
+            hub: None,
+            is_live: false,
             command_support: Some(Ok(CommandSupport::default())),
             declarations: Vec::new(),
             acknowledgements: Vec::new(),

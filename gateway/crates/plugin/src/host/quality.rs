@@ -4,8 +4,11 @@ use tidegate_base::reading::{DiscreteValue, ValueClass};
 use wasmtime::Result;
 
 use super::functions::HostState;
+use crate::HubReport;
 use crate::model::announcement::{MAX_DESCRIPTIONS, ValueFacts};
 use crate::sandbox::bindings::decoder::tidegate::plugin::quality as guest;
+
+const MAX_HUB_NAME_BYTES: usize = 255;
 
 impl guest::Host for HostState {
     fn report_unavailable(
@@ -25,6 +28,20 @@ impl guest::Host for HostState {
             // Of several values with one name, the first is kept.
             self.discovery.facts = facts.into_iter().take(MAX_DESCRIPTIONS).rev().map(from_guest).collect();
         }
+        Ok(())
+    }
+
+    fn report_hub(&mut self, mut name: String, is_online: Option<bool>) -> Result<()> {
+        if self.raw_message.is_some() {
+            name.truncate(name.floor_char_boundary(MAX_HUB_NAME_BYTES));
+            name.shrink_to_fit();
+            self.hub = Some(HubReport { name, is_online });
+        }
+        Ok(())
+    }
+
+    fn mark_live(&mut self) -> Result<()> {
+        self.is_live = self.raw_message.is_some();
         Ok(())
     }
 }

@@ -173,6 +173,22 @@ impl RuleEngine {
         std::mem::take(&mut self.environment.outcome.firings)
     }
 
+    /// The device with these addresses gets new hardware, and its old hardware gets the address `retired`. The old one is
+    /// left as if its rules were deleted, and the new one is given the desired values. The next timers send both.
+    pub(crate) fn replace_hardware(&mut self, addresses: &[Name], retired: &str, now_ms: i64) {
+        self.advance_time(now_ms);
+        let desired = addresses.iter().flat_map(|address| self.environment.reconciler.table.of_device(address));
+        let owners: BTreeSet<_> = desired.map(|(_, desired)| desired.owner.clone()).collect();
+        let mut last_commands = Vec::new();
+        for owner in owners {
+            #[expect(clippy::redundant_closure_for_method_calls, reason = "the method would have one fixed lifetime")]
+            let commands = self.step(&owner, &[], |step| step.plan_last_commands()).unwrap_or_default();
+            last_commands.extend(commands.into_iter().map(|command| (owner.clone(), command)));
+        }
+        let now_ms = self.environment.now_ms;
+        self.environment.reconciler.replace_hardware(addresses, retired, last_commands, now_ms);
+    }
+
     /// The next inputs should be the value's remaining reading, as a stored report.
     pub(crate) fn forget_readings(&mut self, deleted: &DeletedReadings<'_>, now_ms: i64) {
         self.advance_time(now_ms);

@@ -1,4 +1,4 @@
-//! Leaves the targets of a deleted or edited instance in a safe state.
+//! Leaves the targets of a deleted or edited instance, and replaced hardware, in a safe state.
 
 use super::firing::{Cause, Effect, RULE_TYPE};
 use super::reconciler::{DesiredValue, Lifetime};
@@ -44,8 +44,25 @@ impl InstanceStep<'_> {
         self.record_removal(effects);
     }
 
-    /// Returns the "off" for each selected target that the instance has switched on, other than for its safe state.
+    /// The commands that a deletion would send, for hardware that the instance is about to lose.
+    pub(super) fn plan_last_commands(&mut self) -> Vec<Effect> {
+        let mut planned = self.instance.state.delayed.clone();
+        planned.extend(self.plan_postponed_safe_actions());
+        planned.retain(DelayedAction::is_safe);
+        planned.extend(self.plan_offs(|_| true));
+        planned.into_iter().map(|action| action.effect).collect()
+    }
+
+    /// Gives up the selected targets, and returns the commands that switch them off.
     fn abandon_targets(&mut self, select: impl Fn(&DesiredValue) -> bool) -> Vec<Effect> {
+        let offs = self.plan_offs(&select);
+        let effects = offs.into_iter().filter_map(|off| self.perform(off)).collect();
+        self.environment.reconciler.abandon(self.key, select, self.now_ms);
+        effects
+    }
+
+    /// The "off" for each selected target that the instance has switched on, other than for its safe state.
+    fn plan_offs(&mut self, select: impl Fn(&DesiredValue) -> bool) -> Vec<DelayedAction> {
         let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
         let selected = owned.filter(|desired| select(desired)).map(|desired| desired.command.clone());
         let is_running = |command: &Effect| !command.options().is_safe && !command.switches_off();
@@ -54,17 +71,16 @@ impl InstanceStep<'_> {
             |action: &Action| !action.is_in_sequence && action.constant().is_some_and(|to| is_off(&to));
         let mut offs = self.plan_branch(Branch::Else, is_constant_off);
         offs.extend(self.plan_branch(Branch::Then, is_constant_off));
-        let mut effects = Vec::new();
+        let mut planned = Vec::new();
         for command in running {
             let Some(mut off) = offs.iter().find(|off| off.effect.has_same_target(&command)).cloned() else { continue };
             off.effect.update_options(|options| {
                 options.is_safe = true;
                 options.upkeep = Upkeep::default();
             });
-            effects.extend(self.perform(off));
+            planned.push(off);
         }
-        self.environment.reconciler.abandon(self.key, select, self.now_ms);
-        effects
+        planned
     }
 
     fn record_removal(&mut self, effects: Vec<Effect>) {
@@ -79,6 +95,9 @@ impl InstanceStep<'_> {
         let name = &self.instance.name;
         self.environment.reconciler.adapt(self.key, self.now_ms, |desired| {
             let mut command = desired.command.clone();
+            if is_no_longer_safe(&command, rule, name) {
+                command.update_options(|options| options.is_safe = false);
+            }
             let Effect::Set { target, to, options, .. } = &mut command else {
                 return (command, if rule.trigger.has_state() { Lifetime::State } else { Lifetime::Command });
             };
@@ -98,6 +117,16 @@ impl InstanceStep<'_> {
             (command, lifetime)
         });
     }
+}
+
+/// Whether the edited rule has this "on" as an ordinary action, as when a frost guard has become a thermostat. The rule's
+/// end must then switch it off.
+fn is_no_longer_safe(command: &Effect, edited: &Rule, instance: &Name) -> bool {
+    let has_value =
+        |action: &Action| action.constant().zip(command.value()).is_some_and(|(to, value)| to.matches(&value));
+    let same =
+        || edited.actions.iter().filter(|action| command.is_for_target_of(action, instance) && has_value(action));
+    !command.switches_off() && same().next().is_some() && !same().any(Action::is_safe)
 }
 
 /// Whether the edited rule will end the state in which `command` has left its target. A rule without a state, or one that

@@ -5,6 +5,7 @@ use std::collections::hash_map::Entry;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::current_values::source_clocks::time_for_rules;
 use tidegate_core::devices::address::{address_of, ambiguous_address, candidates};
 use tidegate_core::devices::creation::store_new_objects;
 use tidegate_core::devices::external_id::ExternalId;
@@ -81,7 +82,7 @@ impl KnownDevices {
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
         let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
-        let report = Report::new(usual.clone(), Vec::new(), time_ms, origin);
+        let report = Report::new(usual.clone(), Vec::new(), time_for_rules(time_ms, &arrival), origin);
         let clock_error_ms = if let Timing::Corrected { ahead_ms } = arrival.timing { ahead_ms } else { 0 };
         Ok(Report { other_addresses: others.clone(), readings, max_delay_ms, clock_error_ms, ..report })
     }

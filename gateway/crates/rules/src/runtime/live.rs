@@ -7,13 +7,14 @@ use std::sync::Arc;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{rule_faults, rule_firings};
 use tidegate_core::App;
+use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::writer::WriteError;
 use tidegate_input::command::{CommandAction, CommandState, RuleResult, delete_statements};
 use tidegate_plugin::RuleMode;
-use tidegate_store::PreviousRun;
+use tidegate_store::{PreviousRun, Statement};
 
 use super::actions::StagedActions;
 use super::context::RuleContext;
@@ -329,12 +330,7 @@ impl LiveRules {
                 break;
             }
         }
-        for change in self.engine.take_changes() {
-            self.states.set_instance(change);
-        }
-        for (key, bytes) in self.engine.take_desired_changes() {
-            self.states.set_desired(&key, bytes);
-        }
+        self.collect_changes();
         if let Some(unsaved) = &mut self.unsaved {
             unsaved.finished_commands.append(&mut self.finished_commands);
         } else {
@@ -345,6 +341,31 @@ impl LiveRules {
         let (instances, timers) = self.engine.usage();
         self.context.instances.set_used(&self.tenant, instances);
         self.context.timers.set_used(&self.tenant, timers);
+        Ok(())
+    }
+
+    fn collect_changes(&mut self) {
+        for change in self.engine.take_changes() {
+            self.states.set_instance(change);
+        }
+        for (key, bytes) in self.engine.take_desired_changes() {
+            self.states.set_desired(&key, bytes);
+        }
+    }
+
+    /// Adds the statements that store what a replacement means for the desired values. No step may run until that
+    /// replacement is committed, or the commands would reach the wrong hardware.
+    pub(super) async fn replace_hardware(
+        &mut self,
+        devices: DevicePair,
+        statements: &mut Vec<Statement>,
+    ) -> sqlx::Result<()> {
+        let addresses = self.devices.all_addresses(&self.context.app, &self.tenant, devices.continued).await?;
+        let addresses: Vec<_> = addresses.cloned().collect();
+        let now_ms = self.sync_clock();
+        self.engine.replace_hardware(&addresses, &format!("id:{}", devices.retired), now_ms);
+        self.collect_changes();
+        self.states.write(statements);
         Ok(())
     }
 

@@ -34,6 +34,7 @@ mod manual_run;
 mod names;
 mod observer;
 mod registry;
+mod replacement;
 pub(crate) mod results;
 mod rule_set;
 mod state_store;

@@ -54,12 +54,18 @@ pub struct RuleStatus {
 struct Snapshot<'a> {
     steps: Option<MutexGuard<'a, StepState>>,
     now_ms: i64,
+    /// By rule, a problem about a lease that a device has refused.
+    refused_leases: BTreeMap<String, String>,
 }
 
 impl<'a> Snapshot<'a> {
     async fn take(rules: &'a TenantRules) -> Self {
-        let steps = timeout(STEP_TIMEOUT, rules.steps.lock()).await.ok();
-        Self { steps, now_ms: rules.context.app.clock.now_ms() }
+        let mut steps = timeout(STEP_TIMEOUT, rules.steps.lock()).await.ok();
+        let refused_leases = match steps.as_mut().and_then(|steps| steps.live.as_mut()) {
+            Some(live) => refused_leases(rules, live).await,
+            None => BTreeMap::new(),
+        };
+        Self { steps, now_ms: rules.context.app.clock.now_ms(), refused_leases }
     }
 
     fn live(&self) -> Option<&LiveRules> {
@@ -78,6 +84,7 @@ impl<'a> Snapshot<'a> {
             Ok(_) => RuleSummary::without_instances(RuleState::Unknown, Some(NOT_LOADED.to_owned())),
         });
         state.problem = state.problem.or_else(|| self.live()?.failed_actions.get(name).cloned());
+        state.problem = state.problem.or_else(|| self.refused_leases.get(name).cloned());
         state
     }
 
@@ -99,6 +106,31 @@ impl<'a> Snapshot<'a> {
         let safe = definition.rule.as_ref().ok().and_then(|rule| rule.safe_state());
         RuleStatus { summary, safe, runnable: false, last_fired, firings: None }
     }
+}
+
+async fn refused_leases(rules: &TenantRules, live: &mut LiveRules) -> BTreeMap<String, String> {
+    let inventory = &rules.context.app.inventory;
+    let set = rules.committed();
+    let has_lease = |name: &str| {
+        let rule = set.definitions.get(name).and_then(Definition::active);
+        rule.is_some_and(|rule| rule.actions.iter().any(|action| action.upkeep.lease_ms.is_some()))
+    };
+    let mut problems = BTreeMap::new();
+    for (device, name) in rules.context.commands.refused_timers() {
+        if !inventory.exists(rules.tenant(), device) {
+            continue;
+        }
+        let desired = live.desired_values(device).await.unwrap_or_default();
+        for DesiredStatus { rule, .. } in desired.into_iter().filter(|it| it.name == name && has_lease(&it.rule)) {
+            let problem = format!(
+                "the lease of {}/{name} has no effect, because the device refuses to start its timer; update its \
+                 firmware, or remove `lease`",
+                inventory.audit_name(device)
+            );
+            problems.insert(rule, problem);
+        }
+    }
+    problems
 }
 
 /// Such a rule fires with every reading, so its marks in a chart would only hide those of other rules.

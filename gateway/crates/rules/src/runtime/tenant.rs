@@ -137,6 +137,11 @@ impl TenantRules {
 
     pub(super) fn notify(&self, notification: Notification) {
         self.inbox.lock().push(notification);
+        self.wake();
+    }
+
+    /// Makes the timer task run a step.
+    pub(super) fn wake(&self) {
         self.wakeup.notify_one();
     }
 

@@ -5,6 +5,7 @@ mod desired_values;
 pub(crate) mod device_json;
 pub(crate) mod handlers;
 pub(crate) mod pins;
+pub(crate) mod replacement;
 pub(crate) mod settings;
 pub(crate) mod settings_checks;
 pub(crate) mod value_deletion;
@@ -17,6 +18,7 @@ pub use self::desired_values::DesiredValue;
 pub use self::device_json::{AmbiguousValue, Device, LatestValue, SettableValue, SettableValueKind, ValueReport};
 pub use self::handlers::DeviceName;
 pub use self::pins::{ChartFields, ChartList, Pin, PinnedChart, Pins};
+pub use self::replacement::{NewHardware, ReplacedDevice};
 pub use self::settings::StoredDeviceSettings;
 pub use self::value_deletion::{DeletionReport, ExampleReading};
 

@@ -11,6 +11,7 @@ use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::value_address;
 use tidegate_core::devices::{descriptions, listing};
+use tidegate_core::discrete::history_sql;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::Aggregate;
 use tidegate_core::history_query::aggregate::Aggregate::{Average, Count, First, Increase, Last, Max, Mean, Min};
@@ -27,13 +28,6 @@ use super::response::ValueKind;
 
 /// A state or an average fills every step, so the stored data does not limit the size of the response.
 const MAX_FILLED_STEPS: i64 = 2_000_000;
-/// Whether a discrete value is a text, and the time of its first change. Decoders read the choice `off` as on/off, so
-/// the current state alone does not show the kind.
-const DISCRETE: &str = "SELECT max(json_type(json) = 'text'),
-       ifnull((SELECT min(time) FROM value_change WHERE source = ?1 AND name = ?2), min(time))
-     FROM (SELECT time, json FROM discrete_value WHERE source = ?1 AND name = ?2 UNION ALL
-       SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))
-     WHERE json != 'null'";
 
 pub(super) struct ResolvedValue {
     /// `DEVICE/VALUE`, with the device as the client has addressed it.
@@ -110,7 +104,7 @@ async fn find_candidates(app: &App, caller: &Caller, values: &[RequestedValue]) 
 }
 
 fn load(snapshot: &Snapshot, device: u64, name: String) -> Result<Candidates, StoreError> {
-    let mut statement = snapshot.prepare_cached(DISCRETE)?;
+    let mut statement = snapshot.prepare_cached(history_sql::KIND_AND_START)?;
     let (is_text, first_ms): (Option<bool>, Option<i64>) =
         statement.query_row((device.cast_signed(), &name), |row| Ok((row.get(0)?, row.get(1)?)))?;
     let kind = is_text.map(|is_text| if is_text { ValueKind::Text } else { ValueKind::OnOff });

@@ -11,7 +11,7 @@ use tidegate_base::text::shorten;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
-use tidegate_core::current_values::doubtful::{DoubtfulValue, doubtful_values};
+use tidegate_core::current_values::checks::{DegradedValue, degraded_values};
 use tidegate_core::devices::descriptions;
 use tidegate_core::devices::status::offline_ids;
 use tidegate_core::error::ApiError;
@@ -62,8 +62,15 @@ pub(super) async fn observe(
     observation.problems.retain(|problem| !rules.contains(&problem.subject) || open.reports(problem));
     observation.problems.extend(device_problems(app, tenant).await?);
     observation.problems.extend(still_stale(app, tenant, open).await?);
-    // A silent site has one alarm. Nothing is known about its devices, so their alarms neither begin nor end.
-    let is_unreachable = |subject: &AlarmSubject| matches!(subject, AlarmSubject::Device(id) if app.device_connections.is_unreachable(*id));
+    // A silent site or hub has one alarm. Nothing is known about its devices, so their alarms neither begin nor end.
+    let mut behind_hubs = HashSet::new();
+    for input in app.inputs.list(Some(tenant)) {
+        behind_hubs.extend(input.offline_hubs().into_iter().flat_map(|hub| hub.devices));
+    }
+    let is_unreachable = |subject: &AlarmSubject| match subject {
+        AlarmSubject::Device(id) => app.device_connections.is_unreachable(*id) || behind_hubs.contains(id),
+        AlarmSubject::Part(_) => false,
+    };
     observation.problems.retain(|problem| !is_unreachable(&problem.subject) || open.reports(problem));
     for (subject, causes) in open.causes.iter().filter(|(subject, _)| is_unreachable(subject)) {
         let kept = causes.iter().map(|cause| SiteProblem { subject: subject.clone(), cause: cause.clone() });
@@ -149,7 +156,7 @@ async fn device_problems(app: &App, tenant: &Tenant) -> Result<Vec<SiteProblem>,
             causes.push((device, Cause::Offline));
         }
     }
-    causes.extend(value_causes(doubtful_values(app, tenant).await?));
+    causes.extend(value_causes(degraded_values(app, tenant).await?));
     causes.retain(|(device, _)| !app.availability.is_in_maintenance(*device));
     Ok(causes.into_iter().map(|(device, cause)| SiteProblem { subject: AlarmSubject::Device(device), cause }).collect())
 }
@@ -179,11 +186,11 @@ async fn still_stale(app: &App, tenant: &Tenant, open: &OpenAlarms) -> Result<Ve
 }
 
 /// Keeps the newest causes of each device, so that old ones cannot hide a new one.
-fn value_causes(mut values: Vec<DoubtfulValue>) -> Vec<(u64, Cause)> {
+fn value_causes(mut values: Vec<DegradedValue>) -> Vec<(u64, Cause)> {
     values.sort_by_key(|value| (value.device, Reverse(value.since_ms)));
     let by_device = values.chunk_by(|left, right| left.device == right.device);
     let newest = by_device.flat_map(|values| values.iter().take(MAX_VALUES_PER_DEVICE));
-    let to_cause = |value: &DoubtfulValue| match value.quality {
+    let to_cause = |value: &DegradedValue| match value.quality {
         Quality::Stale => Some((value.device, Cause::Stale(value.name.clone()))),
         Quality::Unavailable => Some((value.device, Cause::Unavailable(value.name.clone()))),
         Quality::Good => None,
@@ -197,7 +204,7 @@ mod tests {
 
     #[test]
     fn device_keeps_its_newest_values() {
-        let stale = |device, since_ms: i64| DoubtfulValue {
+        let stale = |device, since_ms: i64| DegradedValue {
             device,
             name: since_ms.to_string(),
             quality: Quality::Stale,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::problems::{Condition, ItemKind, Subject};
+use tidegate_base::telemetry::escape_controls;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_input::{Input, InputStatistics};
@@ -17,8 +18,8 @@ use super::{
 /// Decoders choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 160;
 /// The states of inputs, most severe first.
-const STATES: [Condition; 5] =
-    [Condition::Failing, Condition::Dropped, Condition::Refused, Condition::Behind, Condition::Held];
+const STATES: [Condition; 6] =
+    [Condition::Failing, Condition::Silent, Condition::Dropped, Condition::Refused, Condition::Behind, Condition::Held];
 
 /// Returns the summary and the problems of `inputs`, as `viewer` may see them.
 pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, Vec<StatusProblem>) {
@@ -38,15 +39,18 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         let sees_errors = sees_payloads(input, viewer);
         let suffix = tenant_suffix(tenant, viewer);
         let peer = input.active().spec.source.peer_name();
-        let found = check_input(name, peer, &statistics, sees_errors, now_ms);
-        for (state, text) in found {
-            problems.push(StatusProblem::about(
+        let to_problem = |(state, text)| {
+            StatusProblem::about(
                 Subject::item(ItemKind::Input, name),
                 &suffix,
                 state,
                 format!("{name}{suffix}: {text}"),
-            ));
-        }
+            )
+        };
+        let approval = check_approval(name, &statistics).map(to_problem);
+        problems.extend(approval.map(|problem| StatusProblem { awaits_approval: true, ..problem }));
+        problems.extend(check_input(name, peer, &statistics, sees_errors, now_ms).into_iter().map(to_problem));
+        problems.extend(check_hubs(input, sees_errors).map(to_problem));
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;
         dropped += statistics.dropped().iter().map(|(_, count)| count).sum::<u64>();
@@ -122,7 +126,8 @@ fn describe_shared_values(inputs: &[Arc<Input>], viewer: &Principal) -> String {
 
 /// The most severe state of an input's problems, if it has any.
 pub(crate) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<Condition> {
-    let problems = check_input("", "", statistics, false, now_ms);
+    let mut problems = check_input("", "", statistics, false, now_ms);
+    problems.extend(check_approval("", statistics));
     STATES.into_iter().find(|known| problems.iter().any(|(state, _)| state == known))
 }
 
@@ -205,17 +210,35 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
     problems
 }
 
+fn check_hubs(input: &Input, shows_names: bool) -> Option<(Condition, String)> {
+    let hubs = input.offline_hubs();
+    let names: Vec<_> = hubs.iter().map(|hub| escape_controls(&hub.name).to_string()).collect();
+    let subject = match names.len() {
+        0 => return None,
+        1 if shows_names => format!("the hub {} is", names[0]),
+        _ if shows_names => format!("the hubs {} are", abbreviate_list(&names)),
+        _ => "a hub is".to_owned(),
+    };
+    let devices = pluralize(hubs.iter().map(|hub| hub.devices.len()).sum::<usize>(), "device");
+    let text = format!(
+        "{subject} offline, which affects {devices}; start the hub, or delete its devices if it is gone for good"
+    );
+    Some((Condition::Silent, text))
+}
+
+fn check_approval(name: &str, statistics: &InputStatistics) -> Option<(Condition, String)> {
+    let waiting = statistics.discovery.map(|counts| counts.waiting).filter(|waiting| *waiting > 0)?;
+    let text = format!(
+        "{} waiting for approval; see `tidegate input entities {name}`, then run `tidegate input approve {name}`",
+        pluralize(waiting, "announced value")
+    );
+    Some((Condition::Held, text))
+}
+
 /// Unusable entities are no problem, because many devices announce kinds that the gateway does not support.
 fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
     let counts = statistics.discovery.unwrap_or_default();
     let mut problems = Vec::new();
-    if counts.waiting > 0 {
-        let text = format!(
-            "{} waiting for approval; see `tidegate input entities {name}`, then run `tidegate input approve {name}`",
-            pluralize(counts.waiting, "announced value")
-        );
-        problems.push((Condition::Held, text));
-    }
     if counts.refused > 0 {
         let count = pluralize(counts.refused, "announced value");
         problems.push((

@@ -7,7 +7,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
-use tidegate_base::problems::{Component, Condition, Subject};
+use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_server::access::{Principal, Role};
@@ -63,12 +63,43 @@ pub struct StatusPart {
     /// Absent if the state is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     summary: Option<String>,
+    /// The item that has the problem, if it belongs to the caller's tenant. Absent for a component as a whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<ProblemSubject>,
+    /// What to do about the problem, in general terms. `about` may have a command for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remedy: Option<String>,
+    /// Present if the problem is only that announced devices wait for approval.
+    #[serde(rename = "awaitsApproval", default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_approval: bool,
+}
+
+/// An item of the set-up.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+struct ProblemSubject {
+    /// Such as `input`, `rule`, `output`, `queue` or `consumer`.
+    kind: String,
+    /// For a consumer, its name followed by ` of ` and the name of its queue.
+    name: String,
 }
 
 impl StatusPart {
     fn new(line: StatusLine) -> Self {
-        let summary = line.sentence.map(|sentence| format!("{sentence}."));
-        Self { part: line.section.to_owned(), state: line.state.to_owned(), about: line.description, summary }
+        let subject = match line.subject {
+            Some(Subject::Item(ItemKind::Replay, name)) => Some(("replay", name)),
+            Some(Subject::Item(kind, name)) => Some((kind.as_str(), name)),
+            _ => None,
+        };
+        Self {
+            part: line.section.to_owned(),
+            state: line.state.to_owned(),
+            about: line.description,
+            summary: line.sentence.map(|sentence| format!("{sentence}.")),
+            subject: subject.map(|(kind, name)| ProblemSubject { kind: kind.to_owned(), name }),
+            remedy: line.remedy.map(str::to_owned),
+            awaits_approval: line.awaits_approval,
+        }
     }
 
     /// Whether the component needs no attention.

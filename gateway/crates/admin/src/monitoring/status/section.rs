@@ -3,6 +3,7 @@
 use std::time::Duration;
 use tidegate_base::problems::{Component, Condition, Subject};
 
+use super::remedies::{APPROVAL_REMEDY, remedy};
 use super::sentences::problem_sentence;
 
 pub(super) const NEARLY_FULL_PERCENT: u64 = 80;
@@ -27,24 +28,29 @@ pub(super) struct StatusProblem {
     /// What [`problem_sentence`] returns, or something more precise that is as stable. `None` stands for the sentence
     /// of the section and the state.
     pub(super) sentence: Option<String>,
+    /// Whether the subject belongs to another tenant than the viewer.
+    pub(super) is_foreign: bool,
+    /// Whether it is only that announced devices need approval, for which the console has a notice of its own.
+    pub(super) awaits_approval: bool,
 }
 
 impl StatusProblem {
     /// `of_tenant` is a [`super::tenant_suffix`].
     pub(super) fn about(subject: Subject, of_tenant: &str, state: Condition, description: String) -> Self {
         let sentence = problem_sentence(&subject, of_tenant, state);
-        Self { state, subject: Some(subject), description, sentence: Some(sentence) }
+        let is_foreign = !of_tenant.is_empty();
+        Self { subject: Some(subject), is_foreign, ..Self::saying(sentence, state, description) }
     }
 
     /// A problem of the section as a whole, with its own sentence.
     pub(super) fn saying(sentence: String, state: Condition, description: String) -> Self {
-        Self { state, subject: None, description, sentence: Some(sentence) }
+        Self { sentence: Some(sentence), ..(state, description).into() }
     }
 }
 
 impl From<(Condition, String)> for StatusProblem {
     fn from((state, description): (Condition, String)) -> Self {
-        Self { state, subject: None, description, sentence: None }
+        Self { state, subject: None, description, sentence: None, is_foreign: false, awaits_approval: false }
     }
 }
 
@@ -56,14 +62,38 @@ pub(super) struct StatusSection {
     pub(super) problems: Vec<StatusProblem>,
 }
 
-/// One line of the report.
-#[derive(Debug, PartialEq, Eq)]
+/// One line of the report. The fields after `description` are only set for a problem.
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StatusLine {
     pub(super) section: &'static str,
     pub(super) state: &'static str,
     pub(super) description: String,
-    /// Only a problem has one.
     pub(super) sentence: Option<String>,
+    /// Only a subject of the viewer's tenant.
+    pub(super) subject: Option<Subject>,
+    pub(super) remedy: Option<&'static str>,
+    pub(super) awaits_approval: bool,
+}
+
+impl StatusLine {
+    pub(super) fn ok(section: Component, description: String) -> Self {
+        Self { section: section.as_str(), state: OK, description, ..Self::default() }
+    }
+
+    fn of_problem(section: Component, problem: StatusProblem) -> Self {
+        let StatusProblem { state, subject, description, sentence, is_foreign, awaits_approval } = problem;
+        let sentence = sentence.unwrap_or_else(|| problem_sentence(&Subject::Component(section), "", state));
+        let remedy = if awaits_approval { APPROVAL_REMEDY } else { remedy(section, subject.as_ref(), state) };
+        Self {
+            section: section.as_str(),
+            state: state.as_str(),
+            description,
+            sentence: Some(sentence),
+            subject: subject.filter(|_| !is_foreign),
+            remedy: Some(remedy),
+            awaits_approval,
+        }
+    }
 }
 
 impl StatusSection {
@@ -75,20 +105,16 @@ impl StatusSection {
     pub(super) fn into_lines(self) -> Vec<StatusLine> {
         let Self { name: section, summary, mut problems } = self;
         if problems.is_empty() && !summary.is_empty() {
-            return vec![StatusLine { section: section.as_str(), state: OK, description: summary, sentence: None }];
+            return vec![StatusLine::ok(section, summary)];
         }
-        let more = problems.len().saturating_sub(MAX_LISTED_ITEMS);
-        if more > 0 {
-            let state = problems[MAX_LISTED_ITEMS].state;
-            problems.truncate(MAX_LISTED_ITEMS);
+        let unlisted = problems.split_off(problems.len().min(MAX_LISTED_ITEMS));
+        let mut lines: Vec<_> = problems.into_iter().map(|problem| StatusLine::of_problem(section, problem)).collect();
+        if let Some(first) = unlisted.first() {
             let sentence = format!("More problems are not listed ({section})");
-            problems.push(StatusProblem::saying(sentence, state, format!("and {more} more")));
+            let more = StatusProblem::saying(sentence, first.state, format!("and {} more", unlisted.len()));
+            lines.push(StatusLine { remedy: None, ..StatusLine::of_problem(section, more) });
         }
-        let to_line = |StatusProblem { state, description, sentence, .. }| {
-            let sentence = sentence.unwrap_or_else(|| problem_sentence(&Subject::Component(section), "", state));
-            StatusLine { section: section.as_str(), state: state.as_str(), description, sentence: Some(sentence) }
-        };
-        problems.into_iter().map(to_line).collect()
+        lines
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) fn problem_sentence(subject: &Subject, of_tenant: &str, condition: Co
         (Subject::Item(ItemKind::Site, _), Condition::Filling) => {
             Some(format!("The {subject} is filling its share of the disk"))
         }
+        (Subject::Item(ItemKind::Input, _), Condition::Silent) => Some(format!("A hub is offline at the {subject}")),
         (Subject::Item(ItemKind::Device, _), Condition::Missing) => {
             Some(format!("The {subject} has never reported a value"))
         }

@@ -10,22 +10,17 @@ use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_core::App;
-use tidegate_core::current_values::doubtful::{DoubtfulValue, doubtful_values, missing_values};
+use tidegate_core::current_values::checks::{DegradedValue, degraded_values, missing_values};
 use tidegate_server::access::{Principal, Role};
 
-use super::section::{OK, StatusLine, StatusProblem};
+use super::section::{StatusLine, StatusProblem};
 use super::{abbreviate_list, pluralize};
 
 /// The status must also work when the database does not respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn notice(text: &str) -> StatusLine {
-    StatusLine {
-        section: Component::Values.as_str(),
-        state: OK,
-        description: format!("notice: {text}"),
-        sentence: None,
-    }
+    StatusLine::ok(Component::Values, format!("notice: {text}"))
 }
 
 /// The metrics and statistics roles may not list devices or their values.
@@ -85,7 +80,7 @@ pub(super) fn check_clocks(app: &App, viewer: &Principal) -> Option<StatusLine> 
 
 /// Returns `None` if all values are good.
 pub(super) async fn check_values(app: &App, viewer: &Principal) -> Option<StatusLine> {
-    let Ok(Ok(values)) = tokio::time::timeout(READ_TIMEOUT, doubtful_values(app, &viewer.tenant)).await else {
+    let Ok(Ok(values)) = tokio::time::timeout(READ_TIMEOUT, degraded_values(app, &viewer.tenant)).await else {
         return Some(notice("the values could not be checked in time; see `tidegate device list --values`"));
     };
     if values.is_empty() {
@@ -99,7 +94,7 @@ pub(super) async fn check_values(app: &App, viewer: &Principal) -> Option<Status
     Some(notice(&description))
 }
 
-fn describe(app: &App, value: &DoubtfulValue) -> String {
+fn describe(app: &App, value: &DegradedValue) -> String {
     format!("{} of {} is {}", value.name, device_name(app, value.device), value.quality)
 }
 

@@ -3,17 +3,9 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 
-use futures_util::TryStreamExt as _;
 use tidegate_base::reading::ValueName;
 use tidegate_core::App;
-use tidegate_core::device_data::table_mapping::id_list;
-
-const NAMES_SQL: &str = "WITH own AS (SELECT value FROM json_each(?))
-    SELECT source, fragment, name FROM measurement_series WHERE source IN own
-    UNION ALL SELECT source, name, name FROM discrete_value WHERE source IN own
-    UNION ALL SELECT source, name, name FROM unavailable_value WHERE source IN own
-    UNION ALL SELECT device, name, name FROM retained_value WHERE device IN own
-    UNION ALL SELECT device, name, name FROM value_description WHERE device IN own";
+use tidegate_core::current_values::value_names;
 
 #[derive(Default)]
 pub(crate) struct KnownValues {
@@ -38,18 +30,17 @@ impl KnownValues {
 
     /// Loads the set, unless no device or value can have been deleted since the last time.
     pub(super) async fn refresh(&mut self, app: &App, devices: Vec<u64>) -> sqlx::Result<()> {
-        let ids = id_list(&devices);
-        let current = Some((devices, app.current_values.removals()));
-        if self.loaded_with == current {
+        let removals = app.current_values.removals();
+        if self.loaded_with.as_ref().is_some_and(|loaded| loaded.0 == devices && loaded.1 == removals) {
             return Ok(());
         }
         let mut keys = HashSet::new();
-        let mut rows = sqlx::query_as::<_, (u64, String, String)>(NAMES_SQL).bind(ids).fetch(&app.store);
-        while let Some((device, fragment, series)) = rows.try_next().await? {
-            keys.insert(self.key(device, ValueName { fragment: &fragment, series: &series }));
-        }
+        value_names::for_each(app, &devices, |device, name| {
+            keys.insert(self.key(device, name));
+        })
+        .await?;
         self.keys = keys;
-        self.loaded_with = current;
+        self.loaded_with = Some((devices, removals));
         Ok(())
     }
 

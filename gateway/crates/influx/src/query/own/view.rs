@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::discrete::history_sql::{DEVICES_WITH_STATES, STATE_NAMES};
 use tidegate_engine::output::formats::influx::names::{
     ALARM_FIELDS, ALARMS, DEVICE_TAG, EVENT_FIELDS, EVENTS, PART_TAG, STATES_MEASUREMENT, TYPE_TAG, VALUE_NAME_TAG,
     state_field, tag_value,
@@ -23,16 +24,6 @@ use crate::query::scan::source::PointSource;
 
 /// The estimated memory of an entry of [`SeriesSources`].
 const SERIES_BYTES: usize = 400;
-/// Jumps from name to name in the index of changes, so that it does not read the history.
-const STATE_NAMES: &str = "WITH RECURSIVE changed(found) AS (
-      SELECT min(name) FROM value_change WHERE source = ?1
-      UNION ALL
-      SELECT (SELECT min(name) FROM value_change WHERE source = ?1 AND name > found) FROM changed WHERE found NOT NULL)
-    SELECT found FROM changed WHERE found NOT NULL UNION SELECT name FROM discrete_value WHERE source = ?1";
-const DEVICES_WITH_STATES: &str = "SELECT id, id NOT IN (SELECT device FROM influx_series)
-      AND (EXISTS (SELECT 1 FROM discrete_value WHERE source = own.id)
-           OR EXISTS (SELECT 1 FROM value_change WHERE source = own.id))
-    FROM managed_object AS own WHERE tenant = ? AND id > ? ORDER BY id";
 
 /// The sources of each set of tags, with their devices. Two devices can have the same external id.
 pub(crate) type SeriesSources = BTreeMap<Arc<[(String, String)]>, Vec<(u64, PointSource)>>;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use rusqlite::types::ValueRef;
 use tidegate_base::json;
+use tidegate_core::discrete::history_sql;
 use tidegate_core::history::slices::ScanPeriod;
 use tidegate_engine::output::formats::influx::names::{ALARM_FIELDS, EVENT_FIELDS, state_field};
 use tidegate_influxql::{Block, BlockCursor, FieldKey, QueryError, ScanRequest};
@@ -32,12 +33,7 @@ impl RecordTable {
             Self::Alarms(_) => {
                 "SELECT time, id, iif(type = ?2, body, NULL) FROM alarm WHERE source = ?1 AND time BETWEEN ?3 AND ?4"
             }
-            // A current value outlives the history of its change.
-            Self::States => {
-                "SELECT time, id, json FROM value_change WHERE source = ?1 AND name = ?2 AND time BETWEEN ?3 AND ?4
-                 UNION ALL
-                 SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time BETWEEN ?3 AND ?4"
-            }
+            Self::States => history_sql::CHANGES_BETWEEN,
         }
     }
 }

@@ -25,6 +25,10 @@ pub struct ValueHistory {
     sent: Vec<SentValue>,
     /// Until when the device's timer may be running.
     pub(in crate::command) timer_end: Option<Instant>,
+    /// When the last command that starts that timer was sent.
+    timer_sent_ms: Option<i64>,
+    /// When the device last refused such a command, unless it has accepted one since.
+    timer_refused_ms: Option<i64>,
     /// The last report that the store has missed, unless a command has been confirmed since.
     unstored_report: Option<LastReport>,
 }
@@ -46,9 +50,24 @@ impl ValueHistory {
         if let Some(lease_ms) = lifecycle.policy.lease_ms {
             let end = now + Duration::from_millis(u64::from(lease_ms) + u64::from(MAX_TRANSIT_MS));
             self.timer_end = self.timer_end.max(Some(end));
+            // The answer to this command may still come, so only the previous one shows that the device has a timer.
+            let previous_ms = self.timer_sent_ms.replace(sent_ms);
+            self.timer_refused_ms.take_if(|refused_ms| Some(*refused_ms) < previous_ms);
         } else if outcome.is_success() {
             self.timer_end = None;
         }
+    }
+
+    /// Takes a refusal that names no command. `is_timer_pending` says whether a command that starts the timer is pending.
+    pub(in crate::command) fn note_refusal(&mut self, is_timer_pending: bool, now_ms: i64) {
+        let is_recent = |sent_ms: i64| now_ms.abs_diff(sent_ms) <= MAX_TRANSIT_MS.into();
+        if is_timer_pending || self.timer_sent_ms.is_some_and(is_recent) {
+            self.timer_refused_ms = Some(now_ms);
+        }
+    }
+
+    pub(in crate::command) fn has_refused_timer(&self) -> bool {
+        self.timer_refused_ms.is_some()
     }
 
     /// Takes a report that cannot be stored, after the pending command has seen it. Like a replay it confirms nothing,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidegate_base::reading::DiscreteValue;
 use tidegate_broker::DurableSubscriber as _;
+use tidegate_core::current_values::value_names::reported_online;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
@@ -28,10 +29,10 @@ pub(super) async fn mark_devices_offline(context: &InputContext, queue: &InputQu
         sleep(QUEUE_CHECK_INTERVAL).await;
     }
     let app = context.app.clone();
-    let sql = "SELECT device FROM input_device JOIN discrete_value ON source = device
-               WHERE input = ? AND name = ? AND json = 'true'";
-    let query = sqlx::query_scalar(sql).bind(queue.id.cast_signed()).bind(ONLINE);
-    let devices: Vec<u64> = query.fetch_all(&app.store).await?;
+    let query = sqlx::query_scalar("SELECT device FROM input_device WHERE input = ?").bind(queue.id.cast_signed());
+    let mut devices: Vec<u64> = query.fetch_all(&app.store).await?;
+    let online = reported_online(&app, &devices).await?;
+    devices.retain(|device| online.get(device) == Some(&true));
     if devices.is_empty() {
         return Ok(());
     }

@@ -13,6 +13,7 @@
 
 mod desired_value;
 mod released_format;
+mod replacement;
 mod reports;
 mod status;
 mod table;

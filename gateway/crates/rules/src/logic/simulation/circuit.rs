@@ -1,5 +1,6 @@
 //! One piece of equipment with its sensor and its rules.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_plugin::DeviceValue;
@@ -32,6 +33,9 @@ pub(super) enum Purpose {
     ScheduledButton,
 }
 
+/// What a plain switch can serve for.
+const SWITCH_PURPOSES: [Purpose; 4] = [Purpose::Thermostat, Purpose::FrostGuard, Purpose::Schedule, Purpose::OffDelay];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UpkeepOption {
     None,
@@ -58,6 +62,8 @@ pub(super) struct Circuit {
     pub(super) rule: Name,
     /// Beside a thermostat, this is another rule that switches its heater on.
     pub(super) daily_rules: Vec<DailyRule>,
+    /// The rules that an edit of the kind has removed. Their safe commands may still be on their way.
+    pub(super) former_rules: BTreeSet<Name>,
     pub(super) publishes: bool,
     pub(super) declares_safety: bool,
     pub(super) upkeep: UpkeepOption,
@@ -69,11 +75,33 @@ pub(super) struct Circuit {
 impl Circuit {
     pub(super) fn new(index: usize, random: &mut Random) -> Self {
         use Purpose::{BellButton, ExportLimit, FrostGuard, OffDelay, Schedule, ScheduledButton, Thermostat};
-        use UpkeepOption::{Enforce, Lease, None, Refresh};
 
         let switches = [Thermostat, Thermostat, Thermostat, FrostGuard, ExportLimit, Schedule, Schedule, OffDelay];
         let purpose = random.pick(&[&switches[..], &[BellButton, ScheduledButton, ScheduledButton]].concat());
-        let publishes = matches!(purpose, Thermostat | FrostGuard | Schedule | OffDelay) && random.one_in(4);
+        let publishes = SWITCH_PURPOSES.contains(&purpose) && random.one_in(4);
+        Self::with_purpose(index, purpose, publishes, random)
+    }
+
+    /// Other rules for the same device, if it is a switch. The first of them has the same name, so that it is an edit.
+    pub(super) fn edit_kind(&self, index: usize, random: &mut Random) -> Option<Self> {
+        if !SWITCH_PURPOSES.contains(&self.purpose) {
+            return None;
+        }
+        let mut edited = Self::with_purpose(index, random.pick(&SWITCH_PURPOSES), self.publishes, random);
+        edited.rule = self.rule_names().next()?.clone();
+        if !edited.has_sensor() {
+            edited.daily_rules[0].name = edited.rule.clone();
+        }
+        edited.former_rules = self.former_rules.iter().chain(self.rule_names()).cloned().collect();
+        let has_own_name = |daily: &DailyRule| daily.name != edited.rule;
+        let mut other_rules = edited.daily_rules.iter().skip(usize::from(!edited.has_sensor()));
+        other_rules.all(has_own_name).then_some(edited)
+    }
+
+    fn with_purpose(index: usize, purpose: Purpose, publishes: bool, random: &mut Random) -> Self {
+        use Purpose::{ExportLimit, FrostGuard, Schedule, ScheduledButton, Thermostat};
+        use UpkeepOption::{Enforce, Lease, None, Refresh};
+
         let upkeep = match purpose {
             _ if publishes => None,
             Thermostat => random.pick(&[None, None, Enforce, Lease, Lease]),
@@ -101,6 +129,7 @@ impl Circuit {
             sensor: format!("sensor{index}").into(),
             rule: format!("rule{index}").into(),
             daily_rules,
+            former_rules: BTreeSet::new(),
             publishes,
             declares_safety: matches!(purpose, FrostGuard | ExportLimit) || random.one_in(2),
             upkeep,

@@ -4,6 +4,8 @@
 use std::mem;
 use std::sync::Arc;
 
+use tidegate_core::current_values::source_clocks::{DatedReading, SourceClocks};
+use tidegate_core::device_data::object::Timing;
 use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest};
 use tidegate_store::PreviousRun;
@@ -38,6 +40,7 @@ fn to_event(world: &World, report: &ValueReport) -> Event {
     Event::Report(Report {
         readings: report.readings.clone(),
         max_delay_ms: report.arrival.max_delay_ms.into(),
+        clock_error_ms: if let Timing::Corrected { ahead_ms } = report.arrival.timing { ahead_ms } else { 0 },
         ..live
     })
 }
@@ -46,6 +49,8 @@ pub(super) struct Gateway {
     rules: Option<Box<SimulatedRules>>,
     pub(super) outbox: Outbox,
     outage: StoreOutage,
+    /// Unlike the real ones, they forget their errors at a restart.
+    clocks: SourceClocks,
     previous_run: PreviousRun,
     has_committed: bool,
     has_unsaved_commands: bool,
@@ -59,6 +64,7 @@ impl Gateway {
             rules: None,
             outbox: Outbox::load(world),
             outage: StoreOutage::default(),
+            clocks: SourceClocks::default(),
             previous_run,
             has_committed: false,
             has_unsaved_commands: false,
@@ -204,8 +210,28 @@ impl Gateway {
         }
     }
 
-    /// Takes a message, and returns whether it is stored.
-    pub(super) fn receive(&mut self, world: &mut World, source: Source, values: Values, arrival: Arrival) -> bool {
+    /// The time by the gateway's clock of a reading that its source has dated. `None` for a forecast.
+    pub(super) fn interpret_time(
+        &self,
+        world: &World,
+        source: Source,
+        time_ms: i64,
+        arrival: &mut Arrival,
+    ) -> Option<i64> {
+        let reading = DatedReading { device: source.id(), series: 0, time_ms, arrival };
+        self.clocks.classify(std::iter::once(reading), world.clock.jumps_ms);
+        arrival.current_ms(time_ms)
+    }
+
+    /// Takes a message that counts from `time_ms`, and returns whether it is stored.
+    pub(super) fn receive(
+        &mut self,
+        world: &mut World,
+        source: Source,
+        values: Values,
+        time_ms: i64,
+        arrival: Arrival,
+    ) -> bool {
         if let Source::Device(circuit) = source {
             // After a failed commit, the input shows the message again.
             if world.store.disk != Disk::Working {
@@ -217,7 +243,6 @@ impl Gateway {
             }
         }
         let device = world.address(source.id());
-        let time_ms = arrival.received_ms;
         let to_write = |(name, value)| Write::Reading { device: device.clone(), name, value, time_ms };
         let is_rejecting = world.store.is_rejecting;
         let readings = values.iter().filter(|_| !is_rejecting).cloned().map(to_write).collect();

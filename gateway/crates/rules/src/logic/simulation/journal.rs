@@ -40,6 +40,12 @@ pub(super) enum Observation {
     RulesEdited,
     /// They are deleted, or have another target now.
     RulesRemoved,
+    /// The circuit is about to get rules of another kind, or with other options.
+    KindEdited {
+        flips_safe_state: bool,
+    },
+    /// The gateway's clock or the sensor's has been set.
+    ClockSet,
     /// The sensor has sent a reading.
     Measured,
     /// A reading has reached the gateway.
@@ -47,6 +53,12 @@ pub(super) enum Observation {
         value: f64,
         is_backlog: bool,
     },
+    /// A reading has reached the gateway, which takes its time for that of the past.
+    LateReading {
+        value: f64,
+    },
+    /// A reading has reached the gateway, which takes it for a forecast.
+    Forecast,
     /// A reading that the failing store had refused has been sent again, and is stored.
     RepetitionStored,
     /// The gateway's clock has passed the time of a daily rule.

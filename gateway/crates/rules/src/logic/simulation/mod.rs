@@ -1,7 +1,7 @@
 //! A seeded simulation of bad nights, which checks that equipment ends in a safe state.
 //!
-//! The [`RuleEngine`](super::RuleEngine), the lifecycle of commands, the translation of their results and the course of
-//! a store's outage are the real ones. The runtime around them, the store, the clock and the devices are models; keep
+//! The [`RuleEngine`](super::RuleEngine), the lifecycle of commands, the translation of their results, the rule for the
+//! time of a reading and the course of a store's outage are the real ones. The runtime around them, the store, the clock and the devices are models; keep
 //! `gateway.rs`, `live_rules.rs` and `outbox.rs` in step with the code that they mirror. `scenario.rs` injects the
 //! faults, and `oracle/` has the invariants with their exceptions.
 //!
@@ -38,15 +38,18 @@ const HARD_NIGHTS: [u64; 16] = [
     450_412, 490_664, 493_379, 498_052, 504_203, 521_509, 555_557, 556_304, 565_963, 598_115, 600_290, 606_269,
     615_108, 831_220, 847_656, 887_172,
 ];
+/// The hard nights choose among this many faults, so that a further fault does not change them.
+const HARD_NIGHTS_FAULTS: usize = 21;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
-const REQUIRED: [&str; 16] = [
+const REQUIRED: [&str; 18] = [
     "ordinary night",
     "night that skips an hour",
     "night that repeats an hour",
     "boot with a saved time",
     "live reading",
     "reading from a backlog",
+    "reading with a corrected time",
     "failed step",
     "refused command",
     "rate_limit",
@@ -55,6 +58,7 @@ const REQUIRED: [&str; 16] = [
     "check: the safe state is reached in time",
     "check: an unsafe device is announced",
     "check: a press is the first, and in time",
+    "check: a misdated reading is the first with its error",
     "check: a change by hand is watched",
     "check: a rule may undo a person's change",
 ];
@@ -74,7 +78,7 @@ fn equipment_ends_in_a_safe_state() {
     let mut coverage = Coverage::default();
     let mut runs = 0;
     while runs < max_runs && duration.is_none_or(|duration| start.elapsed() < duration) {
-        if let Err(failure) = scenario::run(first_seed + runs, &mut coverage) {
+        if let Err(failure) = scenario::run(first_seed + runs, scenario::ALL_FAULTS, &mut coverage) {
             panic!("{failure}");
         }
         runs += 1;
@@ -93,7 +97,7 @@ fn equipment_ends_in_a_safe_state() {
 
 #[test]
 fn hard_nights_keep_the_invariants() {
-    let failures = HARD_NIGHTS.map(|seed| scenario::run(seed, &mut Coverage::default()).err());
+    let failures = HARD_NIGHTS.map(|seed| scenario::run(seed, HARD_NIGHTS_FAULTS, &mut Coverage::default()).err());
     let failures: Vec<_> = failures.into_iter().flatten().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

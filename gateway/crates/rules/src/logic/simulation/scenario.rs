@@ -6,6 +6,7 @@ use tidegate_store::PreviousRun;
 
 use super::clock::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS};
 use super::device::Device;
+use super::gateway::Gateway;
 use super::journal::{Coverage, Observation};
 use super::oracle::Oracle;
 use super::random::Random;
@@ -42,10 +43,12 @@ enum Fault {
     SensorAway,
     ChangeByHand,
     PersonsCommand,
+    SensorClock,
+    EditOfKind,
 }
 
 /// Each with its name in the coverage.
-const FAULTS: [(Fault, &str); 21] = [
+const FAULTS: [(Fault, &str); 23] = [
     (Fault::PowerCut, "power cut"),
     (Fault::PowerCutLosingLastSecond, "power cut that loses the last second"),
     (Fault::CleanRestart, "clean restart"),
@@ -67,7 +70,12 @@ const FAULTS: [(Fault, &str); 21] = [
     (Fault::SensorAway, "sensor away"),
     (Fault::ChangeByHand, "change by hand"),
     (Fault::PersonsCommand, "person's command"),
+    (Fault::SensorClock, "wrong clock of a sensor"),
+    (Fault::EditOfKind, "edit of the kind"),
 ];
+pub(super) const ALL_FAULTS: usize = FAULTS.len();
+const SENSOR_CLOCK_ERRORS_MS: [i64; 7] =
+    [0, -130 * SECOND_MS, -HOUR_MS, -3_000 * DAY_MS, 10 * MINUTE_MS, 2 * HOUR_MS, 3_000 * DAY_MS];
 
 pub(super) fn fault_names() -> impl Iterator<Item = &'static str> {
     FAULTS.into_iter().map(|(_, name)| name)
@@ -94,9 +102,10 @@ struct Scenario {
     revision: u64,
 }
 
-/// Runs one night, and adds what it has exercised to `coverage`. The error describes the violation.
-pub(super) fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
-    let mut scenario = Scenario::new(seed, std::mem::take(coverage));
+/// Runs one night with some of the first `fault_count` faults, and adds what it has exercised to `coverage`. The error
+/// describes the violation.
+pub(super) fn run(seed: u64, fault_count: usize, coverage: &mut Coverage) -> Result<(), String> {
+    let mut scenario = Scenario::new(seed, fault_count, std::mem::take(coverage));
     for _ in 0..RUNNING_SECONDS {
         scenario.run_second();
         if let Some((index, violation)) = scenario.site.violation {
@@ -113,7 +122,7 @@ pub(super) fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
 }
 
 impl Scenario {
-    fn new(seed: u64, mut coverage: Coverage) -> Self {
+    fn new(seed: u64, fault_count: usize, mut coverage: Coverage) -> Self {
         let mut random = Random::new(seed);
         let settings = SiteSettings { time_zone: Some("Europe/Berlin".into()), ..SiteSettings::default() };
         let calendar = Calendar::new(&settings).unwrap();
@@ -125,7 +134,7 @@ impl Scenario {
         coverage.count(name);
         let start_ms =
             calendar.zone().to_ambiguous_timestamp(night.at(0, 45, 0, 0)).earlier().unwrap().as_millisecond();
-        let mut faults: Vec<_> = FAULTS.into_iter().filter(|_| random.one_in(2)).collect();
+        let mut faults: Vec<_> = FAULTS.into_iter().take(fault_count).filter(|_| random.one_in(2)).collect();
         // A change by hand matters only if something follows it, so each night has some.
         faults.extend(FAULTS.into_iter().filter(|(fault, _)| *fault == Fault::ChangeByHand));
         let world = World { coverage, ..World::new(random, calendar, start_ms) };
@@ -226,6 +235,12 @@ impl Scenario {
             Fault::Edit => self.write_rules(circuit, true),
             Fault::EditOfTarget if world.circuits[circuit].publishes => return false,
             Fault::EditOfTarget => self.write_rules(circuit, false),
+            Fault::EditOfKind => return self.edit_kind(circuit),
+            Fault::SensorClock if world.sensors[circuit].is_bridged => return false,
+            Fault::SensorClock => {
+                world.sensors[circuit].clock_error_ms = Some(world.random.pick(&SENSOR_CLOCK_ERRORS_MS));
+                world.record(Some(circuit), Observation::ClockSet);
+            }
             Fault::Deletion => self.delete_rules(circuit),
             Fault::DeviceAway => world.with_device(circuit, |device| device.disconnect(end_ms)),
             Fault::DeviceRestart => self.restart_device(circuit),
@@ -245,7 +260,7 @@ impl Scenario {
 
     fn set_clock(&mut self, error_ms: i64) {
         self.site.world.clock.set_error(error_ms);
-        self.remark(None, "the clock is set".to_owned());
+        self.site.world.record(None, Observation::ClockSet);
         self.site.with_gateway(|_, _| {});
     }
 
@@ -364,6 +379,21 @@ impl Scenario {
         let edits = rules.into_iter().map(|rule| (rule.name.clone(), Some(rule))).collect();
         self.site.with_gateway(|gateway, world| gateway.edit(world, index, edits, observation));
         self.plan_rewrite(index);
+    }
+
+    /// The circuit is the oracle's only record of what its rules mean, so nothing may bring the old rules back.
+    fn edit_kind(&mut self, index: usize) -> bool {
+        self.site.with_gateway(|_, _| {});
+        let is_saved = self.site.gateway.as_ref().is_some_and(Gateway::is_saved);
+        if !is_saved || self.site.world.store.disk != Disk::Working || !self.has_rules(index) {
+            return false;
+        }
+        let world = &mut self.site.world;
+        let Some(edited) = world.circuits[index].edit_kind(index, &mut world.random) else { return false };
+        self.revision += 1;
+        self.backup = None;
+        self.site.edit_kind(index, edited, self.revision);
+        true
     }
 
     fn delete_rules(&mut self, circuit: usize) {

@@ -20,6 +20,8 @@ pub(super) struct Sensor {
     reports_only_changes: bool,
     /// Whether another broker keeps its messages until the gateway has stored them.
     pub(super) is_bridged: bool,
+    /// How far its clock is ahead, if it dates its readings.
+    pub(super) clock_error_ms: Option<i64>,
     value: f64,
     next_change_ms: i64,
     next_report_ms: i64,
@@ -36,6 +38,7 @@ impl Sensor {
             has_level: circuit.has_state(),
             reports_only_changes: !circuit.has_state() || random.one_in(3),
             is_bridged: random.one_in(if circuit.is_button() { 2 } else { 4 }),
+            clock_error_ms: None,
             value: 0.0,
             next_change_ms: if circuit.has_sensor() { now_ms + MINUTE_MS } else { i64::MAX },
             next_report_ms: i64::MAX,

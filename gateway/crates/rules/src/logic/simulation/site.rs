@@ -11,13 +11,15 @@ use super::device::reported_state;
 use super::gateway::{Gateway, Source};
 use super::journal::{Entry, Observation};
 use super::oracle::{Oracle, Situation, Violation};
-use super::sensor::WaitingReading;
+use super::sensor::{Sensor, WaitingReading};
 use super::store::Disk;
 use super::world::World;
 use crate::logic::MAX_CURRENT_DELAY_MS;
 
 /// How many unacknowledged messages the other broker sends.
 const BRIDGE_WINDOW: usize = 5;
+/// The oracle expects rules to act on a reading that the gateway takes for no older than this.
+const MAX_LIVE_AGE_MS: i64 = 20 * SECOND_MS;
 
 pub(super) struct Site {
     pub(super) world: World,
@@ -81,6 +83,36 @@ impl Site {
             gateway.work(&mut self.world);
         }
         self.review();
+    }
+
+    /// Replaces the rules of a circuit by those of another kind. The store must work.
+    pub(super) fn edit_kind(&mut self, index: usize, edited: Circuit, revision: u64) {
+        let Some(gateway) = &mut self.gateway else { return };
+        let world = &mut self.world;
+        let before = &world.circuits[index];
+        let removed = before.rule_names().filter(|name| edited.rule_names().all(|kept| kept != *name));
+        let mut edits: Vec<_> = removed.map(|name| (name.clone(), None)).collect();
+        edits.extend(edited.rules(&edited.device, revision).into_iter().map(|rule| (rule.name.clone(), Some(rule))));
+        let keeps_state = before.has_state() && edited.has_state();
+        let flips_safe_state = before.safe_value() != edited.safe_value();
+        // The oracle judges the end of the old rules by the old circuit.
+        if !keeps_state {
+            world.sensors[index] = Sensor::new(&edited, &mut world.random, world.clock.true_ms);
+            let ended = self.oracles[index].observe(&Observation::RulesRemoved, &mut situation(world, index));
+            self.violation = self.violation.or(ended.err().map(|violation| (index, violation)));
+        }
+        world.record(Some(index), Observation::Remark(format!("edited from {:?}", world.circuits[index])));
+        world.circuits[index] = edited;
+        world.record(Some(index), Observation::KindEdited { flips_safe_state });
+        gateway.edit(
+            world,
+            index,
+            edits,
+            if keeps_state { Observation::RulesEdited } else { Observation::RulesCreated },
+        );
+        gateway.work(world);
+        self.review();
+        self.flush();
     }
 
     pub(super) fn flush(&mut self) {
@@ -176,7 +208,8 @@ impl Site {
             let wall_ms = world.clock.wall_ms();
             let is_announced = || {
                 let has_alarm = |name| tables.open_alarms.contains(&format!("rule-command:{name}"));
-                circuit.rule_names().any(has_alarm) || gateway.shows_problem(wall_ms, circuit.rule_names())
+                let names = || circuit.rule_names().chain(&circuit.former_rules);
+                names().any(has_alarm) || gateway.shows_problem(wall_ms, names())
             };
             let mut situation = Situation {
                 circuit,
@@ -205,7 +238,7 @@ fn deliver_report(gateway: &mut Gateway, world: &mut World, circuit: usize) {
     let arrival = Arrival { received_ms: world.clock.wall_ms(), ..Arrival::default() };
     let availability = values.iter().find(|(name, _)| &**name == ONLINE);
     let is_online = availability.map(|(_, value)| Circuit::is_on(value));
-    let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival);
+    let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival.received_ms, arrival);
     if let Some(is_online) = is_online {
         gateway.outbox.note_availability(circuit, is_online, is_stored);
     }
@@ -234,13 +267,27 @@ fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
         }
         world.clock.true_ms += 1;
         gateway.work(world);
-        if refused_ms.is_none() {
+        let received_ms = refused_ms.unwrap_or(world.clock.wall_ms());
+        let mut arrival = Arrival { received_ms, max_delay_ms, ..Arrival::default() };
+        let dated_ms = world.sensors[circuit].clock_error_ms.map(|error_ms| world.clock.true_ms + error_ms);
+        let dated_ms = dated_ms.filter(|_| refused_ms.is_none()).unwrap_or(received_ms);
+        // A forecast does not come due in the simulation.
+        let Some(time_ms) = gateway.interpret_time(world, Source::Sensor(circuit), dated_ms, &mut arrival) else {
+            world.record(Some(circuit), Observation::Forecast);
+            world.sensors[circuit].waiting.remove(position);
+            continue;
+        };
+        if received_ms - time_ms > MAX_LIVE_AGE_MS {
+            world.record(Some(circuit), Observation::LateReading { value });
+        } else if refused_ms.is_none() {
             world.coverage.count(if is_backlog { "reading from a backlog" } else { "live reading" });
             world.record(Some(circuit), Observation::Reading { value, is_backlog });
+            if time_ms != dated_ms {
+                world.coverage.count("reading with a corrected time");
+            }
         }
-        let received_ms = refused_ms.unwrap_or(world.clock.wall_ms());
-        let arrival = Arrival { received_ms, max_delay_ms, ..Arrival::default() };
-        if gateway.receive(world, Source::Sensor(circuit), vec![("x".into(), DeviceValue::Number(value))], arrival) {
+        let values = vec![("x".into(), DeviceValue::Number(value))];
+        if gateway.receive(world, Source::Sensor(circuit), values, time_ms, arrival) {
             world.sensors[circuit].waiting.remove(position);
             if refused_ms.is_some() {
                 world.record(Some(circuit), Observation::RepetitionStored);

@@ -91,6 +91,18 @@ impl ManualChangeCheck {
                 self.has_reported = false;
                 self.decision = self.decision.or(self.unconfirmed);
             }
+            Observation::KindEdited { .. } => {
+                self.may_secure = circuit.has_state();
+                self.occasions = [true; 2];
+                self.decision = self.decision.or(self.unconfirmed);
+                self.change = None;
+            }
+            Observation::LateReading { .. } => {
+                self.may_secure = circuit.has_state();
+                self.has_left_safe_range = true;
+                self.last_reading = None;
+                self.occasions = [true; 2];
+            }
             Observation::Reading { .. } if circuit.purpose == Purpose::OffDelay => self.occasions = [true; 2],
             Observation::Reading { value, is_backlog } if value == if safe { HIGH } else { LOW } => {
                 self.may_secure |= is_backlog;

@@ -3,6 +3,7 @@
 //! The oracle expects the gateway to remember only what it could store. So it keeps its own memory as of the last
 //! flush and the last backup, and goes back to that when the gateway does.
 
+mod clocks;
 mod manual_changes;
 mod presses;
 mod safe_state;
@@ -11,6 +12,7 @@ mod timetable;
 
 use tidegate_store::PreviousRun;
 
+use self::clocks::ClockCheck;
 use self::manual_changes::ManualChangeCheck;
 use self::presses::PressCheck;
 use self::safe_state::SafeStateCheck;
@@ -31,6 +33,7 @@ pub(super) struct Oracle {
     flushed: Memory,
     backed_up: Memory,
     presses: PressCheck,
+    clocks: ClockCheck,
 }
 
 impl Oracle {
@@ -56,6 +59,7 @@ impl Oracle {
             self.current.safe_state.go_back_to(&stored.safe_state, is_restore, situation);
             self.current.manual_changes.go_back_to(&stored.manual_changes, is_restore, situation);
         }
+        self.clocks.observe(observation, situation)?;
         self.current.timetable.observe(observation, situation);
         if matches!(observation, Observation::RulesCreated | Observation::RulesEdited) {
             self.presses.forget_reopened_times(&self.current.timetable, situation);

@@ -66,6 +66,8 @@ struct RuleMemory {
     /// Whether a backlog may have taken the rule out of its safe state, which causes no request.
     may_have_left: bool,
     stored_repetitions: u32,
+    /// Exception: `enforce` that an edit has added need not apply before the rule's next cycle.
+    has_new_upkeep: bool,
     /// The rest of a new rule's first minimum time, if the last safe command of its predecessor is being repeated.
     inherited_ms: i64,
 }
@@ -139,6 +141,8 @@ impl SafeStateCheck {
             Observation::RulesEdited | Observation::Reloaded => self.silence_ms = 0,
             Observation::RulesRemoved => self.end_rule(situation),
             Observation::Reading { value, is_backlog } if self.rule.exists => self.read(value, is_backlog, situation),
+            Observation::LateReading { value } if self.rule.exists => self.read_late(value, situation),
+            Observation::KindEdited { flips_safe_state } => self.edit_kind(flips_safe_state, situation),
             Observation::RepetitionStored => self.rule.stored_repetitions += 1,
             Observation::TimeCame { is_on: true } if circuit.purpose == Purpose::Schedule => self.rule.call = None,
             Observation::TimeCame { is_on: false } => {
@@ -158,6 +162,7 @@ impl SafeStateCheck {
                 self.excuse = (!is_own).then_some(Excuse::LaterRule);
                 self.rule.may_have_left &= is_on == safe;
                 self.rule.has_requested |= is_own && is_on != safe;
+                self.rule.has_new_upkeep &= !is_own || is_on == safe;
                 self.rule.last_request = is_own.then_some(is_on);
                 self.rule.call.take_if(|call| !call.is_held && is_on != safe && circuit.has_state());
                 self.rule.unsafe_requests += u32::from(is_on != safe);
@@ -258,6 +263,33 @@ impl SafeStateCheck {
         }
     }
 
+    /// The rule may act on such a reading or not, so the reading can end a call but not start one.
+    fn read_late(&mut self, value: f64, situation: &Situation<'_>) {
+        let had_call = self.rule.call.is_some();
+        self.read(value, true, situation);
+        self.rule.call.take_if(|_| !had_call || (value == MIDDLE && situation.circuit.has_state()));
+        self.silence_ms = 0;
+    }
+
+    /// The situation has the new circuit. Unless both kinds have a state, the old rules count as removed already.
+    fn edit_kind(&mut self, flips_safe_state: bool, situation: &Situation<'_>) {
+        let safe = situation.circuit.safe_value();
+        self.leased_ms = None;
+        self.rule.has_new_upkeep = true;
+        if flips_safe_state {
+            self.rule.call = None;
+            self.rule.has_requested = self.rule.last_request == Some(!safe);
+            self.rule.may_have_left |= self.rule.is_in_backlog;
+            // The rule need not ask again for a value that the device has left while that was the safe direction.
+            if self.rule.last_request != Some(self.is_on) {
+                self.excuse = Some(Excuse::LaterRule);
+            }
+        } else if self.rule.exists && !self.is_safe_requested(situation) {
+            // The new options decide anew.
+            self.rule.call = None;
+        }
+    }
+
     /// A deleted rule finishes a safe action that is due or waiting, and switches off what it has switched on.
     fn end_rule(&mut self, situation: &Situation<'_>) {
         let switches_off = situation.circuit.purpose == Purpose::Thermostat && self.rule.last_request == Some(true);
@@ -281,7 +313,7 @@ impl SafeStateCheck {
     }
 
     fn valid_excuse(&self, situation: &Situation<'_>) -> Option<Excuse> {
-        let is_held = self.rule.call.is_some_and(|call| call.is_held);
+        let is_held = self.rule.call.is_some_and(|call| call.is_held) && !self.rule.has_new_upkeep;
         self.excuse.filter(|excuse| match situation.circuit.upkeep {
             UpkeepOption::Enforce if is_held => *excuse == Excuse::LaterRule || self.is_falsely_confirmed,
             UpkeepOption::Refresh if is_held => *excuse > Excuse::Hand,

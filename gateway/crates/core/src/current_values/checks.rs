@@ -18,7 +18,7 @@ const DEVICES_PER_READ: usize = 16;
 
 /// A value that has had a good reading, and is now unavailable or beyond its maximum age.
 #[derive(Clone, Debug)]
-pub struct DoubtfulValue {
+pub struct DegradedValue {
     /// The id of its device.
     pub device: u64,
     /// The name of the value.
@@ -30,7 +30,7 @@ pub struct DoubtfulValue {
 }
 
 /// Leaves out hidden values, and devices that are offline. The result is sorted by device.
-pub fn doubtful_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Result<Vec<DoubtfulValue>, ApiError>> {
+pub fn degraded_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Result<Vec<DegradedValue>, ApiError>> {
     Box::pin(async move {
         let mut devices = quality::devices_to_check(&mut *app.long_reads.begin_step().await?).await?;
         for (address, settings) in app.device_settings.list(tenant) {
@@ -41,7 +41,7 @@ pub fn doubtful_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
         let mut devices: Vec<u64> = devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect();
         let offline = status::offline_among(app, &devices).await?;
         devices.retain(|id| !offline.contains(id));
-        let mut doubtful = Vec::new();
+        let mut degraded = Vec::new();
         for devices in devices.chunks(DEVICES_PER_READ) {
             let all_values = get(app, devices).await?;
             let mut all_descriptions = descriptions::load(app, tenant, devices).await?;
@@ -51,12 +51,12 @@ pub fn doubtful_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
                 for value in values.iter().filter(|value| value.quality != Quality::Good) {
                     let name = value.name().to_string();
                     if !description.values.get(&name).is_some_and(|described| described.is_hidden) {
-                        doubtful.push(DoubtfulValue { device, name, quality: value.quality, since_ms: value.time_ms });
+                        degraded.push(DegradedValue { device, name, quality: value.quality, since_ms: value.time_ms });
                     }
                 }
             }
         }
-        Ok(doubtful)
+        Ok(degraded)
     })
 }
 

@@ -1,0 +1,145 @@
+//! `/tidegate/v1/devices/ID/replacement`: lets new hardware continue a device.
+
+use std::collections::BTreeSet;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use tidegate_core::current_values::value_names;
+use tidegate_core::devices::address::address_of;
+use tidegate_core::devices::listing;
+use tidegate_core::devices::replacement::Replacement;
+use tidegate_core::devices::settings::changes;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id_address;
+use tidegate_rules::spec::{ValueRef, Write};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::request::{PathParams, json_limits};
+use tidegate_server::http::routes::HttpRoute;
+
+use super::{DEVICES_PATH, TAG, device_address};
+use crate::api::rules::rights::check_rights;
+use crate::api::support::request_body::read_object;
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
+
+/// A request to replace a device.
+#[derive(Serialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct NewHardware {
+    /// The address of the device that the new hardware has appeared as.
+    #[schemars(length(min = 1))]
+    pub with: String,
+}
+
+/// The result of a replacement.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ReplacedDevice {
+    /// The address of the device that now has the new hardware.
+    pub device: String,
+    /// The address of the device that has the old hardware, and the earlier history of the new one.
+    pub retired: String,
+    /// The names of the rules that use either device.
+    pub rules: Vec<String>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/replacement")).parameter(device_address).post(replace, describe)]
+}
+
+fn describe() -> Operation {
+    Operation::new(TAG, "Let new hardware continue a device's history, settings and rules")
+        .description(
+            "If rules use either device, it also needs `ROLE_TIDEGATE_RULE_ADMIN` and the rights for those rules.",
+        )
+        .roles(&[Role::InventoryAdmin, Role::IdentityAdmin])
+        .body(schema::<NewHardware>())
+        .response(200, "The device was replaced.", schema::<ReplacedDevice>())
+        .errors(&[404, 409, 507])
+}
+
+async fn replace(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(address): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    caller.require(Role::IdentityAdmin)?;
+    let new_address = parse(&read_object(&app, request, &[]).await?, &json_limits(&app.config))?;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    let old = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?.id;
+    let new = listing::find(&app, &caller, Role::InventoryAdmin, &new_address).await.map_err(|mut error| {
+        error.message = format!("The new device cannot be used. {}", error.message).into();
+        error
+    });
+    let new = new?.id;
+    let replacement = Replacement::plan(&app, tenant, old, new).await?;
+    let rules = check_rules(&app, &caller, &replacement).await?;
+    let has_settings = app.device_settings.of_device(tenant, old).is_some();
+    let displaced = if has_settings { app.device_settings.addresses_of(tenant, new) } else { Vec::new() };
+
+    app.rules.replace_device(&caller, &replacement).await?;
+    // A device's settings stand in one place. If this fails, those under its usual address still take precedence.
+    for address in displaced {
+        let _ = changes::remove(&app, tenant, address).await;
+    }
+    Ok(ok(&ReplacedDevice { device: address_of(&app, tenant, old).await?, retired: format!("id:{new}"), rules }))
+}
+
+fn parse(body: &str, limits: &JsonLimits) -> Result<String, InvalidInput> {
+    let fields = JsonFields::parse(body.as_bytes(), limits)?;
+    fields.reject_unknown(&["with"])?;
+    let raw =
+        fields.get("with").ok_or_else(|| InvalidInput::new("with", "is required: the address of the new device"))?;
+    Ok(json::string(raw, "with")?.into_owned())
+}
+
+/// Checks the caller's rights for the rules that use either device, and returns their names. Disabled rules count too.
+async fn check_rules(app: &AdminState, caller: &Caller, replacement: &Replacement) -> Result<Vec<String>, ApiError> {
+    let principal = &caller.principal;
+    let devices = replacement.devices;
+    let mut value_names = BTreeSet::new();
+    for device in devices.both() {
+        value_names.extend(value_names::of_device(&app.store, device).await?.into_iter().map(|(name, _)| name));
+    }
+    let is_affected = |value: &ValueRef| match parse_id_address(&value.device) {
+        Some(id) => devices.both().contains(&id),
+        None if value.is_wildcard() => value_names.contains(&*value.value),
+        None => replacement.addresses.iter().any(|address| **address == *value.device),
+    };
+    let mut names = Vec::new();
+    for (name, _) in app.rules.list(&principal.tenant) {
+        let Some(rule) = app.rules.get_compiled(&principal.tenant, &name) else { continue };
+        let mut values: Vec<_> = rule.reads().map(|(_, value)| value).collect();
+        values.extend(rule.writes().into_iter().filter_map(|(_, write)| match write {
+            Write::Set(target, _) | Write::Store(target) => Some(target),
+            _ => None,
+        }));
+        if !values.iter().any(|value| is_affected(value)) {
+            continue;
+        }
+        if !principal.allows(Role::TidegateRuleAdmin) {
+            let message = format!(
+                "Access is denied. Rules use this device, so replacing it needs the role {}.",
+                Role::TidegateRuleAdmin
+            );
+            return Err(Problem::new(ProblemKind::Forbidden, message).into());
+        }
+        check_rights(app, principal, &rule)?;
+        if values.iter().any(|value| parse_id_address(&value.device) == Some(devices.retired)) {
+            return Err(ApiError::unprocessable(format!(
+                "The rule '{name}' names the new device as id:{}, which would then be the old hardware. Give the rule \
+                 an external id instead, or delete it.",
+                devices.retired
+            )));
+        }
+        names.push(name.to_string());
+    }
+    Ok(names)
+}

@@ -1,0 +1,69 @@
+//! Says what to do about a problem. Like its sentence, a remedy quotes no names, counts or errors.
+
+use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
+
+pub(super) const APPROVAL_REMEDY: &str = "Look at what the devices have announced, and approve it if they are yours.";
+
+pub(super) fn remedy(section: Component, subject: Option<&Subject>, condition: Condition) -> &'static str {
+    // An output is a consumer of its queue, but has no client that a user could start.
+    let is_output = matches!(subject, Some(Subject::Item(ItemKind::Output, _)));
+    let component = if is_output && section == Component::Consumers { Component::Endpoints } else { section };
+    specific_remedy(component, condition).unwrap_or_else(|| general_remedy(component))
+}
+
+fn specific_remedy(component: Component, condition: Condition) -> Option<&'static str> {
+    use Component::{Consumers, Endpoints, Gateway, Inputs, Mqtt, Queues, Sites, Topics};
+
+    Some(match (component, condition) {
+        (Gateway, Condition::Clock) => "Set the machine's clock, or let it reach a time server.",
+        (Gateway, Condition::Restored) => "Apply the site file, or enter the missing settings again.",
+        (Gateway, Condition::Unapplied) => "Correct the site file, and apply it again.",
+        (Mqtt, Condition::Missing) => "Add the user, or change the setting that names it.",
+        (Inputs, Condition::Held) => {
+            "Look at the messages. Discard damaged ones, or change the input if it should read them."
+        }
+        (Inputs, Condition::Behind) => "Find the device that sends too much, or make the decoder faster.",
+        (Inputs, Condition::Failing) => "Check the input's source or equipment, and the disk.",
+        (Inputs, Condition::Silent) => "Start the hub, such as Zigbee2MQTT, and check its connection to the broker.",
+        (Topics, Condition::Filling) => "Start the consumer that is behind, remove it, or raise the quota.",
+        (Topics, Condition::Held) => "Correct the subscription's plugin in the workbench, which releases the messages.",
+        (Queues, Condition::Held) => "Correct the output's plugin in the workbench, or discard the messages.",
+        (Consumers, Condition::Behind) => "Start the consumer's client, or remove the consumer if nobody needs it.",
+        (Consumers, Condition::Expiring) => "Start the consumer's client soon, or raise the queue's time to live.",
+        (Consumers, Condition::Parked) => "Connect the consumer's client again, or remove the consumer.",
+        (Consumers, Condition::Refusing) => "Raise the client's limit on the size of a message.",
+        (Consumers | Endpoints, Condition::Rejected) => "Look at the undelivered messages, and retry or delete them.",
+        (Endpoints, Condition::Failing) => {
+            "Check the address and the credentials. The gateway keeps the messages and retries."
+        }
+        (Endpoints, Condition::Paused) => "Resume the output, or delete it.",
+        (Sites, Condition::Silent) => "Check the site's power and its network connection.",
+        (Sites, Condition::Conflict) => "Give each gateway a key of its own.",
+        _ => return None,
+    })
+}
+
+fn general_remedy(component: Component) -> &'static str {
+    match component {
+        Component::Bridges => "Check the other broker, and the bridge's address, login and topics.",
+        Component::Connections => "Correct the client that reaches the limit, or raise that limit.",
+        Component::Consumers => "Check the consumer's client.",
+        Component::Disk => "Check the disk. If it is full, free space or keep less history.",
+        Component::Endpoints => "Check the output and its destination.",
+        Component::Gateway => "Check the gateway's disk and its log.",
+        Component::Inputs => "Check the input's settings, and the messages that it receives.",
+        Component::Kafka => "Check Kafka's brokers, and the gateway's settings for them.",
+        Component::Logins => "Correct the client's login, or add its user.",
+        Component::Mqtt => "Check the client that reaches the broker's limit, or raise that limit.",
+        Component::Plugins => "Correct the plugin, or release it.",
+        Component::Publications => "Correct the client's topic, payload or permissions.",
+        Component::Queues => "Repair or resume the output, or raise its quota.",
+        Component::Replays => "Check the receiver, or cancel the replay.",
+        Component::Rules => "Check the rule's sensors and the equipment that it switches.",
+        Component::Sites => "Check the site's own status, and its quotas here.",
+        Component::Streams => "Check the stream's limits and permissions.",
+        Component::Tls => "Check the machine's names and its clock, and restart the gateway.",
+        Component::Topics => "Check the subscription's plugins and consumers.",
+        Component::Values => "Check the device, and the names of the values in its settings.",
+    }
+}

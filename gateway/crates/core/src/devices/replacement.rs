@@ -1,0 +1,220 @@
+//! Lets new hardware continue a device.
+//!
+//! No stored reading moves. The two managed objects exchange what belongs to the hardware instead: the external ids by which
+//! inputs find them, their owners, the descriptions of their values, and their on/off and text values. So everything that
+//! knows the old device, by an address or by its number, goes on with the new hardware.
+//!
+//! The other object is *retired*. It keeps what the new hardware has reported so far, receives whatever the old hardware
+//! still sends, and takes the last safe commands to it. It is in maintenance, so it raises no alarms.
+//!
+//! Numbers are not carried over, because the new sensor may have measured them somewhere else.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use tidegate_base::json::{write_field, write_string_field};
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::{DiscreteValue, Quality};
+use tidegate_base::text::shorten;
+use tidegate_engine::audit;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_plugin::SourceDirectory as _;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::{Statement, Value};
+
+use super::address::candidates;
+use super::external_id::ExternalId;
+use super::external_id_index::{ADDRESS_TYPE, SERIES_ID_TYPE};
+use super::kept_addresses::keep_statement;
+use super::managed_object::ManagedObject;
+use super::pair::DevicePair;
+use super::storage::load;
+use crate::current_values::{self, CurrentValue, ValueData};
+use crate::device_data::object::{Arrival, raw_field, with_braces};
+use crate::discrete::ONLINE;
+use crate::discrete::cache::DiscreteReport;
+use crate::error::ApiError;
+use crate::mixed_batch::{self, ParsedObject, reported};
+use crate::reported::{Reaction, ValueReport};
+use crate::{App, exchange_statements};
+
+/// The type of the external ids with which a device keeps its other addresses.
+const ALIAS_TYPE: &str = "tidegate_Alias";
+/// The type of a retired object.
+pub(super) const RETIRED_TYPE: &str = "tidegate_Retired";
+/// The fields of a managed object that belong to the hardware. The owner is the user with which a device logs in.
+const HARDWARE_FIELDS: [&str; 4] = ["owner", "c8y_Hardware", "c8y_Firmware", "c8y_SupportedOperations"];
+const MAX_NAME_CHARS: usize = 200;
+
+/// A replacement that has been checked.
+pub struct Replacement {
+    /// The objects that exchange their hardware.
+    pub devices: DevicePair,
+    /// The external ids that address either device now, and the continued one afterwards.
+    pub addresses: Vec<Box<str>>,
+    continued_ids: Vec<ExternalId>,
+    retired_ids: Vec<ExternalId>,
+}
+
+fn names_hardware(id: &ExternalId) -> bool {
+    !matches!(&*id.kind, ADDRESS_TYPE | ALIAS_TYPE)
+}
+
+impl Replacement {
+    /// Plans that the hardware of the device `new` continues the device `old`. The caller must check access to both.
+    pub async fn plan(app: &App, tenant: &Tenant, old: u64, new: u64) -> Result<Self, ApiError> {
+        let old_ids = app.inventory.external_ids(old);
+        let new_ids = app.inventory.external_ids(new);
+        check_devices(app, tenant, old == new, &old_ids, &new_ids).map_err(ApiError::unprocessable)?;
+        let mut addresses = Vec::new();
+        for (device, ids) in [(old, &old_ids), (new, &new_ids)] {
+            for id in ids {
+                if !addresses.contains(&id.value) && candidates(app, tenant, &id.value).await? == [device] {
+                    addresses.push(id.value.clone());
+                }
+            }
+        }
+        let usual = app.inventory.external_id(tenant, &old.to_string());
+        let mut continued_ids: Vec<_> = new_ids.into_iter().filter(names_hardware).collect();
+        for address in &addresses {
+            let is_usual = usual.as_deref() == Some(&**address);
+            if is_usual || continued_ids.iter().all(|id| id.value != *address) {
+                let kind = if is_usual { ADDRESS_TYPE } else { ALIAS_TYPE };
+                let id = ExternalId { kind: kind.into(), value: address.clone() };
+                if app
+                    .inventory
+                    .find_external_id(tenant, kind, address)
+                    .is_some_and(|other| other != old && other != new)
+                {
+                    return Err(id.conflict_error());
+                }
+                continued_ids.push(id);
+            }
+        }
+        let limit = app.config.limits.external_ids_per_object;
+        if continued_ids.len() > limit {
+            return Err(ApiError::unprocessable(format!(
+                "The device would have more than {limit} external ids. Delete some of the type {ALIAS_TYPE}, or raise \
+                 limits.external_ids_per_object."
+            )));
+        }
+        let retired_ids = old_ids.into_iter().filter(names_hardware).collect();
+        Ok(Self { devices: DevicePair { continued: old, retired: new }, addresses, continued_ids, retired_ids })
+    }
+
+    /// Commits it together with `request`. Rules are not called, and must be shown the returned reports. It must run to
+    /// completion.
+    pub async fn commit(
+        &self,
+        app: &Arc<App>,
+        caller: &Caller,
+        mut request: PipelineRequest,
+    ) -> Result<Vec<ValueReport>, ApiError> {
+        let tenant = &caller.principal.tenant;
+        let DevicePair { continued, retired } = self.devices;
+        let old = load(app, tenant, Some(continued)).await?;
+        let new = load(app, tenant, Some(retired)).await?;
+        let updates = vec![(continued, to_update(&hardware_fields(&new))), (retired, to_update(&retired_fields(&old)))];
+        let now_ms = app.clock.now_ms();
+        let values = current_values::get(app, &self.devices.both()).await?;
+        let reports = [
+            (continued, carry_states(&values[1], &values[0], now_ms)),
+            (retired, carry_states(&values[0], &[], now_ms)),
+        ];
+        let reports: Vec<_> = reports.into_iter().filter(|(_, report)| !report.values.is_empty()).collect();
+
+        request.change.statements.extend(self.statements(tenant));
+        audit::action(
+            "replace",
+            "device",
+            &app.inventory.audit_name(continued),
+            || json!({"with": app.inventory.audit_name(retired), "retired": format!("id:{retired}")}),
+        );
+        mixed_batch::commit(app, caller, request, updates, &reports, Reaction::default(), now_ms).await?;
+        let ids = [(continued, &self.continued_ids[..]), (retired, &self.retired_ids[..])];
+        app.inventory.set_external_ids(tenant, &ids, (continued, &self.addresses));
+        app.current_values.clocks.exchange(self.devices);
+        // Inputs and sites cache the descriptions of values by device.
+        app.current_values.note_removal();
+        Ok(reported(&[], &reports).filter_map(|(device, values)| values.extract(device, |_| true)).collect())
+    }
+
+    fn statements(&self, tenant: &Tenant) -> Vec<Statement> {
+        let DevicePair { continued, retired } = self.devices;
+        let both = self.devices.both().map(|device| Value::Int(device.cast_signed()));
+        let mut statements =
+            vec![Statement { sql: "DELETE FROM external_id WHERE object IN (?, ?)", values: both.into() }];
+        statements.extend(self.continued_ids.iter().map(|id| id.bind_statement(tenant, continued)));
+        statements.extend(self.retired_ids.iter().map(|id| id.bind_statement(tenant, retired)));
+        statements.extend(self.addresses.iter().map(|address| keep_statement(tenant, address, continued)));
+        statements.extend(exchange_statements!("value_description", self.devices));
+        statements
+    }
+}
+
+fn check_devices(
+    app: &App,
+    tenant: &Tenant,
+    is_same: bool,
+    old_ids: &[ExternalId],
+    new_ids: &[ExternalId],
+) -> Result<(), &'static str> {
+    let ids = || old_ids.iter().chain(new_ids);
+    if is_same {
+        Err("Both addresses mean the same device. `tidegate device list` shows the address of the new one.")
+    } else if ids().any(|id| app.inventory.site_prefixes().covers(tenant, &id.value)) {
+        Err("A device of a site cannot be replaced at the central gateway. Replace it at its site.")
+    } else if ids().any(|id| &*id.kind == SERIES_ID_TYPE) {
+        Err(
+            "A series of the InfluxDB API cannot be replaced, because its tags identify it. Write the new points with the old tags.",
+        )
+    } else if !new_ids.iter().any(names_hardware) {
+        Err(
+            "The new device has no external id, so nothing could lead its data to the old one. Let it post to the old device's number instead.",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// The fields of a patch that gives another object this one's hardware. `null` removes what this one lacks.
+fn hardware_fields(object: &ManagedObject) -> Vec<u8> {
+    let body = with_braces(&object.body);
+    let body = String::from_utf8_lossy(&body);
+    let mut fields = Vec::new();
+    for name in HARDWARE_FIELDS {
+        write_field(name, raw_field(&body, name).unwrap_or("null"), &mut fields);
+    }
+    fields
+}
+
+fn retired_fields(old: &ManagedObject) -> Vec<u8> {
+    let mut fields = hardware_fields(old);
+    let name = old.name().map_or_else(|| format!("id:{}", old.id), String::from);
+    write_string_field("name", &format!("{} (retired)", shorten(&name, MAX_NAME_CHARS)), &mut fields);
+    write_string_field("type", RETIRED_TYPE, &mut fields);
+    write_field("c8y_RequiredAvailability", r#"{"responseInterval":0}"#, &mut fields);
+    fields
+}
+
+fn to_update(fields: &[u8]) -> ParsedObject {
+    ParsedObject::Update(String::from_utf8_lossy(&with_braces(fields)).into_owned())
+}
+
+/// Repeats the on/off and text values of hardware for the device that gets it, which so far has `replaced`. Hardware may
+/// report them only when they change. Like a retained message, the report triggers no rule.
+fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue], now_ms: i64) -> DiscreteReport {
+    let mut values = Vec::new();
+    for value in carried.iter().filter(|value| value.quality == Quality::Good) {
+        if let ValueData::Discrete(state) = &value.data {
+            values.push((value.name().to_string(), state.clone()));
+        }
+    }
+    let has_online = |values: &[CurrentValue]| values.iter().any(|value| value.name().is_displayed_as(ONLINE));
+    // Otherwise the device would stay offline for good, if only the old hardware has reported its availability.
+    if has_online(replaced) && !has_online(carried) {
+        values.push((ONLINE.to_owned(), DiscreteValue::OnOff(true)));
+    }
+    let arrival = Arrival { received_ms: now_ms, is_retained: true, ..Arrival::default() };
+    DiscreteReport { time_ms: now_ms, values: values.into(), has_objects: false, arrival }
+}

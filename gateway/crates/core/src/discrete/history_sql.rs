@@ -1,0 +1,30 @@
+//! Queries for the history of on/off and text values. The last change of a value outlasts retention as its current value,
+//! so they read both tables. Readers of history run them in their own snapshots.
+
+/// Takes a device and a name. Returns whether the value is a text, and the time of its first change. Decoders read the
+/// choice `off` as on/off, so the current state alone does not show the kind.
+pub const KIND_AND_START: &str = "SELECT max(json_type(json) = 'text'),
+       ifnull((SELECT min(time) FROM value_change WHERE source = ?1 AND name = ?2), min(time))
+     FROM (SELECT time, json FROM discrete_value WHERE source = ?1 AND name = ?2 UNION ALL
+       SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))
+     WHERE json != 'null'";
+
+/// Takes a device, a name, and the first and last time. Returns the time, id and JSON of each change, in no order.
+pub const CHANGES_BETWEEN: &str =
+    "SELECT time, id, json FROM value_change WHERE source = ?1 AND name = ?2 AND time BETWEEN ?3 AND ?4
+     UNION ALL
+     SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time BETWEEN ?3 AND ?4";
+
+/// Takes a device, and returns the names of its values. It jumps from name to name in the index of changes, so that it does
+/// not read the history.
+pub const STATE_NAMES: &str = "WITH RECURSIVE changed(found) AS (
+      SELECT min(name) FROM value_change WHERE source = ?1
+      UNION ALL
+      SELECT (SELECT min(name) FROM value_change WHERE source = ?1 AND name > found) FROM changed WHERE found NOT NULL)
+    SELECT found FROM changed WHERE found NOT NULL UNION SELECT name FROM discrete_value WHERE source = ?1";
+
+/// Takes a tenant and an id. Returns each later object, and whether it has such values without being an InfluxDB series.
+pub const DEVICES_WITH_STATES: &str = "SELECT id, id NOT IN (SELECT device FROM influx_series)
+      AND (EXISTS (SELECT 1 FROM discrete_value WHERE source = own.id)
+           OR EXISTS (SELECT 1 FROM value_change WHERE source = own.id))
+    FROM managed_object AS own WHERE tenant = ? AND id > ? ORDER BY id";
