@@ -2,6 +2,7 @@
 //! with the latest time is current, and of two with the same time the one that arrived later. A reading's time is that of
 //! the gateway's clock. Retention spares the current reading, and a restore brings back the readings of its backup.
 #![cfg(debug_assertions)]
+#![allow(clippy::print_stdout, reason = "a failure shows the steps that have led to it")]
 
 use jiff::Timestamp;
 
@@ -143,6 +144,7 @@ impl Site {
         names.remove(rng.below(3) as usize);
         names.truncate(1 + rng.below(2) as usize);
         let template = ModelReading { device, name: MARKER, dated_ms, number, id: None, is_expired: false };
+        println!("{number}: {way:?} sends {names:?} of {address}, dated {}", time_text(dated_ms));
         let id = self.deliver(way, &template, &names).await;
         let has_time = |reading: &ModelReading| (reading.device, reading.dated_ms) == (device, dated_ms);
         match way {
@@ -224,16 +226,16 @@ impl Site {
         let recent = &self.readings[self.readings.len().saturating_sub(6)..];
         let ModelReading { device, name, dated_ms: from_ms, id, .. } = rng.choose(recent).clone();
         if let Some(id) = id.filter(|_| rng.one_in(2)) {
-            self.gateway.delete(&format!("{MEASUREMENTS}/{id}")).await.expect(204);
+            self.request_deletion(&format!("{MEASUREMENTS}/{id}"), 204).await;
             self.readings.retain(|reading| reading.id.as_ref() != Some(&id));
         } else if name != MARKER && rng.one_in(2) {
             let value = format!("{}/values/{}", path(CLOCKS[device].0), value_name(device, name));
-            self.gateway.delete(&value).await.expect(200);
+            self.request_deletion(&value, 200).await;
             self.readings.retain(|reading| (reading.device, reading.name) != (device, name));
         } else {
             let of_source = if rng.one_in(2) { format!("&source={}", self.ids[device]) } else { String::new() };
             let (from, to) = (time_text(from_ms), time_text(from_ms + DAY_MS - 1));
-            self.gateway.delete(&format!("{MEASUREMENTS}?dateFrom={from}&dateTo={to}{of_source}")).await.expect(204);
+            self.request_deletion(&format!("{MEASUREMENTS}?dateFrom={from}&dateTo={to}{of_source}"), 204).await;
             let is_deleted = |reading: &ModelReading| {
                 (from_ms..from_ms + DAY_MS).contains(&reading.dated_ms)
                     && (of_source.is_empty() || reading.device == device)
@@ -242,8 +244,15 @@ impl Site {
         }
     }
 
+    async fn request_deletion(&self, path: &str, status: u16) {
+        println!("DELETE {path}");
+        self.gateway.delete(path).await.expect(status);
+    }
+
     async fn expire_history(&mut self) {
         self.advance(40 * DAY_MS).await;
+        // The gateway saves its numbers by its uptime, which does not follow the stopped clock.
+        self.gateway.restart().await;
         let retention = "/tidegate/v1/retention";
         self.gateway.put(retention, &json!({"measurementsDays": 30})).await.expect(200);
         let is_expired =
@@ -286,9 +295,11 @@ impl Site {
 #[tokio::test]
 async fn current_values_follow_the_model() {
     let mut rng = SeededRng::new("VALUES_SEED");
+    let seed = rng.seed();
     let mut site = Site::start().await;
     for step in 1..=STEPS {
         let action = rng.below(60);
+        println!("step {step}, action {action}, at {}", time_text(site.now_ms));
         match action {
             0 => site.gateway.restart().await,
             1..=3 => {
@@ -306,7 +317,7 @@ async fn current_values_follow_the_model() {
         }
         // Some changes are followed by another one before anybody has read them.
         if !rng.one_in(3) {
-            site.compare(&format!("seed {}, step {step}, action {action}", rng.seed())).await;
+            site.compare(&format!("seed {seed}")).await;
         }
     }
 }

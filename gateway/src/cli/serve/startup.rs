@@ -377,7 +377,7 @@ pub(super) async fn start_components(
     let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());
     let sealing = app.stopping.clone().run_until_cancelled_owned(sealing.run(app.compactions.clone()));
     tokio::spawn(supervised("sealing", sealing));
-    tokio::spawn(supervised("retention", RetentionTask::new(&app).run(app.stopping.clone())));
+    tokio::spawn(supervised("retention", RetentionTask::new(&app).run(app.core.clone())));
     tokio::spawn(supervised("eviction", Eviction::new(app.clone()).run(app.stopping.clone())));
     Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })
 }

@@ -1,5 +1,5 @@
 //! The background task of the current values. It makes forecasts current at their time, and shows them to rules then.
-//! It also stores the errors of clocks, and searches the doubtful numbers.
+//! It also stores the errors of clocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use tidegate_store::chunk::{ChunkRow, Position};
 use tidegate_store::current_numbers::{NumberSource, save_statements};
 use tidegate_store::{FeedEntry, FeedValues, Snapshot, Statement, StoreError, Value, WriteEffect};
 
-use super::numbers;
 use crate::App;
 use crate::device_data::object::{Arrival, NewObject, Timing};
 use crate::discrete::cache::DiscreteReport;
@@ -48,7 +47,7 @@ struct DueReadings {
 /// Runs until the gateway stops. `base_url` is the prefix of links in the alarms that rules raise.
 pub fn run(app: Arc<App>, base_url: String) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        tokio::join!(follow_schedule(&app, &base_url), app.stopping.run_until_cancelled(maintain(&app)));
+        tokio::join!(follow_schedule(&app, &base_url), app.stopping.run_until_cancelled(clean_schedule(&app)));
     })
 }
 
@@ -69,10 +68,10 @@ async fn follow_schedule(app: &Arc<App>, base_url: &str) {
     }
 }
 
-async fn maintain(app: &App) {
+async fn clean_schedule(app: &App) {
     loop {
-        if let Err(error) = numbers::search_all(app).await.and(forget_deleted(app).await) {
-            tracing::debug!(%error, "the current values cannot be maintained; will retry");
+        if let Err(error) = forget_deleted(app).await {
+            tracing::debug!(%error, "deleted forecasts cannot be taken off the schedule; will retry");
         }
         tokio::time::sleep(CLEANUP_INTERVAL).await;
     }

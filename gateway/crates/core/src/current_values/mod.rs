@@ -28,6 +28,7 @@ pub mod value_names;
 
 pub use tidegate_store::{ChangedDevices, DeviceWatcher};
 
+pub use self::numbers::resolve_doubts;
 pub use self::reading::{get, get_for_command};
 pub use self::table::CurrentValues;
 pub(crate) use self::table::DeletedNumbers;

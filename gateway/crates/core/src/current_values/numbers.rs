@@ -49,13 +49,16 @@ pub(super) async fn read(
     devices: &[u64],
     on_doubt: OnDoubt,
 ) -> Result<BTreeMap<u64, Vec<CurrentValue>>, ApiError> {
-    let unsaved = app.current_values.unsaved.of_devices(devices);
-    let mut by_device = read_saved(app, devices).await?;
-    for source in &unsaved {
-        apply(source, by_device.entry(source.device).or_default());
-    }
-    if on_doubt == OnDoubt::Search {
-        search_doubtful(app, &mut by_device).await?;
+    let mut by_device = read_known(app, devices).await?;
+    if on_doubt == OnDoubt::Search
+        && let Some(results) = search_doubtful(app, &mut by_device).await?
+    {
+        // No reader waits for the disk. After an error, the next one searches again.
+        let writer = app.writer.clone();
+        let results = Change { defer_until: Some(writer.deferred_commit_at()), ..results };
+        tokio::spawn(supervised("searched values", async move {
+            let _ = writer.commit(results).await;
+        }));
     }
     let to_value = |((fragment, series), entry): (SeriesKey, NumberEntry)| CurrentValue {
         fragment,
@@ -73,6 +76,15 @@ pub(super) async fn read(
     let by_device: BTreeMap<_, _> = by_device.into_iter().map(to_values).collect();
     let values = by_device.values().flatten();
     check_value_bytes(values.map(|value| value_bytes(&value.fragment, &value.series, &value.unit)).sum())?;
+    Ok(by_device)
+}
+
+async fn read_known(app: &App, devices: &[u64]) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
+    let unsaved = app.current_values.unsaved.of_devices(devices);
+    let mut by_device = read_saved(app, devices).await?;
+    for source in &unsaved {
+        apply(source, by_device.entry(source.device).or_default());
+    }
     Ok(by_device)
 }
 
@@ -130,23 +142,23 @@ fn apply(source: &NumberSource, numbers: &mut DeviceNumbers) {
     });
 }
 
-/// Replaces the doubtful numbers with the newest ones in the history.
-async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>) -> Result<(), ApiError> {
+/// Replaces the doubtful numbers with the newest ones in the history. Returns the change that saves them, if there is one.
+async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>) -> Result<Option<Change>, ApiError> {
     let has_doubts = |numbers: &DeviceNumbers| numbers.values().any(|entry| entry.is_doubtful);
     let devices: Vec<u64> = by_device.iter().filter(|(_, numbers)| has_doubts(numbers)).map(|(id, _)| *id).collect();
     if devices.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     // With a clock that may be behind, the whole history could look like a forecast.
     let until_ms = if app.clock.is_trusted() { app.clock.now_ms() + MAX_AHEAD_MS } else { i64::MAX };
     let mut search = HistorySearch::new(devices);
+    let mut statements = Vec::new();
     for (&device, numbers) in by_device.iter_mut().filter(|(_, numbers)| has_doubts(numbers)) {
         let doubtful: Vec<_> = numbers.extract_if(.., |_, entry| entry.is_doubtful).collect();
         let all_found;
         let ahead_ms = app.current_values.clocks.ahead_ms(device).max(0);
         let series = doubtful.iter().map(|(key, _)| key.clone());
         (search, all_found) = search.run(&app.long_reads, device, until_ms.saturating_add(ahead_ms), series).await?;
-        let mut statements = Vec::new();
         for ((key, entry), found) in doubtful.into_iter().zip(all_found) {
             let dated_ms = found.as_ref().map_or(0, |found| found.position.time_ms);
             let time_ms = if dated_ms > until_ms { dated_ms - ahead_ms } else { dated_ms };
@@ -159,9 +171,9 @@ async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>
                 );
             }
         }
-        save_results(app, statements);
     }
-    Ok(())
+    let can_save = !statements.is_empty() && !app.writer.is_rejecting();
+    Ok(can_save.then(|| Change { effect: WriteEffect::Bookkeeping, statements, ..Change::default() }))
 }
 
 /// `found` comes with its time by the gateway's clock. The statement has no effect if the device's history has changed
@@ -190,30 +202,24 @@ fn result_statement(
     Statement { sql, values }
 }
 
-/// No reader waits for the disk. After an error, the next one searches again.
-fn save_results(app: &App, statements: Vec<Statement>) {
-    if statements.is_empty() || app.writer.is_rejecting() {
-        return;
-    }
-    let writer = app.writer.clone();
-    let defer_until = Some(writer.deferred_commit_at());
-    let change = Change { effect: WriteEffect::Bookkeeping, statements, defer_until, ..Change::default() };
-    tokio::spawn(supervised("searched values", async move {
-        let _ = writer.commit(change).await;
-    }));
-}
-
-/// Searches all doubtful numbers, so that they outlast their history even if nobody reads them.
-pub(super) async fn search_all(app: &App) -> Result<(), ApiError> {
+/// Searches and saves all doubtful numbers. Call this before history expires, so that they outlast it even if nobody
+/// has read them.
+///
+/// # Errors
+/// Fails if the database cannot be read or written.
+pub async fn resolve_doubts(app: &App) -> Result<(), ApiError> {
     const DEVICES_PER_READ: i64 = 16;
     let sql = "SELECT DISTINCT device FROM current_number INDEXED BY current_number_doubtful
                WHERE doubts > 0 AND device > ? ORDER BY device LIMIT ?";
     let mut after = 0;
-    loop {
+    while !app.writer.is_rejecting() {
         let devices: Vec<u64> =
             sqlx::query_scalar(sql).bind(after).bind(DEVICES_PER_READ).fetch_all(&app.store).await?;
-        let Some(last) = devices.last() else { return Ok(()) };
+        let Some(last) = devices.last() else { break };
         after = last.cast_signed();
-        read(app, &devices, OnDoubt::Search).await?;
+        if let Some(results) = search_doubtful(app, &mut read_known(app, &devices).await?).await? {
+            app.writer.commit(results).await?;
+        }
     }
+    Ok(())
 }

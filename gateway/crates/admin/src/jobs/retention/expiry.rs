@@ -14,13 +14,13 @@ use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config;
 use tidegate_core::App;
+use tidegate_core::current_values::resolve_doubts;
 use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::history::lock::{History, HistoryLock};
 use tidegate_core::history::removal::RemovalScope;
 use tidegate_core::retention_period::{RetentionSetting, days_to_ms};
 use tidegate_engine::writer::{BackgroundJobError, Change, Writer};
 use tidegate_store::{Statement, Value};
-use tokio_util::sync::CancellationToken;
 
 use super::history_size::{HISTORY_TENANTS, tenants};
 
@@ -133,11 +133,14 @@ impl RetentionTask {
         }
     }
 
-    /// Runs until `stop` is cancelled.
-    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    /// Runs until the gateway stops.
+    pub fn run(self, app: Arc<App>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let runs = async {
                 loop {
+                    if let Err(error) = resolve_doubts(&app).await {
+                        tracing::debug!(%error, "the doubtful current values cannot be searched; will retry");
+                    }
                     if let Err(error) = self.run_once().await {
                         tracing::warn!(%error, cause = ?error, "failed to delete expired objects; retrying later");
                     }
@@ -146,7 +149,7 @@ impl RetentionTask {
             };
             tokio::select! {
                 () = runs => {}
-                () = stop.cancelled() => {}
+                () = app.stopping.cancelled() => {}
             }
         })
     }

@@ -242,7 +242,7 @@ impl Lifecycle {
     /// What to do now.
     pub fn step(&self, now: Instant) -> NextStep {
         let is_expired = now >= self.deadline;
-        if self.latest.is_delivered && self.has_value_already() {
+        if self.latest.is_delivered && self.has_value_already() && !self.may_leave_timer_running() {
             return NextStep::Finish(CommandState::Confirmed.into());
         }
         // Finishing would withdraw the message from the receivers that do not have it yet.
@@ -291,7 +291,17 @@ impl Lifecycle {
 
     /// Whether a report of the requested value that arrived at this time confirms the command.
     fn accepts_report(&self, received_ms: i64, now_ms: i64) -> bool {
-        self.policy.confirmation == Confirmation::Report && self.is_after_sending(received_ms, now_ms)
+        self.policy.confirmation == Confirmation::Report
+            && self.is_after_sending(received_ms, now_ms)
+            && !self.may_leave_timer_running()
+    }
+
+    /// Whether it cancels the timer of a device that is to stay on, and was sent only while that device was offline. No
+    /// report shows whether the timer still runs.
+    fn may_leave_timer_running(&self) -> bool {
+        let cancels_timer = self.policy.lease_ms.is_none() && self.history.timer_end.is_some();
+        let may_be_lost = self.was_online == Some(false) && !self.has_reached_earlier;
+        cancels_timer && may_be_lost && self.value == Some(DeviceValue::OnOff(true))
     }
 
     /// Whether the device has the requested value, and no earlier command can still change that.

@@ -40,6 +40,8 @@ const HARD_NIGHTS: [u64; 16] = [
 ];
 /// The hard nights choose among this many faults, so that a further fault does not change them.
 const HARD_NIGHTS_FAULTS: usize = 21;
+/// Like the hard nights, but with all faults.
+const HARD_NIGHTS_WITH_EDITS: [u64; 2] = [92, 1_918];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
 const REQUIRED: [&str; 18] = [
@@ -97,7 +99,9 @@ fn equipment_ends_in_a_safe_state() {
 
 #[test]
 fn hard_nights_keep_the_invariants() {
-    let failures = HARD_NIGHTS.map(|seed| scenario::run(seed, HARD_NIGHTS_FAULTS, &mut Coverage::default()).err());
-    let failures: Vec<_> = failures.into_iter().flatten().collect();
+    let nights = HARD_NIGHTS.map(|seed| (seed, HARD_NIGHTS_FAULTS)).into_iter();
+    let nights = nights.chain(HARD_NIGHTS_WITH_EDITS.map(|seed| (seed, scenario::ALL_FAULTS)));
+    let failures: Vec<_> =
+        nights.filter_map(|(seed, faults)| scenario::run(seed, faults, &mut Coverage::default()).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

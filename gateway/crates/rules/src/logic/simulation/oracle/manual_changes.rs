@@ -47,6 +47,8 @@ pub(super) struct ManualChangeCheck {
     /// Whether the store has missed that the device is online.
     seems_offline: bool,
     last_command: u64,
+    /// An edited rule sends its changed commands at the next reading.
+    is_edited: bool,
     /// The true time at which the device has last carried out a rule's command.
     executed_ms: i64,
     /// Whether a safe request that did not go against a person's change still lacks a confirmed command.
@@ -76,6 +78,10 @@ impl ManualChangeCheck {
         let circuit = situation.circuit;
         let safe = circuit.safe_value();
         self.follow_urgency(observation, situation);
+        if self.is_edited && matches!(observation, Observation::Reading { .. }) {
+            self.is_edited = matches!(observation, Observation::Reading { is_backlog: true, .. });
+            self.occasions = [true; 2];
+        }
         match *observation {
             Observation::RulesCreated => {
                 self.has_rules = true;
@@ -92,6 +98,7 @@ impl ManualChangeCheck {
                 self.decision = self.decision.or(self.unconfirmed);
             }
             Observation::KindEdited { .. } => {
+                self.is_edited = true;
                 self.may_secure = circuit.has_state();
                 self.occasions = [true; 2];
                 self.decision = self.decision.or(self.unconfirmed);
@@ -200,7 +207,17 @@ impl ManualChangeCheck {
                 is_urgent |= is_at_threshold && self.last_reading.is_none_or(|(_, was_at_threshold)| !was_at_threshold);
                 self.last_reading = (!is_backlog).then_some((situation.true_ms, is_at_threshold));
             }
-            Observation::Started(_) | Observation::Reloaded | Observation::RulesEdited => self.last_reading = None,
+            // A timer has entered the safe state, whose threshold the next reading is the first to reach.
+            Observation::RuleRequested { is_on, .. } if is_on == safe => {
+                if let Some((time_ms, was_at_threshold)) = &mut self.last_reading {
+                    *was_at_threshold &= situation.true_ms - *time_ms < SECOND_MS;
+                }
+            }
+            // The reading whose step has failed is the first one after the load.
+            Observation::Reloaded => {
+                is_urgent |= self.last_reading.take().is_some_and(|(_, was_at_threshold)| was_at_threshold);
+            }
+            Observation::Started(_) | Observation::RulesEdited => self.last_reading = None,
             _ => {}
         }
         self.occasions[usize::from(safe)] |= is_urgent;

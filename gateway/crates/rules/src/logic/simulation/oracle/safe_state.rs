@@ -68,6 +68,8 @@ struct RuleMemory {
     stored_repetitions: u32,
     /// Exception: `enforce` that an edit has added need not apply before the rule's next cycle.
     has_new_upkeep: bool,
+    /// Until an off delay has had a reading, an "on" is the safe command of the frost guard that it has replaced.
+    follows_frost_guard: bool,
     /// The rest of a new rule's first minimum time, if the last safe command of its predecessor is being repeated.
     inherited_ms: i64,
 }
@@ -171,7 +173,7 @@ impl SafeStateCheck {
                 if is_own && is_on != safe && self.rule.call.is_none() {
                     self.known_ms = 0;
                 }
-                if circuit.purpose == Purpose::OffDelay && is_on {
+                if circuit.purpose == Purpose::OffDelay && is_on && !self.rule.follows_frost_guard {
                     self.rule.call = Some(Call { wait_ms: OFF_DELAY_MS, is_held: circuit.declares_safety });
                 } else if let Some(call) = self.rule.call.as_mut().filter(|_| is_on == safe) {
                     call.wait_ms = 0;
@@ -237,6 +239,7 @@ impl SafeStateCheck {
 
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
         let circuit = situation.circuit;
+        self.rule.follows_frost_guard = false;
         if !circuit.has_state() {
             // Each motion may start the delay again, until it has ended.
             if !self.is_safe_requested(situation) {
@@ -277,6 +280,7 @@ impl SafeStateCheck {
         self.leased_ms = None;
         self.rule.has_new_upkeep = true;
         if flips_safe_state {
+            self.rule.follows_frost_guard = !safe;
             self.rule.call = None;
             self.rule.has_requested = self.rule.last_request == Some(!safe);
             self.rule.may_have_left |= self.rule.is_in_backlog;
