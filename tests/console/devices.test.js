@@ -341,7 +341,7 @@ test("the values of an ordinary device", async (t) => {
     assert.deepEqual((await listed()).map(({ id, name }) => [id, name]), [["hall", "Entrance"]]);
   });
 
-  await t.test("continue with new hardware, and go when it is deleted", async () => {
+  await t.test("come from new hardware after a replacement, and go when it is deleted", async () => {
     const reportNew = (temperature) => client.publishAsync("rooms/0x51", JSON.stringify({ temperature }), { qos: 1 });
     await reportNew(25);
     const spare = await eventually("the new device exists", async () => (await listed()).find(({ id }) => id === "0x51"));
@@ -349,7 +349,7 @@ test("the values of an ordinary device", async (t) => {
     await page.getByRole("searchbox", { name: "Find a device by name or ID" }).fill("0x51");
     await click("Choose 0x51");
     await confirm("Replace");
-    await see("The device continues with the new hardware.");
+    await see("The device now uses the new hardware.");
     await reportNew(17.5);
     await see("17.5");
     await gateway.api("DELETE", `/tidegate/v1/devices/id:${spare.objectId}`);

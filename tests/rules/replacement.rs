@@ -1,4 +1,4 @@
-//! `tidegate device replace`: new hardware continues a device.
+//! `tidegate device replace`: a device moves to new hardware.
 #![cfg(debug_assertions)]
 
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ async fn temperatures(gateway: &Gateway, address: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_new_sensor_continues_the_history_settings_and_rules() {
+async fn a_new_sensor_keeps_the_history_settings_and_rules() {
     let mut site = PlugSite::start(START, &["heater"]).await;
     site.apply("[devices.room]\nname = 'Cellar'\nvalues.t = { unit = 'K' }");
     site.add_rule("heat", &thermostat(set_plug, "heater")).await;
@@ -39,6 +39,7 @@ async fn a_new_sensor_continues_the_history_settings_and_rules() {
     let (succeeded, stdout, stderr) = site.gateway.run(&["device", "replace", "room", "0x51"], "");
     assert!(succeeded && stdout.contains("rules that use it: heat") && stdout.contains(&retired), "{stdout}{stderr}");
     site.expect(&[]).await;
+    assert_eq!(get_device(&site.gateway, &retired).await["values"]["t"]["quality"], "unavailable");
     site.report("0x51", json!({"t": 22})).await;
     site.expect(&["heater OFF"]).await;
 
@@ -59,6 +60,8 @@ async fn a_new_sensor_continues_the_history_settings_and_rules() {
     assert_eq!(temperatures(&site.gateway, &retired).await, json!([5, 25]));
     let (_, audit, _) = site.gateway.run(&["audit"], "");
     assert!(audit.lines().any(|line| line.contains("replace") && line.contains("room")), "{audit}");
+
+    replace(&site.gateway, "heater", "0x51").await.expect_error(422, "has already replaced the hardware of 'room'");
 
     // It can be replaced again, also once the retired hardware is deleted.
     site.gateway.delete(&format!("{DEVICES}/{retired}")).await.expect(204);
@@ -114,10 +117,30 @@ async fn a_replacement_needs_the_rights_of_the_rules_and_two_suitable_devices() 
     }
     replace(gateway, "room", "room").await.expect_error(422, "the same device");
     replace(gateway, "room", "nobody").await.expect_error(404, "The new device cannot be used");
+    replace(gateway, "spare", "room").await.expect_error(422, "The rule 'heat' names the new device");
     let unnamed = format!("id:{}", gateway.device("unnamed").await);
     replace(gateway, "room", &unnamed).await.expect_error(422, "has no external id");
 
     site.report("spare", json!({"t": 2})).await;
     site.expect(&[]).await;
     site.expect_at_temperature(18, &["heater ON"]).await;
+}
+
+#[tokio::test]
+async fn a_rule_for_all_devices_leaves_the_new_hardware_safe() {
+    let mut site = PlugSite::start(START, &["old", "new"]).await;
+    let rule = json!({
+        "values": {"load": "*/load"}, "when": "load > 5",
+        "then": [set_plug("*", true), {"alarm": "Loaded"}], "else": [set_plug("*", false)],
+    });
+    site.add_rule("all", &rule).await;
+    site.report("new", json!({"load": 9})).await;
+    site.expect(&["new ON"]).await;
+    replace(&site.gateway, "old", "new").await.expect(200);
+    site.expect(&["new OFF"]).await;
+    assert_eq!(site.gateway.get("/alarm/alarms?resolved=false").await.json()["alarms"], json!([]));
+    site.report("new", json!({"load": 8})).await;
+    site.expect(&["new ON"]).await;
+    site.gateway.delete("/tidegate/v1/rules/all").await.expect(204);
+    site.expect(&["new OFF"]).await;
 }

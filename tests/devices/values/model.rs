@@ -104,7 +104,11 @@ impl Site {
         site
     }
 
-    async fn advance(&mut self, ms: i64) {
+    async fn advance(&mut self, mut ms: i64) {
+        // The gateway may take a reading up to a minute early, so the clock does not stop there.
+        while self.readings.iter().any(|reading| (1..=60_000).contains(&(reading.time_ms() - self.now_ms - ms))) {
+            ms += 60_000;
+        }
         self.clock.advance(ms);
         self.now_ms += ms;
         let sql = "SELECT ifnull(min(time), 1 << 62) FROM forecast";

@@ -1,4 +1,4 @@
-// The button that lets new hardware continue a device.
+// The button that moves a device to new hardware.
 
 import { path, request } from "../../lib/api.js";
 import { deviceName, deviceSearch } from "../../lib/devices.js";
@@ -14,12 +14,12 @@ import { button, confirmAction, dialog, row, toast } from "../../lib/ui.js";
 async function replace(page, device, successor) {
   const consequence = [
     "From now on, the readings of ", isolate(deviceName(successor)), " belong to ", isolate(deviceName(device)),
-    ", and its rules read and switch the new hardware. Both histories are kept. If a rule has switched the old ",
-    "hardware on, it is switched off.",
+    ", and its rules read and switch the new hardware. Both histories are kept. The old hardware may be switched ",
+    "off, as when its rules are deleted. Check it before you remove it.",
   ];
   if (!await confirmAction("Replace the device?", consequence, "Replace")) return;
   await request("POST", DEVICES + path`/id:${device.id}/replacement`, { json: { with: `id:${successor.id}` } });
-  toast("The device continues with the new hardware.");
+  toast("The device now uses the new hardware.");
   if (!page.signal.aborted) await page.reload();
 }
 
@@ -29,8 +29,8 @@ async function replace(page, device, successor) {
  */
 export function replaceButton(page, device) {
   return button("Replace", () => dialog("Choose the new device", (close) => [
-    h("p", null, "Install the new sensor or plug first, and wait until it appears as a device. It then continues the " +
-      "history, settings and rules of this one."),
+    h("p", null, "Install the new sensor or plug first, and wait until it appears as a device. This device then gets " +
+      "that hardware, and keeps its history, settings and rules."),
     deviceSearch(page.signal, (successor) => {
       close();
       return replace(page, device, successor);

@@ -1,7 +1,7 @@
 //! Takes the devices behind a hub offline with that hub, and back online when it returns.
 //!
-//! A decoder names the hub of each message, and reports the hub's last will. What that has shown is kept beside the
-//! decoder's states, so it is committed, discarded and restored with them. An ordinary message writes nothing.
+//! A decoder names the hub of each message, and reports the hub's last will. Membership and status are stored with the
+//! decoder's states, so they are committed, discarded and restored with them. An ordinary message writes nothing.
 //!
 //! Discovered devices announce their availability topics instead; see `discovery/availability.rs`.
 
@@ -32,7 +32,7 @@ const OFFLINE: &[u8] = b"offline";
 struct HubDevice<'a> {
     #[serde(borrow)]
     hub: Cow<'a, str>,
-    /// Whether the hub has last said that this device is offline. It then stays offline when the hub returns.
+    /// Whether the hub's last report for this device was offline. It then stays offline when the hub returns.
     #[serde(rename = "offline")]
     is_offline: bool,
 }
@@ -115,7 +115,7 @@ impl HubTracker<'_> {
     }
 
     fn stage(&self, changes: &mut StateChanges, key: StateKey, bytes: Bytes) {
-        // Only a hub with devices is worth exceeding the limit for, and one entry stands for all of them.
+        // An offline hub with devices is exempt from the limits, so that a full table cannot hide an outage.
         let is_exempt = key.0 == OFFLINE_HUB_SCOPE && self.has_devices(changes, key.1.as_str());
         let limits = (!is_exempt).then(|| StateLimits::from(&self.app.config));
         if let Err(fault) = self.states.stage(changes, key, SourceState { bytes, wake_ms: None }, limits) {
@@ -161,7 +161,7 @@ fn parse_device<'a>(key: &StateKey, bytes: &'a [u8]) -> Option<HubDevice<'a>> {
     if key.0 == DEVICE_SCOPE { serde_json::from_slice(bytes).ok() } else { None }
 }
 
-/// Whether the states of this scope have a part in [`record_outages`].
+/// Whether [`record_outages`] reads states of this scope.
 pub(crate) fn affects_outages(scope: usize) -> bool {
     matches!(scope, availability::STATE_STEP | DEVICE_SCOPE | OFFLINE_HUB_SCOPE)
 }

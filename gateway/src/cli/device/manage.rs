@@ -38,10 +38,10 @@ pub(super) async fn rename(client: &GatewayClient, args: &RenameArgs) -> anyhow:
 /// `tidegate device replace`
 #[derive(Args, Debug)]
 pub(super) struct ReplaceArgs {
-    /// The device that goes on, with its history, settings and rules
+    /// The device to keep, with its history, settings and rules
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     old: String,
-    /// The device that the new hardware has appeared as
+    /// The device that was created for the new hardware
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     new: String,
     /// Print JSON
@@ -53,11 +53,16 @@ pub(super) async fn replace(client: &GatewayClient, args: &ReplaceArgs) -> anyho
     let path = format!("{}/replacement", device_path(&args.old));
     let response = client.post(&path, &NewHardware { with: args.new.clone() }).await?;
     print_response(args.json, &response, |ReplacedDevice { device, retired, rules }: &ReplacedDevice| {
-        let mut lines = vec![format!("{device} now continues with the hardware of {}", args.new)];
+        let mut lines = vec![format!("{device} now uses the hardware of {}", args.new)];
         if !rules.is_empty() {
             lines.push(format!("rules that use it: {}", rules.join(", ")));
+            lines.push(
+                "they leave the old hardware safe; `tidegate status` reports a command that it misses".to_owned(),
+            );
         }
-        lines.push(format!("{retired} has the old hardware, and what the new one has reported so far"));
+        lines.push(format!(
+            "{retired} is retired; it keeps the new hardware's earlier readings, and gets those of the old hardware"
+        ));
         lines.push(format!("once the old hardware is disconnected, you can run: tidegate device delete {retired}"));
         lines
     })

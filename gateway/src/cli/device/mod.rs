@@ -69,7 +69,7 @@ enum DeviceCommand {
     Settings(SettingsArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
-    /// Let a new sensor or plug continue the history, settings and rules of an old one
+    /// Replace a device's hardware, keeping its history, settings and rules
     Replace(ReplaceArgs),
     /// Delete wrong readings of a value; the device's other values stay
     DeleteReadings(DeleteReadingsArgs),

@@ -3,21 +3,21 @@
 /// The ids of the two managed objects in a replacement.
 #[derive(Clone, Copy, Debug)]
 pub struct DevicePair {
-    /// It gets the new hardware, and keeps its addresses, history, settings and rules.
-    pub continued: u64,
-    /// It had the new hardware, and gets the old one.
+    /// The original device, which gets the new hardware, and keeps its addresses, history, settings and rules.
+    pub kept: u64,
+    /// The device that was created for the new hardware, which gets the old hardware.
     pub retired: u64,
 }
 
 impl DevicePair {
-    /// The continued device, and then the retired one.
+    /// The kept device, and then the retired one.
     pub fn both(self) -> [u64; 2] {
-        [self.continued, self.retired]
+        [self.kept, self.retired]
     }
 
     /// Given one of the two devices, returns the other.
     pub fn swap(self, device: u64) -> u64 {
-        if device == self.continued { self.retired } else { self.continued }
+        if device == self.kept { self.retired } else { self.kept }
     }
 }
 

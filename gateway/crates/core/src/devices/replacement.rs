@@ -1,11 +1,12 @@
-//! Lets new hardware continue a device.
+//! Moves a device to new hardware.
 //!
 //! No stored reading moves. The two managed objects exchange what belongs to the hardware instead: the external ids by which
-//! inputs find them, their owners, the descriptions of their values, and their on/off and text values. So everything that
-//! knows the old device, by an address or by its number, goes on with the new hardware.
+//! inputs find them, their owners, and the descriptions of their values. Their on/off and text values are copied. So
+//! everything that knows the old device, by an address or by its number, goes on with the new hardware.
 //!
-//! The other object is *retired*. It keeps what the new hardware has reported so far, receives whatever the old hardware
-//! still sends, and takes the last safe commands to it. It is in maintenance, so it raises no alarms.
+//! The other object is *retired*. It keeps what the new hardware has reported so far, and receives whatever the old hardware
+//! still sends. The rules' last safe commands reach the old hardware through it. Its alarms are cleared, and it is in
+//! maintenance, so it raises no new ones.
 //!
 //! Numbers are not carried over, because the new sensor may have measured them somewhere else.
 
@@ -29,12 +30,15 @@ use super::kept_addresses::keep_statement;
 use super::managed_object::ManagedObject;
 use super::pair::DevicePair;
 use super::storage::load;
+use crate::api::Api;
 use crate::current_values::{self, CurrentValue, ValueData};
 use crate::device_data::object::{Arrival, raw_field, with_braces};
 use crate::discrete::ONLINE;
 use crate::discrete::cache::DiscreteReport;
 use crate::error::ApiError;
+use crate::fields::parse_id_address;
 use crate::mixed_batch::{self, ParsedObject, reported};
+use crate::parsed_object::ObjectLimits;
 use crate::reported::{Reaction, ValueReport};
 use crate::{App, exchange_statements};
 
@@ -50,9 +54,11 @@ const MAX_NAME_CHARS: usize = 200;
 pub struct Replacement {
     /// The objects that exchange their hardware.
     pub devices: DevicePair,
-    /// The external ids that address either device now, and the continued one afterwards.
+    /// The external ids that address either device now, and the kept one afterwards.
     pub addresses: Vec<Box<str>>,
-    continued_ids: Vec<ExternalId>,
+    /// Those of `addresses` that mean the new hardware now.
+    pub new_addresses: Vec<Box<str>>,
+    kept_ids: Vec<ExternalId>,
     retired_ids: Vec<ExternalId>,
 }
 
@@ -61,7 +67,7 @@ fn names_hardware(id: &ExternalId) -> bool {
 }
 
 impl Replacement {
-    /// Plans that the hardware of the device `new` continues the device `old`. The caller must check access to both.
+    /// Plans to move the device `old` to the hardware of the device `new`. The caller must check access to both.
     pub async fn plan(app: &App, tenant: &Tenant, old: u64, new: u64) -> Result<Self, ApiError> {
         let old_ids = app.inventory.external_ids(old);
         let new_ids = app.inventory.external_ids(new);
@@ -74,11 +80,13 @@ impl Replacement {
                 }
             }
         }
+        let new_addresses =
+            addresses.iter().filter(|address| new_ids.iter().any(|id| id.value == **address)).cloned().collect();
         let usual = app.inventory.external_id(tenant, &old.to_string());
-        let mut continued_ids: Vec<_> = new_ids.into_iter().filter(names_hardware).collect();
+        let mut kept_ids: Vec<_> = new_ids.into_iter().filter(names_hardware).collect();
         for address in &addresses {
             let is_usual = usual.as_deref() == Some(&**address);
-            if is_usual || continued_ids.iter().all(|id| id.value != *address) {
+            if is_usual || kept_ids.iter().all(|id| id.value != *address) {
                 let kind = if is_usual { ADDRESS_TYPE } else { ALIAS_TYPE };
                 let id = ExternalId { kind: kind.into(), value: address.clone() };
                 if app
@@ -88,22 +96,29 @@ impl Replacement {
                 {
                     return Err(id.conflict_error());
                 }
-                continued_ids.push(id);
+                kept_ids.push(id);
             }
         }
         let limit = app.config.limits.external_ids_per_object;
-        if continued_ids.len() > limit {
+        if kept_ids.len() > limit {
             return Err(ApiError::unprocessable(format!(
-                "The device would have more than {limit} external ids. Delete some of the type {ALIAS_TYPE}, or raise \
+                "The device would have more than {limit} external ids. Delete some with the type {ALIAS_TYPE}, or raise \
                  limits.external_ids_per_object."
             )));
         }
         let retired_ids = old_ids.into_iter().filter(names_hardware).collect();
-        Ok(Self { devices: DevicePair { continued: old, retired: new }, addresses, continued_ids, retired_ids })
+        Ok(Self { devices: DevicePair { kept: old, retired: new }, addresses, new_addresses, kept_ids, retired_ids })
     }
 
-    /// Commits it together with `request`. Rules are not called, and must be shown the returned reports. It must run to
-    /// completion.
+    /// Whether `address`, by which the caller has named the new device, has come to that device with an earlier replacement.
+    /// Repeating a command with another old device must not retire a device that is in use.
+    pub fn is_earlier_replacement(&self, app: &App, address: &str) -> bool {
+        let ids = app.inventory.external_ids(self.devices.retired);
+        ids.iter().any(|id| &*id.kind == ADDRESS_TYPE && &*id.value != address) && parse_id_address(address).is_none()
+    }
+
+    /// Commits the replacement and `request` in one transaction. The caller must pass the returned reports to the rules. Not
+    /// cancel safe.
     pub async fn commit(
         &self,
         app: &Arc<App>,
@@ -111,28 +126,31 @@ impl Replacement {
         mut request: PipelineRequest,
     ) -> Result<Vec<ValueReport>, ApiError> {
         let tenant = &caller.principal.tenant;
-        let DevicePair { continued, retired } = self.devices;
-        let old = load(app, tenant, Some(continued)).await?;
+        let DevicePair { kept, retired } = self.devices;
+        let old = load(app, tenant, Some(kept)).await?;
         let new = load(app, tenant, Some(retired)).await?;
-        let updates = vec![(continued, to_update(&hardware_fields(&new))), (retired, to_update(&retired_fields(&old)))];
         let now_ms = app.clock.now_ms();
+        let mut updates = vec![(kept, to_update(&hardware_fields(&new))), (retired, to_update(&retired_fields(&old)))];
+        updates.extend(clear_alarms(app, retired, now_ms).await?.into_iter().map(|alarm| (retired, alarm)));
         let values = current_values::get(app, &self.devices.both()).await?;
-        let reports = [
-            (continued, carry_states(&values[1], &values[0], now_ms)),
-            (retired, carry_states(&values[0], &[], now_ms)),
-        ];
+        let kept_values = carry_states(&values[1], &values[0]);
+        let mut retired_values = carry_states(&values[0], &[]);
+        // They are the new hardware's, so they must not suggest that the old plug is off.
+        let numbers = values[1].iter().filter(|value| matches!(value.data, ValueData::Number(_)));
+        retired_values.extend(numbers.map(|value| (value.name().to_string(), DiscreteValue::Unavailable)));
+        let reports = [(kept, to_report(kept_values, now_ms)), (retired, to_report(retired_values, now_ms))];
         let reports: Vec<_> = reports.into_iter().filter(|(_, report)| !report.values.is_empty()).collect();
 
         request.change.statements.extend(self.statements(tenant));
         audit::action(
             "replace",
             "device",
-            &app.inventory.audit_name(continued),
+            &app.inventory.audit_name(kept),
             || json!({"with": app.inventory.audit_name(retired), "retired": format!("id:{retired}")}),
         );
         mixed_batch::commit(app, caller, request, updates, &reports, Reaction::default(), now_ms).await?;
-        let ids = [(continued, &self.continued_ids[..]), (retired, &self.retired_ids[..])];
-        app.inventory.set_external_ids(tenant, &ids, (continued, &self.addresses));
+        let ids = [(kept, &self.kept_ids[..]), (retired, &self.retired_ids[..])];
+        app.inventory.set_external_ids(tenant, &ids, (kept, &self.addresses));
         app.current_values.clocks.exchange(self.devices);
         // Inputs and sites cache the descriptions of values by device.
         app.current_values.note_removal();
@@ -140,13 +158,13 @@ impl Replacement {
     }
 
     fn statements(&self, tenant: &Tenant) -> Vec<Statement> {
-        let DevicePair { continued, retired } = self.devices;
+        let DevicePair { kept, retired } = self.devices;
         let both = self.devices.both().map(|device| Value::Int(device.cast_signed()));
         let mut statements =
             vec![Statement { sql: "DELETE FROM external_id WHERE object IN (?, ?)", values: both.into() }];
-        statements.extend(self.continued_ids.iter().map(|id| id.bind_statement(tenant, continued)));
+        statements.extend(self.kept_ids.iter().map(|id| id.bind_statement(tenant, kept)));
         statements.extend(self.retired_ids.iter().map(|id| id.bind_statement(tenant, retired)));
-        statements.extend(self.addresses.iter().map(|address| keep_statement(tenant, address, continued)));
+        statements.extend(self.addresses.iter().map(|address| keep_statement(tenant, address, kept)));
         statements.extend(exchange_statements!("value_description", self.devices));
         statements
     }
@@ -170,7 +188,7 @@ fn check_devices(
         )
     } else if !new_ids.iter().any(names_hardware) {
         Err(
-            "The new device has no external id, so nothing could lead its data to the old one. Let it post to the old device's number instead.",
+            "The new device has no external id, so its data cannot be redirected. Configure it to post to the old device's object id instead.",
         )
     } else {
         Ok(())
@@ -197,13 +215,24 @@ fn retired_fields(old: &ManagedObject) -> Vec<u8> {
     fields
 }
 
+/// Whatever has raised these alarms would look for them at the kept device.
+async fn clear_alarms(app: &App, device: u64, now_ms: i64) -> Result<Vec<ParsedObject>, ApiError> {
+    let sql = "SELECT DISTINCT type FROM alarm WHERE source = ? AND status <> 'CLEARED'";
+    let kinds: Vec<String> = sqlx::query_scalar(sql).bind(device.cast_signed()).fetch_all(&app.store).await?;
+    let clear = |kind| {
+        let body = json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
+        Ok(ParsedObject::parse(Api::Alarms.as_str(), &body.to_string(), now_ms, ObjectLimits::from(&app.config))?)
+    };
+    kinds.into_iter().map(clear).collect()
+}
+
 fn to_update(fields: &[u8]) -> ParsedObject {
     ParsedObject::Update(String::from_utf8_lossy(&with_braces(fields)).into_owned())
 }
 
-/// Repeats the on/off and text values of hardware for the device that gets it, which so far has `replaced`. Hardware may
-/// report them only when they change. Like a retained message, the report triggers no rule.
-fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue], now_ms: i64) -> DiscreteReport {
+/// The on/off and text values in `carried`, for a device whose current values are `replaced`. Hardware may report such
+/// values only when they change.
+fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue]) -> Vec<(String, DiscreteValue)> {
     let mut values = Vec::new();
     for value in carried.iter().filter(|value| value.quality == Quality::Good) {
         if let ValueData::Discrete(state) = &value.data {
@@ -215,6 +244,11 @@ fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue], now_ms: i64
     if has_online(replaced) && !has_online(carried) {
         values.push((ONLINE.to_owned(), DiscreteValue::OnOff(true)));
     }
+    values
+}
+
+/// Like a retained message, the report triggers no rule.
+fn to_report(values: Vec<(String, DiscreteValue)>, now_ms: i64) -> DiscreteReport {
     let arrival = Arrival { received_ms: now_ms, is_retained: true, ..Arrival::default() };
     DiscreteReport { time_ms: now_ms, values: values.into(), has_objects: false, arrival }
 }

@@ -13,6 +13,7 @@ use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, RuleIndex};
 use super::input::DeletedReadings;
 use super::instance::Instance;
+use super::reconciler::HardwareSwap;
 use super::reconciler::{Intervention, Reconciler};
 use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
@@ -173,11 +174,11 @@ impl RuleEngine {
         std::mem::take(&mut self.environment.outcome.firings)
     }
 
-    /// The device with these addresses gets new hardware, and its old hardware gets the address `retired`. The old one is
-    /// left as if its rules were deleted, and the new one is given the desired values. The next timers send both.
-    pub(crate) fn replace_hardware(&mut self, addresses: &[Name], retired: &str, now_ms: i64) {
+    /// Leaves the old and the new hardware as if their rules were deleted, and gives the new one the desired values of the
+    /// kept device. The next timers send the commands.
+    pub(crate) fn replace_hardware(&mut self, swap: &HardwareSwap<'_>, now_ms: i64) {
         self.advance_time(now_ms);
-        let desired = addresses.iter().flat_map(|address| self.environment.reconciler.table.of_device(address));
+        let desired = swap.addresses().flat_map(|address| self.environment.reconciler.table.of_device(address));
         let owners: BTreeSet<_> = desired.map(|(_, desired)| desired.owner.clone()).collect();
         let mut last_commands = Vec::new();
         for owner in owners {
@@ -186,7 +187,7 @@ impl RuleEngine {
             last_commands.extend(commands.into_iter().map(|command| (owner.clone(), command)));
         }
         let now_ms = self.environment.now_ms;
-        self.environment.reconciler.replace_hardware(addresses, retired, last_commands, now_ms);
+        self.environment.reconciler.replace_hardware(swap, last_commands, now_ms);
     }
 
     /// The next inputs should be the value's remaining reading, as a stored report.

@@ -95,9 +95,8 @@ impl InstanceStep<'_> {
         let name = &self.instance.name;
         self.environment.reconciler.adapt(self.key, self.now_ms, |desired| {
             let mut command = desired.command.clone();
-            if is_no_longer_safe(&command, rule, name) {
-                command.update_options(|options| options.is_safe = false);
-            }
+            let is_safe = is_safe_after_edit(&command, rule, name);
+            command.update_options(|options| options.is_safe = is_safe);
             let Effect::Set { target, to, options, .. } = &mut command else {
                 return (command, if rule.trigger.has_state() { Lifetime::State } else { Lifetime::Command });
             };
@@ -119,14 +118,15 @@ impl InstanceStep<'_> {
     }
 }
 
-/// Whether the edited rule has this "on" as an ordinary action, as when a frost guard has become a thermostat. The rule's
-/// end must then switch it off.
-fn is_no_longer_safe(command: &Effect, edited: &Rule, instance: &Name) -> bool {
+/// An "on" is as safe as the edited rule says. When a frost guard has become a thermostat, the rule's end must switch it
+/// off; the other way round, a restore must repeat it.
+fn is_safe_after_edit(command: &Effect, edited: &Rule, instance: &Name) -> bool {
     let has_value =
         |action: &Action| action.constant().zip(command.value()).is_some_and(|(to, value)| to.matches(&value));
     let same =
         || edited.actions.iter().filter(|action| command.is_for_target_of(action, instance) && has_value(action));
-    !command.switches_off() && same().next().is_some() && !same().any(Action::is_safe)
+    let keeps_safety = command.switches_off() || same().next().is_none();
+    same().any(Action::is_safe) || (command.options().is_safe && keeps_safety)
 }
 
 /// Whether the edited rule will end the state in which `command` has left its target. A rule without a state, or one that

@@ -26,6 +26,7 @@ use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
 use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
 use super::{current_values, firing_times, names};
+use crate::logic::HardwareSwap;
 use crate::logic::{
     Cause, DeletedReadings, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine,
     SandboxEvaluator, TimedEvent,
@@ -360,10 +361,12 @@ impl LiveRules {
         devices: DevicePair,
         statements: &mut Vec<Statement>,
     ) -> sqlx::Result<()> {
-        let addresses = self.devices.all_addresses(&self.context.app, &self.tenant, devices.continued).await?;
-        let addresses: Vec<_> = addresses.cloned().collect();
+        let app = &self.context.app;
+        let kept: Vec<_> = self.devices.all_addresses(app, &self.tenant, devices.kept).await?.cloned().collect();
+        let new: Vec<_> = self.devices.all_addresses(app, &self.tenant, devices.retired).await?.cloned().collect();
+        let retired = format!("id:{}", devices.retired);
         let now_ms = self.sync_clock();
-        self.engine.replace_hardware(&addresses, &format!("id:{}", devices.retired), now_ms);
+        self.engine.replace_hardware(&HardwareSwap { kept: &kept, new: &new, retired: &retired }, now_ms);
         self.collect_changes();
         self.states.write(statements);
         Ok(())

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/devices/ID/replacement`: lets new hardware continue a device.
+//! `/tidegate/v1/devices/ID/replacement`: moves a device to new hardware.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 fn describe() -> Operation {
-    Operation::new(TAG, "Let new hardware continue a device's history, settings and rules")
+    Operation::new(TAG, "Replace a device's hardware, keeping its history, settings and rules")
         .description(
             "If rules use either device, it also needs `ROLE_TIDEGATE_RULE_ADMIN` and the rights for those rules.",
         )
@@ -80,12 +80,16 @@ async fn replace(
     });
     let new = new?.id;
     let replacement = Replacement::plan(&app, tenant, old, new).await?;
+    if replacement.is_earlier_replacement(&app, &new_address) {
+        let message =
+            format!("'{new_address}' has already replaced the hardware of '{}'.", address_of(&app, tenant, new).await?);
+        return Err(ApiError::unprocessable(message));
+    }
     let rules = check_rules(&app, &caller, &replacement).await?;
-    let has_settings = app.device_settings.of_device(tenant, old).is_some();
-    let displaced = if has_settings { app.device_settings.addresses_of(tenant, new) } else { Vec::new() };
+    let displaced = app.device_settings.addresses_of(tenant, new);
 
     app.rules.replace_device(&caller, &replacement).await?;
-    // A device's settings stand in one place. If this fails, those under its usual address still take precedence.
+    // A device has one set of settings. Errors are ignored, because those under its usual address take precedence.
     for address in displaced {
         let _ = changes::remove(&app, tenant, address).await;
     }
@@ -113,6 +117,10 @@ async fn check_rules(app: &AdminState, caller: &Caller, replacement: &Replacemen
         None if value.is_wildcard() => value_names.contains(&*value.value),
         None => replacement.addresses.iter().any(|address| **address == *value.device),
     };
+    let names_new_device = |value: &ValueRef| {
+        parse_id_address(&value.device) == Some(devices.retired)
+            || replacement.new_addresses.iter().any(|address| **address == *value.device)
+    };
     let mut names = Vec::new();
     for (name, _) in app.rules.list(&principal.tenant) {
         let Some(rule) = app.rules.get_compiled(&principal.tenant, &name) else { continue };
@@ -132,11 +140,10 @@ async fn check_rules(app: &AdminState, caller: &Caller, replacement: &Replacemen
             return Err(Problem::new(ProblemKind::Forbidden, message).into());
         }
         check_rights(app, principal, &rule)?;
-        if values.iter().any(|value| parse_id_address(&value.device) == Some(devices.retired)) {
+        if values.iter().any(|value| names_new_device(value)) {
             return Err(ApiError::unprocessable(format!(
-                "The rule '{name}' names the new device as id:{}, which would then be the old hardware. Give the rule \
-                 an external id instead, or delete it.",
-                devices.retired
+                "The rule '{name}' names the new device. Change the rule to name the old one, or delete it, and then \
+                 replace the device."
             )));
         }
         names.push(name.to_string());

@@ -1,4 +1,4 @@
-//! Says what to do about a problem. Like its sentence, a remedy quotes no names, counts or errors.
+//! Says what to do about a problem. Like its summary, a remedy contains no names, counts or errors.
 
 use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 
@@ -55,14 +55,14 @@ fn general_remedy(component: Component) -> &'static str {
         Component::Kafka => "Check Kafka's brokers, and the gateway's settings for them.",
         Component::Logins => "Correct the client's login, or add its user.",
         Component::Mqtt => "Check the client that reaches the broker's limit, or raise that limit.",
-        Component::Plugins => "Correct the plugin, or release it.",
+        Component::Plugins => "Correct the plugin, or release it from quarantine.",
         Component::Publications => "Correct the client's topic, payload or permissions.",
         Component::Queues => "Repair or resume the output, or raise its quota.",
         Component::Replays => "Check the receiver, or cancel the replay.",
         Component::Rules => "Check the rule's sensors and the equipment that it switches.",
-        Component::Sites => "Check the site's own status, and its quotas here.",
+        Component::Sites => "Check the status at the site, and the site's quotas on this gateway.",
         Component::Streams => "Check the stream's limits and permissions.",
-        Component::Tls => "Check the machine's names and its clock, and restart the gateway.",
+        Component::Tls => "Check the machine's host names and clock, and then restart the gateway.",
         Component::Topics => "Check the subscription's plugins and consumers.",
         Component::Values => "Check the device, and the names of the values in its settings.",
     }

@@ -25,6 +25,7 @@ pub(crate) use self::desired_value::Doubt;
 use self::desired_value::Phase;
 pub(super) use self::desired_value::{DesiredValue, Lifetime};
 pub(super) use self::released_format::ReleasedCommand;
+pub(crate) use self::replacement::HardwareSwap;
 pub use self::status::DesiredStatus;
 use self::table::DesiredTable;
 use self::timers::Repetition;
@@ -356,7 +357,10 @@ impl Reconciler {
         now_ms: i64,
         adapt: impl Fn(&DesiredValue) -> (Effect, Lifetime),
     ) {
-        self.update_owned(owner, DesiredValue::is_held, |desired| {
+        // A value that has ended counts too, because a restore repeats it if it is safe.
+        let outlasts_command =
+            |desired: &DesiredValue| matches!(desired.lifetime, Lifetime::State | Lifetime::UntilReplaced);
+        self.update_owned(owner, outlasts_command, |desired| {
             let (command, lifetime) = adapt(desired);
             desired.adapt(command, lifetime, now_ms);
         });

@@ -6,37 +6,57 @@ use crate::logic::firing::{Cause, Effect, Target};
 use crate::logic::index::InstanceKey;
 use crate::spec::{Branch, Name, Upkeep, ValueRef};
 
+/// The addresses in a replacement.
+pub(crate) struct HardwareSwap<'a> {
+    /// Those of the device that is kept, the usual one first. They have meant the old hardware, and will mean the new one.
+    pub(crate) kept: &'a [Name],
+    /// Those that the new hardware has had so far.
+    pub(crate) new: &'a [Name],
+    /// The one that the old hardware gets.
+    pub(crate) retired: &'a str,
+}
+
+impl HardwareSwap<'_> {
+    pub(in crate::logic) fn addresses(&self) -> impl Iterator<Item = &Name> {
+        self.kept.iter().chain(self.new)
+    }
+}
+
 impl Reconciler {
-    /// `last_commands` are the safe commands that the rules would send if they were deleted. Those for other devices are
-    /// ignored.
+    /// `last_commands` are the safe commands that the rules would send if they were deleted. Each follows its hardware to
+    /// the new address, unless a rule sets that value there anyway. Those for other devices are ignored.
     pub(in crate::logic) fn replace_hardware(
         &mut self,
-        addresses: &[Name],
-        retired: &str,
+        swap: &HardwareSwap<'_>,
         last_commands: Vec<(InstanceKey, Effect)>,
         now_ms: i64,
     ) {
-        let mut commands = Vec::new();
-        let mut targets = Vec::new();
-        for (value, desired) in addresses.iter().flat_map(|address| self.table.of_device(address)) {
-            if desired.is_safe() && desired.is_unsettled() {
-                commands.push((desired.owner.clone(), desired.command.clone()));
-            }
-            targets.push(Target::Value(value.clone()));
-        }
-        for target in targets {
+        let desired = swap.addresses().flat_map(|address| self.table.of_device(address));
+        let unfinished = desired.filter(|(_, desired)| desired.is_safe() && desired.is_unsettled());
+        let commands: Vec<_> =
+            unfinished.map(|(_, desired)| (desired.owner.clone(), desired.command.clone())).collect();
+        let of_kept = swap.kept.iter().flat_map(|address| self.table.of_device(address));
+        let mut resent = Vec::new();
+        for value in of_kept.map(|(value, _)| value.clone()).collect::<Vec<_>>() {
+            let target = Target::Value(value.clone());
             self.update(&target, Cause::Replaced, |desired| desired.start_again(now_ms));
+            resent.extend(self.table.get(&target).is_some_and(DesiredValue::is_unsettled).then_some(value.value));
         }
         for (owner, mut command) in commands.into_iter().chain(last_commands) {
             let Effect::Set { target, options, .. } = &mut command else { continue };
-            if addresses.contains(&target.device) {
-                *target = ValueRef::new(retired, &target.value);
-                options.upkeep = Upkeep::default();
-                let target = Target::Value(target.clone());
-                let mut orphan = DesiredValue::new(command, owner, Branch::Else, Lifetime::Orphan, now_ms);
-                orphan.plan_first_attempt(now_ms);
-                self.replace(&target, Some(orphan), Cause::Replaced);
-            }
+            let address = if swap.kept.contains(&target.device) {
+                swap.retired
+            } else if swap.new.contains(&target.device) && !resent.contains(&target.value) {
+                &swap.kept[0]
+            } else {
+                continue;
+            };
+            *target = ValueRef::new(address, &target.value);
+            options.upkeep = Upkeep::default();
+            let target = Target::Value(target.clone());
+            let mut orphan = DesiredValue::new(command, owner, Branch::Else, Lifetime::Orphan, now_ms);
+            orphan.plan_first_attempt(now_ms);
+            self.replace(&target, Some(orphan), Cause::Replaced);
         }
     }
 }

@@ -66,7 +66,7 @@ struct RuleMemory {
     /// Whether a backlog may have taken the rule out of its safe state, which causes no request.
     may_have_left: bool,
     stored_repetitions: u32,
-    /// Exception: `enforce` that an edit has added need not apply before the rule's next cycle.
+    /// Exception: `enforce` or `lease` that an edit has added need not apply before the rule's next cycle.
     has_new_upkeep: bool,
     /// Until an off delay has had a reading, an "on" is the safe command of the frost guard that it has replaced.
     follows_frost_guard: bool,
@@ -95,6 +95,8 @@ pub(super) struct SafeStateCheck {
     known_ms: i64,
     /// The true time of the rule's last command for a device that has been on since.
     leased_ms: Option<i64>,
+    /// The true time at which the device has last ignored a command.
+    lost_ms: i64,
 }
 
 impl SafeStateCheck {
@@ -164,7 +166,7 @@ impl SafeStateCheck {
                 self.excuse = (!is_own).then_some(Excuse::LaterRule);
                 self.rule.may_have_left &= is_on == safe;
                 self.rule.has_requested |= is_own && is_on != safe;
-                self.rule.has_new_upkeep &= !is_own || is_on == safe;
+                self.rule.has_new_upkeep &= !(is_own && is_on != safe && self.rule.last_request == Some(safe));
                 self.rule.last_request = is_own.then_some(is_on);
                 self.rule.call.take_if(|call| !call.is_held && is_on != safe && circuit.has_state());
                 self.rule.unsafe_requests += u32::from(is_on != safe);
@@ -190,6 +192,7 @@ impl SafeStateCheck {
             }
             Observation::CommandLost => {
                 self.losses += 1;
+                self.lost_ms = situation.true_ms;
                 self.reachable_ms = 0;
             }
             Observation::Changed { is_on, cause } => {
@@ -203,6 +206,9 @@ impl SafeStateCheck {
                 self.leased_ms = self.leased_ms.filter(|_| cause == ChangeCause::Command(Issuer::Rule));
                 self.unreported = Some(cause).filter(|cause| !matches!(cause, ChangeCause::Command(_)));
                 self.excuse_change(situation);
+                if cause == ChangeCause::Timer {
+                    self.excuse_former_lease(situation);
+                }
             }
             Observation::Reported { is_on } if is_on == self.is_on => {
                 self.excuse_change(situation);
@@ -235,6 +241,16 @@ impl SafeStateCheck {
             _ => None,
         };
         self.excuse = self.excuse.max(excuse);
+    }
+
+    /// Exception: a lease that an edit has removed still runs out if the device ignores the cancellation, or the gateway
+    /// restarts first. That looks like a change by hand.
+    fn excuse_former_lease(&mut self, situation: &mut Situation<'_>) {
+        let is_recent = situation.true_ms - self.lost_ms.max(self.started_ms) <= LEASE_MS;
+        if situation.circuit.purpose == Purpose::FrostGuard && is_recent {
+            situation.coverage.count("exception: a removed lease runs out");
+            self.excuse = self.excuse.max(Some(Excuse::Hand));
+        }
     }
 
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
@@ -374,7 +390,7 @@ impl SafeStateCheck {
 
     /// However long the gateway was dead, the device must have switched off by itself.
     fn check_lease(&self, situation: &Situation<'_>) -> Result<(), Violation> {
-        let is_leased = situation.circuit.upkeep == UpkeepOption::Lease && self.is_on;
+        let is_leased = situation.circuit.upkeep == UpkeepOption::Lease && self.is_on && !self.rule.has_new_upkeep;
         if is_leased && self.leased_ms.is_some_and(|leased_ms| situation.true_ms - leased_ms > LEASE_MS + MINUTE_MS) {
             return Err("invariant 1: the device has stayed on beyond its lease");
         }
