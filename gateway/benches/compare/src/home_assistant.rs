@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::gateway::GatewayBinary;
 use crate::http_client::HttpClient;
 use crate::inbox::Inbox;
+use crate::inputs::readings::FILTER;
 use crate::inputs::tidegate::{Decoder, create_input};
 use crate::mqtt_brokers::Broker;
 use crate::mqtt_clients::{connect_publisher, consume};
@@ -62,7 +63,7 @@ fn measure_times(run: &BenchmarkRun, binary: &GatewayBinary) -> Result<Vec<f64>>
     ))?;
     let publisher = testbed.runtime.block_on(connect_publisher(broker.address, broker.login("plugs")))?;
     let publish = |device: usize, values: Value| {
-        let topic = Decoder::Json.firmware().filter().replace('+', &format!("plug{device}"));
+        let topic = FILTER.replace('+', &format!("plug{device}"));
         testbed.runtime.block_on(publisher.publish(topic, values.to_string(), PublishOptions::new(QoS::AtLeastOnce)))
     };
     let wait_for = |number: f64| -> Result<()> {

@@ -62,7 +62,7 @@ pub(super) struct Circuit {
     pub(super) rule: Name,
     /// Beside a thermostat, this is another rule that switches its heater on.
     pub(super) daily_rules: Vec<DailyRule>,
-    /// The rules that an edit of the kind has removed. Their safe commands may still be on their way.
+    /// The rules that an edit of the kind has removed. Their safe commands may still be pending.
     pub(super) former_rules: BTreeSet<Name>,
     pub(super) publishes: bool,
     pub(super) declares_safety: bool,
