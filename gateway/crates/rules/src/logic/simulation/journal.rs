@@ -43,6 +43,7 @@ pub(super) enum Observation {
     /// The circuit is about to get rules of another kind, or with other options.
     KindEdited {
         flips_safe_state: bool,
+        was_off_delay: bool,
     },
     /// The gateway's clock or the sensor's has been set.
     ClockSet,

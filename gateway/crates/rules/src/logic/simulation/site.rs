@@ -5,7 +5,7 @@ use tidegate_core::reported::Arrival;
 use tidegate_plugin::DeviceValue;
 use tidegate_store::PreviousRun;
 
-use super::circuit::Circuit;
+use super::circuit::{Circuit, Purpose};
 use super::clock::{MINUTE_MS, SECOND_MS};
 use super::device::reported_state;
 use super::gateway::{Gateway, Source};
@@ -95,6 +95,7 @@ impl Site {
         edits.extend(edited.rules(&edited.device, revision).into_iter().map(|rule| (rule.name.clone(), Some(rule))));
         let keeps_state = before.has_state() && edited.has_state();
         let flips_safe_state = before.safe_value() != edited.safe_value();
+        let was_off_delay = before.purpose == Purpose::OffDelay;
         // The oracle judges the end of the old rules by the old circuit.
         if !keeps_state {
             world.sensors[index] = Sensor::new(&edited, &mut world.random, world.clock.true_ms);
@@ -103,7 +104,7 @@ impl Site {
         }
         world.record(Some(index), Observation::Remark(format!("edited from {:?}", world.circuits[index])));
         world.circuits[index] = edited;
-        world.record(Some(index), Observation::KindEdited { flips_safe_state });
+        world.record(Some(index), Observation::KindEdited { flips_safe_state, was_off_delay });
         gateway.edit(
             world,
             index,

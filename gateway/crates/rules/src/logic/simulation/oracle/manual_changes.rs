@@ -49,6 +49,8 @@ pub(super) struct ManualChangeCheck {
     last_command: u64,
     /// An edited rule sends its changed commands at the next reading.
     is_edited: bool,
+    /// An edited rule also keeps the "off" that it was waiting to send.
+    has_inherited_delay: bool,
     /// The true time at which the device has last carried out a rule's command.
     executed_ms: i64,
     /// Whether a safe request that did not go against a person's change still lacks a confirmed command.
@@ -97,7 +99,8 @@ impl ManualChangeCheck {
                 self.has_reported = false;
                 self.decision = self.decision.or(self.unconfirmed);
             }
-            Observation::KindEdited { .. } => {
+            Observation::KindEdited { was_off_delay, .. } => {
+                self.has_inherited_delay |= was_off_delay;
                 self.is_edited = true;
                 self.may_secure = circuit.has_state();
                 self.occasions = [true; 2];
@@ -238,7 +241,8 @@ impl ManualChangeCheck {
         let is_correction = crosses_change || (is_unknown && self.change.is_none_or(|change| change.is_on == is_on));
         let has_occasion = std::mem::take(&mut self.occasions[usize::from(is_on)])
             || (is_on == situation.circuit.safe_value()
-                && situation.true_ms <= std::mem::take(&mut self.second_occasion_until_ms));
+                && situation.true_ms <= std::mem::take(&mut self.second_occasion_until_ms))
+            || (!is_on && std::mem::take(&mut self.has_inherited_delay));
         if has_occasion || is_correction {
             self.decision = Some(is_on);
             self.is_executed = false;

@@ -146,7 +146,7 @@ impl SafeStateCheck {
             Observation::RulesRemoved => self.end_rule(situation),
             Observation::Reading { value, is_backlog } if self.rule.exists => self.read(value, is_backlog, situation),
             Observation::LateReading { value } if self.rule.exists => self.read_late(value, situation),
-            Observation::KindEdited { flips_safe_state } => self.edit_kind(flips_safe_state, situation),
+            Observation::KindEdited { flips_safe_state, .. } => self.edit_kind(flips_safe_state, situation),
             Observation::RepetitionStored => self.rule.stored_repetitions += 1,
             Observation::TimeCame { is_on: true } if circuit.purpose == Purpose::Schedule => self.rule.call = None,
             Observation::TimeCame { is_on: false } => {
