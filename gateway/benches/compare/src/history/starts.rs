@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::data_sets::ROOM;
 use super::fleet::{Fleet, first_of_sealable_days};
 use super::store::{HistoryStore, MEASUREMENTS};
-use crate::admin_requests::{get, put};
-use crate::gateway::Gateway;
-use crate::http_client::HttpClient;
+use crate::admin_requests::{exchange, get, put};
+use crate::gateway::{Gateway, USER};
+use crate::http_client::{self, HttpClient};
 use crate::report::Target;
 use crate::rounds::flush_disks;
 use crate::stats::median;
@@ -98,6 +98,9 @@ fn measure_upgrade<'a>(run: &'a BenchmarkRun, store: &mut HistoryStore<'a>, firs
     ensure!(values == expected, "the upgrade has changed the current values from {expected:?} to {values:?}");
     let status = get(&mut HttpClient::connect(gateway.http)?, RULE_PATH)?["status"].take();
     ensure!(status["firings"] == json!([]) && status["instances"][0]["values"]["v"] == 7.0, "the rule shows {status}");
+
+    // The small store has no rule, and loading one would count towards the later starts.
+    exchange(&mut HttpClient::connect(gateway.http)?, &http_client::get(USER, RULE_PATH).replacen("GET", "DELETE", 1))?;
 
     let mut row = TableRow::default();
     row.add("start", "after an upgrade");
