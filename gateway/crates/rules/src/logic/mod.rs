@@ -48,8 +48,7 @@ pub(crate) use self::input::{
     TargetTraits, TimedEvent,
 };
 pub use self::reconciler::DesiredStatus;
-pub(crate) use self::reconciler::Doubt;
-pub(crate) use self::reconciler::HardwareSwap;
+pub(crate) use self::reconciler::{Doubt, HardwareSwap};
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

@@ -76,7 +76,7 @@ impl DesiredValue {
         }
     }
 
-    /// A command that has reached nobody may be the first one of a driver, which a repetition may not.
+    /// Plans the command as a retry and not as a repetition, because only a retry may be a driver's first write.
     fn plan_first_attempt(&mut self, now_ms: i64) {
         self.phase = Phase::Failed;
         self.progress.resend_ms = Some(now_ms);

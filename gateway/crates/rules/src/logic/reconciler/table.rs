@@ -72,40 +72,30 @@ impl DesiredTable {
 
     /// Sets or removes the value of a target, and returns the previous one.
     pub(super) fn replace(&mut self, target: &Target, desired: Option<DesiredValue>) -> Option<DesiredValue> {
-        let new_timer = desired.as_ref().and_then(DesiredValue::next_timer).map(|(time_ms, _)| time_ms);
-        let new_owner = desired.as_ref().map(|desired| desired.owner.clone());
-        self.publication_bytes += desired.as_ref().map_or(0, publication_bytes);
-        // Each command passes here twice, so the entry and its timer are kept if possible.
-        let (previous, has_changed) = match (self.values.get_mut(target), desired) {
-            (Some(entry), Some(desired)) => {
-                let has_changed = entry.stored_part() != desired.stored_part();
-                (Some(mem::replace(&mut **entry, desired)), has_changed)
-            }
-            (None, Some(desired)) => {
-                self.add_target(target);
-                self.values.insert(target.clone(), Box::new(desired));
-                (None, true)
-            }
-            (Some(_), None) => {
-                self.remove_target(target);
-                (self.values.remove(target).map(|previous| *previous), true)
-            }
-            (None, None) => (None, false),
-        };
-        self.publication_bytes -= previous.as_ref().map_or(0, publication_bytes);
-        let old_timer = previous.as_ref().and_then(DesiredValue::next_timer).map(|(time_ms, _)| time_ms);
-        if old_timer != new_timer {
-            if let Some(time_ms) = old_timer {
+        let previous = self.values.remove(target).map(|previous| *previous);
+        if let Some(previous) = &previous {
+            self.publication_bytes -= publication_bytes(previous);
+            if let Some((time_ms, _)) = previous.next_timer() {
                 self.timers.remove(&(time_ms, target.clone()));
             }
-            self.timers.extend(new_timer.map(|time_ms| (time_ms, target.clone())));
+        }
+        match (&previous, &desired) {
+            (None, Some(_)) => self.add_target(target),
+            (Some(_), None) => self.remove_target(target),
+            _ => {}
         }
         let old_owner = previous.as_ref().map(|previous| &previous.owner);
-        if old_owner != new_owner.as_ref() {
-            self.move_target(target, old_owner, new_owner.as_ref());
+        let new_owner = desired.as_ref().map(|desired| &desired.owner);
+        if old_owner != new_owner {
+            self.move_target(target, old_owner, new_owner);
         }
-        if has_changed {
+        if previous.as_ref().map(DesiredValue::stored_part) != desired.as_ref().map(DesiredValue::stored_part) {
             self.changed.insert(target.clone());
+        }
+        if let Some(desired) = desired {
+            self.publication_bytes += publication_bytes(&desired);
+            self.timers.extend(desired.next_timer().map(|(time_ms, _)| (time_ms, target.clone())));
+            self.values.insert(target.clone(), Box::new(desired));
         }
         previous
     }
