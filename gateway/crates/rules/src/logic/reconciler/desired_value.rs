@@ -3,7 +3,7 @@
 //! | Phase | Meaning | Sent again |
 //! |---|---|---|
 //! | `Sent` | A command is pending. | No; its result decides. |
-//! | `Settled` | The device has confirmed it. Another report is a manual change. | For `enforce`, `refresh` and `lease`, if a limit is disabled, and if the device has another value after a restart |
+//! | `Settled` | The device has confirmed it. Another report is a manual change. | For `enforce`, `refresh` and `lease`, if a limit is disabled, and if the device has another value after a restart or a former lease |
 //! | `Failed` | The command has failed. | When a message suggests that it was lost; a safe value also by timer |
 //! | `Due` | The device has, or may have, another value. | After the backoff |
 //! | `AwaitsReading` | The rule's decision is of unknown age. | When a live reading shows that it still holds |
@@ -31,6 +31,8 @@ pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
 pub(super) const STABLE_MS: i64 = 30_000;
 /// How soon a lease is renewed after its value was loaded.
 const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
+/// How long a device may take to report that its timer has expired.
+const EXPIRY_REPORT_MS: i64 = MINUTE_MS;
 /// The number of corrections in a row that raises the alarm.
 const REFUSALS_FOR_ALARM: u32 = 3;
 /// A safe value that is unconfirmed for this long is a problem, even if its command has a longer timeout. It is less
@@ -114,8 +116,19 @@ pub(in crate::logic) struct DesiredValue {
     pub(super) is_unverified: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) traits: TargetTraits,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) former_lease: Option<FormerLease>,
     #[serde(skip)]
     pub(super) progress: Progress,
+}
+
+/// A lease that is no longer renewed. The device's timer may still be running, because no report confirms a cancellation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct FormerLease {
+    /// The value that the timer reverts.
+    value: DeviceValue,
+    /// The latest time at which the device reports the expiry.
+    end_ms: i64,
 }
 
 /// What a restart forgets. Storing it would cost a write for each report and each refresh.
@@ -171,6 +184,7 @@ impl DesiredValue {
             is_taken_over: false,
             is_unverified: false,
             traits: TargetTraits::default(),
+            former_lease: None,
             progress: Progress::default(),
         }
     }
@@ -194,10 +208,11 @@ impl DesiredValue {
             is_taken_over,
             is_unverified,
             traits,
+            former_lease,
             progress: _,
         } = self;
         let flags = [is_unstored, is_failing, is_manually_changed, is_taken_over, is_unverified];
-        (command, owner, branch, requested_ms, lifetime, phase, flags, traits)
+        (command, owner, branch, requested_ms, lifetime, phase, flags, traits, former_lease)
     }
 
     pub(super) fn is_safe(&self) -> bool {
@@ -248,11 +263,12 @@ impl DesiredValue {
 
     /// Whether a report of another value follows from what the gateway knows, and so is no manual change.
     pub(in crate::logic) fn explains_difference(&self, now_ms: i64) -> bool {
-        !matches!(self.phase, Phase::Sent | Phase::Settled | Phase::Ended) || self.is_being_verified(now_ms)
+        !matches!(self.phase, Phase::Sent | Phase::Settled | Phase::Ended) || self.may_have_lost_value(now_ms)
     }
 
     /// Takes over what is known about the target from the value that this one replaces.
-    pub(super) fn inherit_from(&mut self, previous: &Self) {
+    pub(super) fn inherit_from(&mut self, previous: &Self, now_ms: i64) {
+        self.former_lease = previous.remaining_lease(now_ms);
         self.traits = previous.traits.clone();
         self.progress.reported.clone_from(&previous.progress.reported);
         self.progress.heard_ms = previous.progress.heard_ms;
@@ -283,8 +299,23 @@ impl DesiredValue {
         }
     }
 
-    pub(super) fn is_being_verified(&self, now_ms: i64) -> bool {
-        self.progress.verify_until_ms.is_some_and(|until_ms| now_ms <= until_ms)
+    /// Whether a restart or the expiry of a former lease may have changed the value at the device.
+    pub(super) fn may_have_lost_value(&self, now_ms: i64) -> bool {
+        self.progress.verify_until_ms.max(self.unsafe_expiry_ms()).is_some_and(|until_ms| now_ms <= until_ms)
+    }
+
+    /// The end of a former lease whose expiry would take the device out of its safe state.
+    pub(super) fn unsafe_expiry_ms(&self) -> Option<i64> {
+        let lease = self.former_lease.as_ref()?;
+        (self.is_safe() && !self.is_manually_changed && self.matches(&lease.value)).then_some(lease.end_ms)
+    }
+
+    /// The lease that the device's timer may still be running for, if this command is replaced now.
+    fn remaining_lease(&self, now_ms: i64) -> Option<FormerLease> {
+        let Some(lease_ms) = self.options().upkeep.lease_ms else {
+            return self.former_lease.clone().filter(|lease| now_ms <= lease.end_ms);
+        };
+        Some(FormerLease { value: self.command.value()?, end_ms: now_ms + lease_ms + EXPIRY_REPORT_MS })
     }
 
     pub(super) fn end_verification(&mut self) {
@@ -346,6 +377,7 @@ impl DesiredValue {
     /// Its rule has been edited.
     pub(super) fn adapt(&mut self, command: Effect, lifetime: Lifetime, now_ms: i64) {
         let has_other_lease = command.options().upkeep.lease_ms != self.options().upkeep.lease_ms;
+        self.former_lease = self.remaining_lease(now_ms);
         self.command = command;
         self.lifetime = lifetime;
         if lifetime == Lifetime::Command {
@@ -376,6 +408,12 @@ impl DesiredValue {
             Phase::Failed => self.plan_retry(now_ms),
             Phase::Settled if self.is_unverified => self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS),
             _ => {}
+        }
+        // The lease may have expired while the gateway was not running.
+        if self.unsafe_expiry_ms().is_some()
+            && let Some(lease) = &mut self.former_lease
+        {
+            lease.end_ms = lease.end_ms.max(now_ms + VERIFICATION_MS);
         }
         // The reports of a failed commit come first, because one of them may show a person's change.
         let upkeep = self.options().upkeep;
@@ -525,7 +563,8 @@ impl DesiredValue {
         let Progress { differs_ms, sent_ms, resend_ms, verify_until_ms, heard_ms, corrected_ms, .. } =
             &mut self.progress;
         let optional = [differs_ms, sent_ms, resend_ms, verify_until_ms, heard_ms].into_iter().flatten();
-        for time_ms in optional.chain([corrected_ms]) {
+        let lease_end_ms = self.former_lease.as_mut().map(|lease| &mut lease.end_ms);
+        for time_ms in optional.chain([corrected_ms]).chain(lease_end_ms) {
             *time_ms += jump_ms;
         }
         // An orphaned publication is given up at a certain age, which a jump must not bring about.

@@ -75,7 +75,7 @@ impl Reconciler {
             if desired.requested_ms < previous.requested_ms.min(now_ms) {
                 return Admission::Superseded;
             }
-            desired.inherit_from(previous);
+            desired.inherit_from(previous, now_ms);
             self.note_displacement(&target, &desired);
         }
         desired.mark_sent(is_stored, now_ms);

@@ -103,6 +103,9 @@ impl DesiredValue {
             // A correction that is still planned is dropped, so the value holds from now on.
             self.progress.corrected_ms = self.progress.corrected_ms.min(now_ms);
             self.end_verification();
+            if self.unsafe_expiry_ms().is_some_and(|end_ms| end_ms < now_ms) {
+                self.former_lease = None;
+            }
             match self.phase {
                 Phase::Ended => self.is_failing = false,
                 // An orphan is forgotten once it is settled, so only the result of its command counts.
@@ -122,7 +125,7 @@ impl DesiredValue {
     }
 
     fn must_correct(&self, is_disabled: bool, now_ms: i64) -> bool {
-        self.is_being_verified(now_ms) || (self.is_held() && (is_disabled || self.options().upkeep.enforces))
+        self.may_have_lost_value(now_ms) || (self.is_held() && (is_disabled || self.options().upkeep.enforces))
     }
 
     /// Plans a command for a value that the device has had. The backoff keeps a relay from chattering.

@@ -214,6 +214,25 @@ fn an_edit_of_a_lease_reaches_the_device_at_once() {
 }
 
 #[test]
+fn the_expiry_of_a_removed_lease_does_not_end_a_safe_state() {
+    for (restart, off, expected) in [
+        (None, 10, &["1 plug on", "10 plug on"][..]),
+        (Some(60), 61, &["1 plug on", "61 plug on"][..]),
+        // After the lease, only a person can have switched off.
+        (None, 13, &["1 plug on"][..]),
+    ] {
+        let mut site = heating(", lease = '10m'");
+        site.put(1, "rule", &fields(&heater_rule(", safe = true")));
+        site.finish(1, "rule", "plug", true, CONFIRMED);
+        if let Some(minute) = restart {
+            site.restart(minute);
+        }
+        site.read("plug/POWER", &[(off, false)]);
+        site.expect(DAY, expected);
+    }
+}
+
+#[test]
 fn the_last_off_of_a_deleted_rule_outlasts_a_refusal_but_not_its_device() {
     let failure =
         CommandFailure { reason: "no".to_owned(), is_repeatable: true, was_received: false, needs_read_back: false };

@@ -60,6 +60,8 @@ struct RuleMemory {
     has_requested: bool,
     /// What the circuit's own rules have asked for last, unless another rule has since.
     last_request: Option<bool>,
+    /// Whether a person has asked for the other value since that request.
+    is_taken_over: bool,
     unsafe_requests: u32,
     /// Whether the last reading was part of a backlog, which the rule evaluates only after a pause.
     is_in_backlog: bool,
@@ -95,8 +97,6 @@ pub(super) struct SafeStateCheck {
     known_ms: i64,
     /// The true time of the rule's last command for a device that has been on since.
     leased_ms: Option<i64>,
-    /// The true time at which the device has last ignored a command.
-    lost_ms: i64,
 }
 
 impl SafeStateCheck {
@@ -168,6 +168,7 @@ impl SafeStateCheck {
                 self.rule.has_requested |= is_own && is_on != safe;
                 self.rule.has_new_upkeep &= !(is_own && is_on != safe && self.rule.last_request == Some(safe));
                 self.rule.last_request = is_own.then_some(is_on);
+                self.rule.is_taken_over = false;
                 self.rule.call.take_if(|call| !call.is_held && is_on != safe && circuit.has_state());
                 self.rule.unsafe_requests += u32::from(is_on != safe);
                 // The rule has left its safe state, which ends the problem. A new call has its own minute, even if it
@@ -181,8 +182,11 @@ impl SafeStateCheck {
                     call.wait_ms = 0;
                 }
             }
-            Observation::PersonRequested { is_on, .. } if is_on != safe => {
-                self.excuse = self.excuse.max(Some(Excuse::PersonsCommand));
+            Observation::PersonRequested { is_on, .. } => {
+                self.rule.is_taken_over |= self.rule.last_request == Some(!is_on);
+                if is_on != safe {
+                    self.excuse = self.excuse.max(Some(Excuse::PersonsCommand));
+                }
             }
             Observation::Executed { issuer, is_on, .. } => {
                 if std::mem::take(&mut self.losses) > 0 {
@@ -192,7 +196,6 @@ impl SafeStateCheck {
             }
             Observation::CommandLost => {
                 self.losses += 1;
-                self.lost_ms = situation.true_ms;
                 self.reachable_ms = 0;
             }
             Observation::Changed { is_on, cause } => {
@@ -206,9 +209,6 @@ impl SafeStateCheck {
                 self.leased_ms = self.leased_ms.filter(|_| cause == ChangeCause::Command(Issuer::Rule));
                 self.unreported = Some(cause).filter(|cause| !matches!(cause, ChangeCause::Command(_)));
                 self.excuse_change(situation);
-                if cause == ChangeCause::Timer {
-                    self.excuse_former_lease(situation);
-                }
             }
             Observation::Reported { is_on } if is_on == self.is_on => {
                 self.excuse_change(situation);
@@ -241,16 +241,6 @@ impl SafeStateCheck {
             _ => None,
         };
         self.excuse = self.excuse.max(excuse);
-    }
-
-    /// Exception: a lease that an edit has removed still runs out if the device ignores the cancellation, or the gateway
-    /// restarts first. That looks like a change by hand.
-    fn excuse_former_lease(&mut self, situation: &mut Situation<'_>) {
-        let is_recent = situation.true_ms - self.lost_ms.max(self.started_ms) <= LEASE_MS;
-        if situation.circuit.purpose == Purpose::FrostGuard && is_recent {
-            situation.coverage.count("exception: a removed lease runs out");
-            self.excuse = self.excuse.max(Some(Excuse::Hand));
-        }
     }
 
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
@@ -303,6 +293,8 @@ impl SafeStateCheck {
             // The rule need not ask again for a value that the device has left while that was the safe direction.
             if self.rule.last_request != Some(self.is_on) {
                 self.excuse = Some(Excuse::LaterRule);
+            } else if self.rule.is_taken_over {
+                self.excuse = self.excuse.max(Some(Excuse::PersonsCommand));
             }
         } else if self.rule.exists && !self.is_safe_requested(situation) {
             // The new options decide anew.
