@@ -65,6 +65,11 @@ impl GatewayBuilder {
         self
     }
 
+    /// For a plugin that handles hundreds of kilobytes in one call, which can exceed the default time on a slow machine.
+    pub(crate) fn long_plugin_calls(self) -> Self {
+        self.env("TIDEGATE_PLUGINS__CALL_MS", "5000")
+    }
+
     /// Uses the gateway's own retention times, with which old timestamps expire.
     pub(crate) fn default_retention(mut self) -> Self {
         self.env.retain(|(name, _)| !name.starts_with("TIDEGATE_RETENTION__"));

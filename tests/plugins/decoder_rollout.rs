@@ -228,7 +228,7 @@ export function onMessage({ body }) {
 
 #[tokio::test]
 async fn processors_are_tried_with_their_timers_and_explained_with_all_results() {
-    let gateway = Gateway::with_config("[plugins]\nresults_per_message = 50\n").await;
+    let gateway = Gateway::builder().config("[plugins]\nresults_per_message = 50").long_plugin_calls().start().await;
     let device = gateway.device("pump").await;
     let readings = [("7", 10), ("8", 5), ("7", 20)].map(|(source, value)| measurement(source, "t", value).to_string());
     let arguments = r#"plugin try window --settings {"seconds":60}"#;

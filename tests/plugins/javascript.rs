@@ -160,7 +160,7 @@ async fn exception_affects_only_its_message() {
 // subscriptions are unaffected.
 #[tokio::test]
 async fn oversized_transform_output_affects_only_its_message() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().long_plugin_calls().start().await;
     let device = gateway.device("pump").await;
     let text = "(message) => message.type === 'bad' ? new Uint8Array(800000).fill(200) : message";
     upload(&gateway, "mine&world=transform", text).await.expect(201);

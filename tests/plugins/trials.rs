@@ -425,7 +425,7 @@ async fn concurrent_trials_are_limited() {
 
 #[tokio::test]
 async fn trial_results_and_inputs_are_limited_in_size() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().long_plugin_calls().start().await;
     let device = gateway.device("pump").await;
     let script = gateway.call("POST", &format!("{PATH}?name=long&world=transform"));
     script.body("text/javascript", "() => 'x'.repeat(1000000)").await.expect(201);

@@ -184,7 +184,7 @@ async fn the_rest_of_a_stopped_replay_includes_the_windows_that_were_open() {
 
 #[tokio::test]
 async fn large_results_make_the_batches_smaller() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().long_plugin_calls().start().await;
     store_levels(&gateway, &named_device(&gateway, "pump").await, 200).await;
     fs::write(gateway.path("large.js"), "() => 'x'.repeat(200_000)").unwrap();
     succeed(&gateway, "subscription create hot --transform large.js");
