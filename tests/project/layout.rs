@@ -202,3 +202,18 @@ fn modules_in_cycles(all: &Modules) -> Vec<String> {
     }
     remaining.keys().map(|module| module.join("::")).collect()
 }
+
+#[test]
+fn only_their_owner_queries_the_tables_of_current_values() {
+    for name in CRATES.into_iter().filter(|name| *name != "store").chain(["tidegate"]) {
+        for (path, text) in modules_of(name) {
+            let is_owner =
+                name == "core" && path.first().is_some_and(|top| top == "current_values" || top == "discrete");
+            for table in ["current_number", "discrete_value", "unavailable_value", "retained_value"] {
+                let is_queried =
+                    ["FROM", "JOIN", "INTO", "UPDATE"].iter().any(|word| text.contains(&format!("{word} {table}")));
+                assert!(is_owner || !is_queried, "{name}::{} queries {table}", path.join("::"));
+            }
+        }
+    }
+}

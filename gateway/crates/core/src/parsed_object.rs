@@ -91,6 +91,12 @@ impl ParsedObject {
         Ok(Self::Measurement(new))
     }
 
+    /// Clears the open alarm of this type.
+    pub fn cleared_alarm(kind: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
+        let body = serde_json::json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
+        Self::parse(Api::Alarms.as_str(), &body.to_string(), time_ms, limits)
+    }
+
     /// Records how the object's message has arrived.
     pub fn with_arrival(mut self, arrival: Arrival) -> Self {
         if let Self::Measurement(measurement) = &mut self {

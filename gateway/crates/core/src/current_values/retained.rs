@@ -47,6 +47,11 @@ fn statement(device: u64, value: CurrentValue) -> Statement {
     Statement { sql, values }
 }
 
+pub(crate) fn delete_statement(device: u64, name: &str) -> Statement {
+    let values = vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())];
+    Statement { sql: "DELETE FROM retained_value WHERE device = ? AND name = ?", values }
+}
+
 /// Loads the retained values of those devices that have some.
 pub(super) async fn load(store: &SqlitePool, devices: &[u64]) -> Result<BTreeMap<u64, Vec<CurrentValue>>, ApiError> {
     let sql = "SELECT device, name, time, json, unit FROM retained_value

@@ -81,14 +81,9 @@ impl CurrentValues {
             let read = move |snapshot: &Snapshot| read_unsaved(snapshot, after_id, now_ms);
             let (sources, last_id) = reads.read_step(read).await?;
             for (series, mut source) in sources {
-                // Its arrival is not stored. Other series may have another clock, but then are not dated ahead, and a
-                // time that is too late is better than an outdated value.
-                let is_ahead = source.time_ms > now_ms + MAX_AHEAD_MS;
-                let error =
-                    errors.get(&source.device).filter(|error| error.series == series || error.ahead_ms < 0 || is_ahead);
-                let corrected_ms = error.map(|error| source.time_ms - error.ahead_ms);
-                source.time_ms =
-                    corrected_ms.filter(|time_ms| *time_ms <= now_ms + MAX_AHEAD_MS).unwrap_or(source.time_ms);
+                if let Some(error) = errors.get(&source.device) {
+                    source.time_ms = error.correct_stored(source.time_ms, Some(series), now_ms + MAX_AHEAD_MS);
+                }
                 unsaved.restore(series, source);
             }
             next = last_id;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::TryStreamExt as _;
 use sqlx::SqliteExecutor;
 use tidegate_base::reading::ValueName;
+use tidegate_store::Snapshot;
 
 use crate::App;
 use crate::device_data::table_mapping::id_list;
@@ -81,4 +82,15 @@ pub(crate) async fn saved_series(app: &App, device: u64, name: &str) -> sqlx::Re
     let sql = "SELECT fragment, name FROM current_number
                WHERE device = ? AND doubts = 0 AND iif(fragment = name, name, fragment || '.' || name) = ?";
     sqlx::query_as(sql).bind(device.cast_signed()).bind(name).fetch_all(&app.store).await
+}
+
+/// Whether anything but numbers is stored under this name.
+pub(crate) fn is_stored(snapshot: &Snapshot, device: u64, name: &str) -> rusqlite::Result<bool> {
+    let sql = "SELECT 1 FROM discrete_value WHERE source = ?1 AND name = ?2
+               UNION ALL SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2
+               UNION ALL SELECT 1 FROM unavailable_value WHERE source = ?1 AND name = ?2
+               UNION ALL SELECT 1 FROM retained_value WHERE device = ?1 AND name = ?2
+               UNION ALL SELECT 1 FROM value_description WHERE device = ?1 AND name = ?2
+               UNION ALL SELECT 1 FROM pinned_value WHERE device = ?1 AND name = ?2";
+    snapshot.prepare_cached(sql)?.exists((device.cast_signed(), name))
 }

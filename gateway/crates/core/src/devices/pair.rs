@@ -1,5 +1,8 @@
 //! Two devices that exchange their hardware. See `replacement.rs`.
 
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+
 /// The ids of the two managed objects in a replacement.
 #[derive(Clone, Copy, Debug)]
 pub struct DevicePair {
@@ -18,6 +21,12 @@ impl DevicePair {
     /// Given one of the two devices, returns the other.
     pub fn swap(self, device: u64) -> u64 {
         if device == self.kept { self.retired } else { self.kept }
+    }
+
+    /// Gives each of the two devices the entry of the other.
+    pub fn swap_entries<V>(self, map: &mut HashMap<u64, V, impl BuildHasher>) {
+        let moved = self.both().map(|device| map.remove(&device).map(|entry| (self.swap(device), entry)));
+        map.extend(moved.into_iter().flatten());
     }
 }
 

@@ -30,7 +30,6 @@ use super::kept_addresses::keep_statement;
 use super::managed_object::ManagedObject;
 use super::pair::DevicePair;
 use super::storage::load;
-use crate::api::Api;
 use crate::current_values::{self, CurrentValue, ValueData};
 use crate::device_data::object::{Arrival, raw_field, with_braces};
 use crate::discrete::ONLINE;
@@ -219,11 +218,8 @@ fn retired_fields(old: &ManagedObject) -> Vec<u8> {
 async fn clear_alarms(app: &App, device: u64, now_ms: i64) -> Result<Vec<ParsedObject>, ApiError> {
     let sql = "SELECT DISTINCT type FROM alarm WHERE source = ? AND status <> 'CLEARED'";
     let kinds: Vec<String> = sqlx::query_scalar(sql).bind(device.cast_signed()).fetch_all(&app.store).await?;
-    let clear = |kind| {
-        let body = json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
-        Ok(ParsedObject::parse(Api::Alarms.as_str(), &body.to_string(), now_ms, ObjectLimits::from(&app.config))?)
-    };
-    kinds.into_iter().map(clear).collect()
+    let limits = ObjectLimits::from(&app.config);
+    kinds.iter().map(|kind| Ok(ParsedObject::cleared_alarm(kind, now_ms, limits)?)).collect()
 }
 
 fn to_update(fields: &[u8]) -> ParsedObject {

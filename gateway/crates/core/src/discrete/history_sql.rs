@@ -28,3 +28,25 @@ pub const DEVICES_WITH_STATES: &str = "SELECT id, id NOT IN (SELECT device FROM 
       AND (EXISTS (SELECT 1 FROM discrete_value WHERE source = own.id)
            OR EXISTS (SELECT 1 FROM value_change WHERE source = own.id))
     FROM managed_object AS own WHERE tenant = ? AND id > ? ORDER BY id";
+
+/// Takes a device, a name, a time, and whether an outage counts. Returns the last change before that time.
+pub(crate) const PREVIOUS_CHANGE: &str = "SELECT time, id, json FROM value_change
+     WHERE source = ?1 AND name = ?2 AND time < ?3 AND (?4 OR json != 'null')
+     UNION ALL SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time < ?3
+     ORDER BY 1 DESC, 2 DESC LIMIT 1";
+
+/// Takes a device, a name, the first time and id, and the end of the period. Returns the changes in order.
+pub(crate) const CHANGES_FROM: &str = "SELECT time, id, json FROM value_change
+     WHERE source = ?1 AND name = ?2 AND time >= ?3 AND (time > ?3 OR id >= ?4) AND time < ?5
+     UNION ALL SELECT time, 0, json FROM discrete_value AS own
+     WHERE source = ?1 AND name = ?2 AND (time, 0) >= (?3, ?4) AND time < ?5
+       AND NOT EXISTS (SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2 AND time = own.time)
+     ORDER BY 1, 2";
+
+/// Takes a device and a name. Returns the current value in the form of a change.
+pub(crate) const CURRENT: &str = "SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2";
+
+/// Like [`CURRENT`], but only if the history no longer has that change.
+pub(crate) const CURRENT_WITHOUT_CHANGE: &str =
+    "SELECT time, 0, json FROM discrete_value AS own WHERE source = ?1 AND name = ?2
+     AND NOT EXISTS (SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2 AND time = own.time)";

@@ -51,11 +51,9 @@ pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<Di
 pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: UpdateKind, out: &mut Vec<Statement>) {
     let source = Value::Int(update.device.cast_signed());
     let json = serde_json::to_string(update.value).expect("invariant: booleans and strings serialize");
-    let mut values =
-        vec![source.clone(), Value::Text(update.name.to_owned()), Value::Int(update.time_ms), Value::Text(json)];
+    let mut values = vec![source, Value::Text(update.name.to_owned()), Value::Int(update.time_ms), Value::Text(json)];
     if kind == UpdateKind::Recovery {
-        let sql = "DELETE FROM unavailable_value WHERE source = ? AND name = ?";
-        out.push(Statement { sql, values: values[..2].to_vec() });
+        out.push(end_outage_statement(update.device, update.name));
     }
     if kind == UpdateKind::Outage {
         let sql = "INSERT INTO unavailable_value(source, name, time) VALUES (?, ?, ?)
@@ -69,8 +67,7 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
         out.push(Statement { sql, values: values.clone() });
     }
     if let UpdateKind::Replacement(name) = kind {
-        let sql = "DELETE FROM discrete_value WHERE source = ? AND name = ?";
-        out.push(Statement { sql, values: vec![source, Value::Text(name)] });
+        out.push(replace_statement(update.device, &name, None));
     }
     if update.arrival.timing == Timing::Due {
         return;
@@ -78,6 +75,21 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     values.extend([Value::Int(id.cast_signed()), Value::Text(tenant.as_str().to_owned())]);
     let sql = "INSERT INTO value_change(source, name, time, json, id, tenant) VALUES (?, ?, ?, ?, ?, ?)";
     out.push(Statement { sql, values });
+}
+
+/// Gives a current value another time and JSON, or deletes it.
+pub(crate) fn replace_statement(device: u64, name: &str, row: Option<(i64, String)>) -> Statement {
+    let mut values = vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())];
+    let Some((time_ms, json)) = row else {
+        return Statement { sql: "DELETE FROM discrete_value WHERE source = ? AND name = ?", values };
+    };
+    values.extend([Value::Int(time_ms), Value::Text(json)]);
+    Statement { sql: "UPDATE discrete_value SET time = ?3, json = ?4 WHERE source = ?1 AND name = ?2", values }
+}
+
+pub(crate) fn end_outage_statement(device: u64, name: &str) -> Statement {
+    let values = vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())];
+    Statement { sql: "DELETE FROM unavailable_value WHERE source = ? AND name = ?", values }
 }
 
 /// Returns the times and values on one page of a value's history, newest first, without its outages.

@@ -10,18 +10,7 @@ use tidegate_store::{Snapshot, StoreError};
 
 use super::average::GapEvent;
 use super::page::{EntryData, HistoryPage};
-
-// A current value outlives the history of its change, so both queries also read `discrete_value`.
-const PREVIOUS: &str = "SELECT time, id, json FROM value_change
-     WHERE source = ?1 AND name = ?2 AND time < ?3 AND (?4 OR json != 'null')
-     UNION ALL SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time < ?3
-     ORDER BY 1 DESC, 2 DESC LIMIT 1";
-const CHANGES: &str = "SELECT time, id, json FROM value_change
-     WHERE source = ?1 AND name = ?2 AND time >= ?3 AND (time > ?3 OR id >= ?4) AND time < ?5
-     UNION ALL SELECT time, 0, json FROM discrete_value AS own
-     WHERE source = ?1 AND name = ?2 AND (time, 0) >= (?3, ?4) AND time < ?5
-       AND NOT EXISTS (SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2 AND time = own.time)
-     ORDER BY 1, 2";
+use crate::discrete::history_sql::{CHANGES_FROM, PREVIOUS_CHANGE};
 
 /// What the changes mean for the value that they are read for.
 #[derive(Clone, Copy, PartialEq)]
@@ -68,7 +57,7 @@ impl ChangeCursor {
             self.add(last, page);
             self.has_started = true;
         }
-        let mut statement = snapshot.prepare_cached(CHANGES)?;
+        let mut statement = snapshot.prepare_cached(CHANGES_FROM)?;
         let mut rows = statement.query((self.device, &self.name, time_ms, id.cast_signed(), self.end_ms))?;
         while let Some(row) = rows.next()? {
             let (position, state) = parse_row(row)?;
@@ -82,7 +71,7 @@ impl ChangeCursor {
     }
 
     fn load_previous(&self, snapshot: &Snapshot, accepts_outage: bool) -> Result<Option<StoredChange>, StoreError> {
-        let mut statement = snapshot.prepare_cached(PREVIOUS)?;
+        let mut statement = snapshot.prepare_cached(PREVIOUS_CHANGE)?;
         let mut rows = statement.query((self.device, &self.name, self.next.time_ms, accepts_outage))?;
         Ok(rows.next()?.map(parse_row).transpose()?)
     }

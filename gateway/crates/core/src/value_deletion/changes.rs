@@ -10,6 +10,8 @@ use super::tally::DeletionTally;
 use crate::App;
 use crate::device_data::deletion::ROWS_PER_DELETE;
 use crate::device_data::table_mapping::id_list;
+use crate::discrete::history_sql::{CURRENT, CURRENT_WITHOUT_CHANGE};
+use crate::discrete::rows::replace_statement;
 use crate::error::ApiError;
 use crate::history::rows::position_at;
 use crate::history::selection::Selection;
@@ -18,12 +20,8 @@ const CHANGES: &str = "SELECT time, id, json FROM value_change
      WHERE source = ?1 AND name = ?2 AND time BETWEEN ?3 AND ?5 AND (time > ?3 OR id >= ?4) ORDER BY time, id LIMIT ?6";
 const NEWEST_CHANGE: &str = "SELECT time, id, json FROM value_change
      WHERE source = ?1 AND name = ?2 AND json != 'null' ORDER BY time DESC, id DESC LIMIT 1";
-const CURRENT: &str = "SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2";
-/// A current value outlives its row in the history, and queries still show it as a change.
-const CURRENT_WITHOUT_CHANGE: &str = "SELECT time, 0, json FROM discrete_value AS own WHERE source = ?1 AND name = ?2
-     AND NOT EXISTS (SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2 AND time = own.time)";
 
-/// A row of `value_change` or `discrete_value`.
+/// A change, or the current value.
 struct StateRow {
     position: Position,
     json: String,
@@ -116,18 +114,12 @@ impl ChangeDeletion {
         let _lock = app.object_locks.lock(self.device).await;
         let Some(current) = self.read_one(app, CURRENT).await?.filter(|row| self.includes(row)) else { return Ok(()) };
         let newest = self.read_one(app, NEWEST_CHANGE).await?;
-        let mut values = vec![Value::Int(self.device.cast_signed()), Value::Text(self.name.clone())];
-        let sql = match &newest {
-            Some(StateRow { position, json }) => {
-                values.extend([Value::Int(position.time_ms), Value::Text(json.clone())]);
-                "UPDATE discrete_value SET time = ?3, json = ?4 WHERE source = ?1 AND name = ?2"
-            }
-            None => "DELETE FROM discrete_value WHERE source = ? AND name = ?",
-        };
+        let row = newest.as_ref().map(|row| (row.position.time_ms, row.json.clone()));
+        let statement = replace_statement(self.device, &self.name, row);
         // A report during the commit must not pass for a repeat of the deleted value. Like this, it waits for the lock.
         let cache = &app.current_values.discrete;
         cache.replace(self.device, &self.name, None);
-        let committed = app.writer.delete_rows(vec![Statement { sql, values }]).await;
+        let committed = app.writer.delete_rows(vec![statement]).await;
         let stored = if committed.is_ok() { newest } else { Some(current) };
         cache.replace(self.device, &self.name, stored.and_then(|row| Some((row.value()?, row.position.time_ms))));
         Ok(committed?)

@@ -23,20 +23,14 @@ use self::changes::ChangeDeletion;
 use self::numbers::NumberDeletion;
 use self::tally::DeletionTally;
 use crate::App;
-use crate::current_values::value_names;
+use crate::current_values::{retained, value_names};
 use crate::devices::descriptions::forget_statement;
+use crate::discrete::rows::end_outage_statement;
 use crate::error::ApiError;
 use crate::history::reading_filter::{NumberBounds, ReadingFilter};
 use crate::history::selection::Selection;
 use crate::history_query::series_set::SeriesName;
 use crate::measurements::known_series;
-
-const HAS_NAME: &str = "SELECT 1 FROM discrete_value WHERE source = ?1 AND name = ?2
-     UNION ALL SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2
-     UNION ALL SELECT 1 FROM unavailable_value WHERE source = ?1 AND name = ?2
-     UNION ALL SELECT 1 FROM retained_value WHERE device = ?1 AND name = ?2
-     UNION ALL SELECT 1 FROM value_description WHERE device = ?1 AND name = ?2
-     UNION ALL SELECT 1 FROM pinned_value WHERE device = ?1 AND name = ?2";
 
 /// What to delete of a value.
 #[derive(Clone, Debug)]
@@ -73,7 +67,7 @@ impl StoredName {
         let name = ValueName { fragment: fragment.unwrap_or(name), series: name }.to_string();
         let wanted = name.clone();
         let find = move |snapshot: &Snapshot| -> Result<_, StoreError> {
-            let has_name = snapshot.prepare_cached(HAS_NAME)?.exists((device.cast_signed(), &wanted))?;
+            let has_name = value_names::is_stored(snapshot, device, &wanted)?;
             Ok((SeriesName::find(snapshot, device, &wanted)?, has_name))
         };
         let (mut all_series, has_name) = app.long_reads.read_step(find).await?;
@@ -180,8 +174,8 @@ impl ValueDeletion {
         let StoredName { device, name, .. } = &self.value;
         let values = vec![Value::Int(device.cast_signed()), Value::Text(name.clone())];
         let mut statements = vec![
-            Statement { sql: "DELETE FROM unavailable_value WHERE source = ? AND name = ?", values: values.clone() },
-            Statement { sql: "DELETE FROM retained_value WHERE device = ? AND name = ?", values: values.clone() },
+            end_outage_statement(*device, name),
+            retained::delete_statement(*device, name),
             Statement { sql: "DELETE FROM pinned_value WHERE device = ? AND name = ?", values },
         ];
         if !keeps_description {

@@ -133,12 +133,9 @@ impl ServedDevices {
     /// Gives each of two devices the entries of the other.
     pub(crate) fn exchange(&self, pair: DevicePair) {
         for devices in self.0.lock().values_mut() {
-            let moved = pair.both().map(|id| devices.by_id.remove(&id).map(|entry| (pair.swap(id), entry)));
-            for (id, entry) in moved.into_iter().flatten() {
-                devices.by_id.insert(id, entry);
-                // A batch that was under way may have written the row under the other id.
-                devices.unsaved.insert(id);
-            }
+            pair.swap_entries(&mut devices.by_id);
+            // A batch that was under way may have written the row under the other id.
+            devices.unsaved.extend(pair.both());
         }
     }
 

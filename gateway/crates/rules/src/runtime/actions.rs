@@ -140,11 +140,11 @@ impl<'a> StagedActions<'a> {
                 self.add_object(device, Api::Alarms, &body, time_ms)?;
             }
             Effect::ClearAlarm { device, kind } => {
-                let body = json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
                 // The device may have appeared since the alarm was raised.
                 let fallback = app.inventory.find_external_id(tenant, SERIAL_TYPE, FALLBACK_DEVICE);
                 for device in find(app, tenant, device).await?.into_iter().chain(fallback) {
-                    self.add_object(device, Api::Alarms, &body, time_ms)?;
+                    let alarm = ParsedObject::cleared_alarm(kind, time_ms, ObjectLimits::from(&app.config))?;
+                    self.reaction.objects.push((device, alarm));
                 }
             }
             Effect::Event { device, kind, text } => {
