@@ -344,14 +344,15 @@ impl InstanceStep<'_> {
     pub(super) fn resume(&mut self) {
         let branch = self.instance.branch();
         let mut actions = self.take_actions_for_restore();
-        if std::mem::take(&mut self.instance.state.has_withheld_actions) {
+        if self.instance.state.has_withheld_actions {
             self.leave_other_branch(Reach::All);
             actions = self.plan_branch(branch, |_| true);
             actions.retain(|action| !self.is_harmless(action));
         }
         if std::mem::take(&mut self.instance.state.must_resume) {
-            actions.extend(self.plan_missing_sets(&actions));
+            actions.extend(self.plan_missing_commands(&actions));
         }
+        self.instance.state.has_withheld_actions = false;
         if !actions.is_empty() {
             self.start(Cause::Resumed, branch, actions);
         }
@@ -361,7 +362,7 @@ impl InstanceStep<'_> {
     fn resume_safe_actions(&mut self) {
         let mut actions = self.take_actions_for_restore();
         if self.instance.state.must_resume {
-            actions.extend(self.plan_missing_sets(&actions).into_iter().filter(DelayedAction::is_safe));
+            actions.extend(self.plan_missing_commands(&actions).into_iter().filter(DelayedAction::is_safe));
         }
         if !actions.is_empty() {
             self.start(Cause::Resumed, self.instance.branch(), actions);
@@ -375,22 +376,31 @@ impl InstanceStep<'_> {
         }
         let mut actions = self.plan_branch(self.instance.branch(), |action| action.is_safe() && !action.is_in_sequence);
         let table = &self.environment.reconciler.table;
-        let is_free = |target| table.get(&target).is_none_or(DesiredValue::is_orphan);
+        // The instance's own value is from before an edit, when the rule had no state.
+        let is_void =
+            |desired: &DesiredValue| desired.is_orphan() || (desired.owner == *self.key && !desired.is_wanted());
+        let is_free = |target| table.get(&target).is_none_or(is_void);
         actions.retain(|action| action.effect.target().is_some_and(is_free));
         actions
     }
 
-    /// The `set` actions of the current branch whose values are not desired, waiting or among `planned`.
-    fn plan_missing_sets(&mut self, planned: &[DelayedAction]) -> Vec<DelayedAction> {
+    /// The `set` actions of the current branch whose values are not desired, waiting or among `planned`. After a
+    /// backlog, this includes safe publications, because an edit may have made a withheld one safe.
+    fn plan_missing_commands(&mut self, planned: &[DelayedAction]) -> Vec<DelayedAction> {
         let branch = self.instance.branch();
-        let mut sets = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
+        let has_withheld_actions = self.instance.state.has_withheld_actions;
+        let may_be_missing = |action: &Action| {
+            action.set_target().is_some()
+                || (has_withheld_actions && action.is_safe() && matches!(action.kind, ActionKind::Publish { .. }))
+        };
+        let mut commands = self.plan_branch(branch, |action| may_be_missing(action) && !action.is_in_sequence);
         let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
         // An earlier edit has given up an orphan's target, and the value is forgotten once it is settled.
         let desired = owned.filter(|desired| !desired.is_orphan()).map(|desired| &desired.command);
         let planned = self.instance.state.delayed.iter().chain(planned).map(|action| &action.effect);
         let covered: Vec<_> = desired.chain(planned).collect();
-        sets.retain(|set| !covered.iter().any(|command| command.has_same_value(&set.effect)));
-        sets
+        commands.retain(|action| !covered.iter().any(|command| command.has_same_value(&action.effect)));
+        commands
     }
 
     fn repeat(&mut self) {

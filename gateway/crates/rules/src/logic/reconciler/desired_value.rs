@@ -31,6 +31,8 @@ pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
 pub(super) const STABLE_MS: i64 = 30_000;
 /// How soon a lease is renewed after its value was loaded.
 const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
+/// No user can cancel a publication or a refused command, so those of a deleted rule are given up at this age.
+const MAX_ORPHAN_AGE_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
 /// How long a device may take to report that its timer has expired.
 const EXPIRY_REPORT_MS: i64 = MINUTE_MS;
 /// The number of corrections in a row that raises the alarm.
@@ -97,6 +99,9 @@ pub(in crate::logic) struct DesiredValue {
     /// When it was due, which for a missed time is before it was sent.
     pub(super) requested_ms: i64,
     pub(super) lifetime: Lifetime,
+    /// When its rule has ended, if that was after the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) orphaned_ms: Option<i64>,
     pub(super) phase: Phase,
     /// Whether the pending command is only in memory, so that a restart gives no result for it.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -127,6 +132,8 @@ pub(in crate::logic) struct DesiredValue {
 pub(super) struct FormerLease {
     /// The value that the timer reverts.
     value: DeviceValue,
+    /// The lease, and the time that the report of its expiry may take.
+    duration_ms: i64,
     /// The latest time at which the device reports the expiry.
     end_ms: i64,
 }
@@ -177,6 +184,7 @@ impl DesiredValue {
             branch,
             requested_ms: due_ms,
             lifetime,
+            orphaned_ms: None,
             phase: Phase::Sent,
             is_unstored: false,
             is_failing: false,
@@ -201,6 +209,7 @@ impl DesiredValue {
             branch,
             requested_ms,
             lifetime,
+            orphaned_ms,
             phase,
             is_unstored,
             is_failing,
@@ -212,7 +221,7 @@ impl DesiredValue {
             progress: _,
         } = self;
         let flags = [is_unstored, is_failing, is_manually_changed, is_taken_over, is_unverified];
-        (command, owner, branch, requested_ms, lifetime, phase, flags, traits, former_lease)
+        (command, owner, branch, requested_ms, lifetime, orphaned_ms, phase, flags, traits, former_lease)
     }
 
     pub(super) fn is_safe(&self) -> bool {
@@ -227,6 +236,11 @@ impl DesiredValue {
         self.lifetime == Lifetime::Orphan
     }
 
+    /// Whether its rule has ended so long ago that it may be given up.
+    pub(super) fn is_old_orphan(&self, now_ms: i64) -> bool {
+        self.is_orphan() && now_ms - self.orphaned_ms.unwrap_or(self.requested_ms) > MAX_ORPHAN_AGE_MS
+    }
+
     /// Whether it stays desired once it is settled.
     pub(super) fn is_held(&self) -> bool {
         matches!(self.lifetime, Lifetime::State | Lifetime::UntilReplaced) && self.phase != Phase::Ended
@@ -237,7 +251,7 @@ impl DesiredValue {
     }
 
     /// Whether the gateway still wants the device to have it.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(in crate::logic) fn is_wanted(&self) -> bool {
         self.is_held() || self.is_unsettled()
     }
 
@@ -315,7 +329,8 @@ impl DesiredValue {
         let Some(lease_ms) = self.options().upkeep.lease_ms else {
             return self.former_lease.clone().filter(|lease| now_ms <= lease.end_ms);
         };
-        Some(FormerLease { value: self.command.value()?, end_ms: now_ms + lease_ms + EXPIRY_REPORT_MS })
+        let duration_ms = lease_ms + EXPIRY_REPORT_MS;
+        Some(FormerLease { value: self.command.value()?, duration_ms, end_ms: now_ms + duration_ms })
     }
 
     pub(super) fn end_verification(&mut self) {
@@ -343,6 +358,7 @@ impl DesiredValue {
         self.is_unstored = false;
         self.progress.resend_ms = None;
         self.progress.corrections = 0;
+        self.progress.failures = 0;
     }
 
     /// An at-most-once command cannot be a safe state, even if the gateway guessed that it is safe.
@@ -377,11 +393,17 @@ impl DesiredValue {
     /// Its rule has been edited.
     pub(super) fn adapt(&mut self, command: Effect, lifetime: Lifetime, now_ms: i64) {
         let has_other_lease = command.options().upkeep.lease_ms != self.options().upkeep.lease_ms;
+        let becomes_safe = command.options().is_safe && !self.is_safe();
+        // The delivery of a publication is followed only if it is safe.
+        let may_be_lost =
+            matches!(self.phase, Phase::Failed | Phase::AwaitsReading) || matches!(command, Effect::Publish { .. });
         self.former_lease = self.remaining_lease(now_ms);
         self.command = command;
         self.lifetime = lifetime;
         if lifetime == Lifetime::Command {
             self.release();
+        } else if becomes_safe && may_be_lost {
+            self.make_due(now_ms);
         } else if has_other_lease && matches!(self.phase, Phase::Sent | Phase::Settled) && !self.is_manually_changed {
             // The device's timer still has the old duration.
             self.make_due(now_ms);
@@ -389,9 +411,8 @@ impl DesiredValue {
     }
 
     pub(super) fn make_orphan(&mut self, now_ms: i64) {
-        // An orphaned publication is given up at a certain age, which counts from the end of its rule.
-        if !self.is_orphan() && matches!(self.command, Effect::Publish { .. }) {
-            self.requested_ms = now_ms;
+        if !self.is_orphan() {
+            self.orphaned_ms = Some(now_ms);
         }
         self.lifetime = Lifetime::Orphan;
         self.progress.failures = 0;
@@ -409,11 +430,9 @@ impl DesiredValue {
             Phase::Settled if self.is_unverified => self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS),
             _ => {}
         }
-        // The lease may have expired while the gateway was not running.
-        if self.unsafe_expiry_ms().is_some()
-            && let Some(lease) = &mut self.former_lease
-        {
-            lease.end_ms = lease.end_ms.max(now_ms + VERIFICATION_MS);
+        // The lease may have expired while the gateway was not running, and the clock may be wrong.
+        if let Some(lease) = &mut self.former_lease {
+            lease.end_ms = now_ms + lease.duration_ms.max(VERIFICATION_MS);
         }
         // The reports of a failed commit come first, because one of them may show a person's change.
         let upkeep = self.options().upkeep;
@@ -567,10 +586,10 @@ impl DesiredValue {
         for time_ms in optional.chain([corrected_ms]).chain(lease_end_ms) {
             *time_ms += jump_ms;
         }
-        // An orphaned publication is given up at a certain age, which a jump must not bring about.
-        let can_expire = self.is_orphan() && matches!(self.command, Effect::Publish { .. });
-        let shift_ms = if can_expire { jump_ms } else { jump_ms.min(0) };
-        self.requested_ms = (self.requested_ms + shift_ms).min(now_ms);
+        if self.is_orphan() {
+            self.orphaned_ms = Some(self.orphaned_ms.unwrap_or(self.requested_ms) + jump_ms);
+        }
+        self.requested_ms = (self.requested_ms + jump_ms.min(0)).min(now_ms);
     }
 }
 

@@ -32,11 +32,7 @@ use self::timers::Repetition;
 use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};
 use super::index::InstanceKey;
 use super::input::{CommandResult, FinishedCommand, Report};
-use super::values::MINUTE_MS;
 use crate::spec::{Branch, Severity, Upkeep, ValueRef, is_off};
-
-/// No user can cancel a publication or a refused command, so those of a deleted rule are given up at this age.
-const MAX_ORPHAN_AGE_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
 
 /// Something that the reconciler does on behalf of a rule.
 pub(super) struct Intervention {
@@ -189,11 +185,7 @@ impl Reconciler {
             }
             match result {
                 CommandResult::Confirmed { is_repeatable } => desired.on_confirmed(*is_repeatable),
-                CommandResult::Refused(_)
-                    if desired.is_orphan() && now_ms - desired.requested_ms > MAX_ORPHAN_AGE_MS =>
-                {
-                    desired.end();
-                }
+                CommandResult::Refused(_) if desired.is_old_orphan(now_ms) => desired.end(),
                 CommandResult::NoDevice(_) if desired.is_orphan() => desired.end(),
                 CommandResult::Refused(failure) | CommandResult::NoDevice(failure) => {
                     desired.on_failed(failure, false, now_ms);
@@ -202,6 +194,8 @@ impl Reconciler {
                 CommandResult::LinkLost(failure) => desired.on_link_lost(failure, now_ms),
                 CommandResult::Overridden => desired.on_overridden(now_ms),
                 CommandResult::Replaced => {}
+                // The end of a rule cancels its pending "on", for which another rule may have asked since.
+                CommandResult::Cancelled if finished.owner.rule != desired.owner.rule => {}
                 CommandResult::Cancelled => desired.end(),
                 CommandResult::Discarded => desired.distrust(now_ms),
             }
@@ -288,8 +282,7 @@ impl Reconciler {
         let Some((_, target)) = self.table.next_timer().cloned() else { return };
         let mut intervention = None;
         self.update(&target, Cause::CommandConfirmed, |desired| {
-            let is_abandoned = desired.lifetime == Lifetime::Orphan && matches!(target, Target::Topic(_));
-            if is_abandoned && now_ms - desired.requested_ms > MAX_ORPHAN_AGE_MS {
+            if desired.is_old_orphan(now_ms) && matches!(target, Target::Topic(_)) {
                 return desired.end();
             }
             let (cause, effect) = match desired.on_timer(is_stored, now_ms) {

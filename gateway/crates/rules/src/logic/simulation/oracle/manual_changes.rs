@@ -6,6 +6,7 @@
 
 use tidegate_input::command::CommandState;
 
+use super::safe_state::VERIFICATION_MS;
 use super::situation::{Situation, Violation};
 use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, MAX_AGE_MS, Purpose, UpkeepOption};
 use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
@@ -55,12 +56,18 @@ pub(super) struct ManualChangeCheck {
     executed_ms: i64,
     /// Whether a safe request that did not go against a person's change still lacks a confirmed command.
     is_safe_pending: bool,
+    /// Whether that request is an "off" from before an edit has made "on" the safe state.
+    is_former_off_pending: bool,
+    /// Until this true time, the gateway has to reckon with the expiry of a lease.
+    lease_end_ms: Option<i64>,
+    has_lease: bool,
 }
 
 impl ManualChangeCheck {
     /// Exception: what the store has lost can be decided again, and a change that it has lost is unknown. After a
     /// restore, anything may have happened since the backup.
     pub(super) fn go_back_to(&mut self, stored: &Self, is_restore: bool, situation: &mut Situation<'_>) {
+        self.lease_end_ms = self.lease_end_ms.or(stored.lease_end_ms);
         if is_restore
             || (self.occasions, self.decision, self.change) != (stored.occasions, stored.decision, stored.change)
         {
@@ -80,6 +87,7 @@ impl ManualChangeCheck {
         let circuit = situation.circuit;
         let safe = circuit.safe_value();
         self.follow_urgency(observation, situation);
+        self.follow_lease(observation, situation);
         if self.is_edited && matches!(observation, Observation::Reading { .. }) {
             self.is_edited = matches!(observation, Observation::Reading { is_backlog: true, .. });
             self.occasions = [true; 2];
@@ -99,7 +107,8 @@ impl ManualChangeCheck {
                 self.has_reported = false;
                 self.decision = self.decision.or(self.unconfirmed);
             }
-            Observation::KindEdited { was_off_delay, .. } => {
+            Observation::KindEdited { was_off_delay, flips_safe_state } => {
+                self.is_former_off_pending |= flips_safe_state && safe && self.is_safe_pending;
                 self.has_inherited_delay |= was_off_delay;
                 self.is_edited = true;
                 self.may_secure = circuit.has_state();
@@ -145,6 +154,7 @@ impl ManualChangeCheck {
                 // Exception: a misdated report can confirm a command that the device has never carried out.
                 let is_false = self.change.is_some_and(|change| change.is_on != is_on);
                 self.is_safe_pending &= is_on != safe || is_false;
+                self.is_former_off_pending &= is_false;
                 self.confirm(is_on);
             }
             Observation::Executed { issuer: Issuer::Person, is_on, .. } => {
@@ -168,7 +178,9 @@ impl ManualChangeCheck {
                 self.forget_unseen_change(situation);
                 // Exception: if the renewals have failed for a whole lease, "off" looks like its expiry.
                 let is_overdue = self.unconfirmed == Some(true) && situation.true_ms - self.executed_ms >= LEASE_MS;
-                if circuit.upkeep == UpkeepOption::Lease && !is_on && is_overdue {
+                // So does leaving a safe state while a lease from before an edit may be running.
+                let may_have_timer = safe && Some(situation.true_ms) <= self.lease_end_ms;
+                if !is_on && (may_have_timer || (self.has_lease && is_overdue)) {
                     situation.coverage.count("exception: a change by hand looks like the end of a lease");
                     self.change = None;
                 }
@@ -226,6 +238,19 @@ impl ManualChangeCheck {
         self.occasions[usize::from(safe)] |= is_urgent;
     }
 
+    fn follow_lease(&mut self, observation: &Observation, situation: &Situation<'_>) {
+        let had_lease = std::mem::replace(&mut self.has_lease, situation.circuit.upkeep == UpkeepOption::Lease);
+        let is_loaded = matches!(observation, Observation::Started(_) | Observation::Reloaded);
+        if had_lease || (is_loaded && self.lease_end_ms.is_some()) {
+            self.lease_end_ms = Some(situation.true_ms + VERIFICATION_MS);
+        } else if matches!(
+            observation,
+            Observation::Changed { is_on: false, cause: ChangeCause::Command(Issuer::Rule) }
+        ) {
+            self.lease_end_ms.take_if(|end_ms| *end_ms < situation.true_ms);
+        }
+    }
+
     fn confirm(&mut self, is_on: bool) {
         self.decision.take_if(|decided| *decided == is_on);
         self.unconfirmed.take_if(|requested| *requested == is_on);
@@ -276,7 +301,11 @@ impl ManualChangeCheck {
             UpkeepOption::Refresh => change.is_by_hand && is_on,
             UpkeepOption::None | UpkeepOption::Lease => false,
         };
-        let is_pending = self.is_safe_pending && is_on == situation.circuit.safe_value();
+        let is_pending = if is_on == situation.circuit.safe_value() {
+            self.is_safe_pending
+        } else {
+            self.is_former_off_pending && !is_on
+        };
         if is_kept || is_pending || !change.is_known || self.decision == Some(is_on) {
             return Ok(());
         }

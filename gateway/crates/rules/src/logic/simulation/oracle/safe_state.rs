@@ -20,7 +20,7 @@ const MAX_DELAY_MS: i64 = MINUTE_MS + 3 * SECOND_MS;
 const LOSSES_FOR_BACKOFF: u32 = 3;
 const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
 /// For how long after an unclean start a device's first report is taken for the result of a forgotten command.
-const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
+pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
 const PROBLEM_CHECK_INTERVAL_MS: i64 = 7 * SECOND_MS;
 
 /// A rule calls for its safe state.
@@ -70,8 +70,10 @@ struct RuleMemory {
     stored_repetitions: u32,
     /// Exception: `enforce` or `lease` that an edit has added need not apply before the rule's next cycle.
     has_new_upkeep: bool,
-    /// Until an off delay has had a reading, an "on" is the safe command of the frost guard that it has replaced.
+    /// Until an off delay has answered a reading, an "on" is the safe command of the frost guard that it has replaced.
     follows_frost_guard: bool,
+    /// Likewise for a new thermostat, until it has had a reading that calls for heat.
+    inherits_on: bool,
     /// The rest of a new rule's first minimum time, if the last safe command of its predecessor is being repeated.
     inherited_ms: i64,
 }
@@ -82,6 +84,8 @@ pub(super) struct SafeStateCheck {
     excuse: Option<Excuse>,
     silence_ms: i64,
     started_ms: i64,
+    /// The true time of the last live reading.
+    reading_ms: i64,
     /// The latest time that the gateway's clock has shown for a report.
     latest_report_ms: i64,
     has_misdated_report: bool,
@@ -97,6 +101,8 @@ pub(super) struct SafeStateCheck {
     known_ms: i64,
     /// The true time of the rule's last command for a device that has been on since.
     leased_ms: Option<i64>,
+    /// Until this true time, a lease may be running whose record the store has lost.
+    forgotten_lease_end_ms: i64,
 }
 
 impl SafeStateCheck {
@@ -104,6 +110,9 @@ impl SafeStateCheck {
         let has_forgotten_request = self.rule.unsafe_requests != stored.rule.unsafe_requests;
         let has_lost_repetition = self.rule.stored_repetitions != stored.rule.stored_repetitions;
         self.rule = stored.rule;
+        if has_forgotten_request && situation.circuit.upkeep == UpkeepOption::Lease {
+            self.forgotten_lease_end_ms = situation.true_ms + LEASE_MS;
+        }
         // Exception: the disk has lost the only copy of a backlog, which it had acknowledged, before the pause after
         // which the rule evaluates it.
         if has_lost_repetition && self.rule.is_in_backlog && !self.is_safe_requested(situation) {
@@ -138,6 +147,7 @@ impl SafeStateCheck {
             Observation::RulesCreated => {
                 let inherits = circuit.has_min_time && self.is_safe_requested(situation) && self.is_on != safe;
                 self.rule.inherited_ms = if inherits { MIN_TIME_MS } else { 0 };
+                self.rule.inherits_on |= self.rule.last_request == Some(true);
                 self.rule = RuleMemory { exists: true, has_requested: false, last_request: None, ..self.rule };
                 self.silence_ms = 0;
             }
@@ -162,7 +172,10 @@ impl SafeStateCheck {
                 self.is_falsely_confirmed = true;
             }
             Observation::RuleRequested { ref rule, is_on, .. } => {
-                let is_own = *rule == circuit.rule || circuit.purpose == Purpose::Schedule;
+                let is_inherited = is_on && self.rule.inherits_on && circuit.purpose == Purpose::Thermostat;
+                self.rule.inherits_on &= is_on;
+                self.rule.follows_frost_guard &= situation.true_ms - self.reading_ms >= SECOND_MS;
+                let is_own = (*rule == circuit.rule && !is_inherited) || circuit.purpose == Purpose::Schedule;
                 self.excuse = (!is_own).then_some(Excuse::LaterRule);
                 self.rule.may_have_left &= is_on == safe;
                 self.rule.has_requested |= is_own && is_on != safe;
@@ -180,6 +193,8 @@ impl SafeStateCheck {
                     self.rule.call = Some(Call { wait_ms: OFF_DELAY_MS, is_held: circuit.declares_safety });
                 } else if let Some(call) = self.rule.call.as_mut().filter(|_| is_on == safe) {
                     call.wait_ms = 0;
+                    // The latest request wins, also if it is the delayed "off" of a rule that no longer declares it safe.
+                    call.is_held &= !circuit.daily_rules.iter().any(|daily| daily.name == *rule && daily.is_on);
                 }
             }
             Observation::PersonRequested { is_on, .. } => {
@@ -233,6 +248,8 @@ impl SafeStateCheck {
         let excuse = match self.unreported {
             _ if self.is_on == situation.circuit.safe_value() => None,
             Some(ChangeCause::Hand) => Some(Excuse::Hand),
+            // Exception: the expiry of a forgotten lease looks like a change by hand.
+            Some(ChangeCause::Timer) if situation.true_ms <= self.forgotten_lease_end_ms => Some(Excuse::Hand),
             _ if situation.device.has_availability => None,
             Some(ChangeCause::Restart) => Some(Excuse::UnseenRestart),
             Some(ChangeCause::Command(_)) if situation.true_ms - self.started_ms >= VERIFICATION_MS => {
@@ -245,10 +262,12 @@ impl SafeStateCheck {
 
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
         let circuit = situation.circuit;
-        self.rule.follows_frost_guard = false;
+        if !is_backlog {
+            self.reading_ms = situation.true_ms;
+        }
         if !circuit.has_state() {
             // Each motion may start the delay again, until it has ended.
-            if !self.is_safe_requested(situation) {
+            if !is_backlog && !self.is_safe_requested(situation) {
                 self.rule.call.iter_mut().for_each(|call| call.wait_ms = OFF_DELAY_MS);
             }
             return;
@@ -261,6 +280,7 @@ impl SafeStateCheck {
         // A change of state that has not happened yet lapses with the readings that have called for it. The
         // repetitions of a predecessor's command do not show that it has happened.
         let has_lapsed = value == MIDDLE && (!self.is_safe_requested(situation) || self.rule.inherited_ms > 0);
+        self.rule.inherits_on &= value != LOW;
         self.rule.is_in_backlog = is_backlog;
         self.rule.may_have_left |= is_backlog && value == unsafe_reading;
         if value == unsafe_reading || has_lapsed {
