@@ -143,6 +143,18 @@ async fn last_will_of_a_hub_takes_its_devices_offline_with_one_alarm() {
     wait_for(&gateway, "fridge", json!({"online": true})).await;
     wait_for(&gateway, "flat", json!({"online": false})).await;
     expect_messages(&mut clock, &mut phone, &[&format!("CLEARED: {text}")]).await;
+
+    // A new input does not know that the hub has taken these devices offline.
+    let mut hub = connect(&gateway, "hub").await;
+    publish(&mut hub, STATE, r#"{"state":"offline"}"#).await;
+    wait_for(&gateway, "fridge", json!({"online": false})).await;
+    gateway.delete("/tidegate/v1/inputs/zigbee").await.expect(204);
+    create_input(&gateway, "other", &json!({"topic": "zigbee2mqtt/#", "decoder": decoder})).await;
+    clock.advance(1000);
+    publish(&mut hub, STATE, r#"{"state":"online"}"#).await;
+    publish(&mut hub, "zigbee2mqtt/fridge", r#"{"temperature":4}"#).await;
+    wait_for(&gateway, "fridge", json!({"online": true})).await;
+    wait_for(&gateway, "freezer", json!({"online": false})).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -40,6 +40,7 @@ async fn a_new_sensor_keeps_the_history_settings_and_rules() {
     assert!(succeeded && stdout.contains("rules that use it: heat") && stdout.contains(&retired), "{stdout}{stderr}");
     site.expect(&[]).await;
     assert_eq!(get_device(&site.gateway, &retired).await["values"]["t"]["quality"], "unavailable");
+    assert_eq!(get_device(&site.gateway, "room").await["values"]["t"]["quality"], "unavailable");
     site.report("0x51", json!({"t": 22})).await;
     site.expect(&["heater OFF"]).await;
 

@@ -28,13 +28,25 @@ const OFFLINE_HUB_SCOPE: usize = 3;
 const OFFLINE: &[u8] = b"offline";
 
 /// A device behind a hub. Its serialized form is stored, so the names must never change.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct HubDevice<'a> {
     #[serde(borrow)]
     hub: Cow<'a, str>,
     /// Whether the hub's last report for this device was offline. It then stays offline when the hub returns.
     #[serde(rename = "offline")]
     is_offline: bool,
+    /// Whether the device has had neither a new reading nor a report of its availability through this input.
+    #[serde(default, rename = "unverified", skip_serializing_if = "std::ops::Not::not")]
+    is_unverified: bool,
+}
+
+/// What a message implies about the value `online` of devices.
+#[derive(Default)]
+pub(crate) struct OnlineReports {
+    pub(crate) changes: Vec<ReportedValues>,
+    /// For the devices with their first new reading through this input. These reports apply only to a device that is
+    /// offline, as after deleting an input during an outage of its hub.
+    pub(crate) recoveries: Vec<ReportedValues>,
 }
 
 /// Follows the hubs of one input.
@@ -47,50 +59,59 @@ pub(crate) struct HubTracker<'a> {
 }
 
 impl HubTracker<'_> {
-    /// Stages what a decoded message says about its hub, and returns the changes of `online` that follow from it.
+    /// Stages what a decoded message says about its hub, and returns what follows from it.
     pub(crate) fn track(
         &self,
         changes: &mut StateChanges,
         message: &RawMessage,
         outcome: &StatefulOutcome,
-    ) -> Vec<ReportedValues> {
-        let Some(hub) = &outcome.hub else { return Vec::new() };
+    ) -> OnlineReports {
+        let mut reports = OnlineReports::default();
+        let Some(hub) = &outcome.hub else { return reports };
+        let has_new_reading = !message.is_replay && !outcome.objects.is_empty();
         let mut devices = devices_of(outcome);
         for (key, is_online) in &devices {
-            self.record_device(changes, key, &hub.name, *is_online);
+            if self.record_device(changes, key, &hub.name, *is_online, has_new_reading) {
+                reports.recoveries.push(online_report(key, true, message));
+            }
         }
         let hub_key = (OFFLINE_HUB_SCOPE, hub.name.as_str().into());
         let was_online = self.states.get_staged(changes, &hub_key).is_empty();
         // A new reading shows that the hub is back, even if its own message was lost.
-        let has_new_reading = !message.is_replay && !outcome.objects.is_empty();
         let is_online = hub.is_online.unwrap_or(was_online || has_new_reading);
         if is_online != was_online {
             self.stage(changes, hub_key, if is_online { Bytes::new() } else { Bytes::from_static(OFFLINE) });
             devices = self.devices_behind(changes, &hub.name).into_iter().map(|key| (key, None)).collect();
         } else if is_online {
-            return Vec::new();
+            return reports;
         }
-        let to_report = |key: &StateKey| {
-            let (kind, value) = split_key(key);
-            ReportedValues {
-                external_id: value.to_owned(),
-                external_id_type: Some(kind.to_owned()),
-                time_ms: message.time_ms,
-                values: [(ONLINE.to_owned(), DiscreteValue::OnOff(is_online))].into(),
-            }
-        };
-        devices.iter().map(|(key, _)| to_report(key)).collect()
+        reports.changes.extend(devices.iter().map(|(key, _)| online_report(key, is_online, message)));
+        reports
     }
 
-    fn record_device(&self, changes: &mut StateChanges, key: &StateKey, hub: &str, is_online: Option<bool>) {
+    /// Returns whether a new reading is the first evidence of the device's availability.
+    fn record_device(
+        &self,
+        changes: &mut StateChanges,
+        key: &StateKey,
+        hub: &str,
+        is_online: Option<bool>,
+        has_new_reading: bool,
+    ) -> bool {
         let stored = self.states.get_staged(changes, key);
         let known: Option<HubDevice<'_>> = serde_json::from_slice(&stored).ok();
         let was_offline = known.as_ref().is_some_and(|known| known.is_offline);
-        let is_offline = is_online.map_or(was_offline, |is_online| !is_online);
-        if known.is_none_or(|known| known.hub != hub) || is_offline != was_offline {
-            let bytes = serde_json::to_vec(&HubDevice { hub: hub.into(), is_offline });
-            self.stage(changes, key.clone(), bytes.expect("invariant: it has only text keys").into());
+        let needs_reading = is_online.is_none() && known.as_ref().is_none_or(|known| known.is_unverified);
+        let device = HubDevice {
+            hub: hub.into(),
+            is_offline: is_online.map_or(was_offline, |is_online| !is_online),
+            is_unverified: needs_reading && !has_new_reading,
+        };
+        if known.as_ref() != Some(&device) {
+            let bytes = serde_json::to_vec(&device).expect("invariant: it has only text keys");
+            self.stage(changes, key.clone(), bytes.into());
         }
+        needs_reading && has_new_reading
     }
 
     /// The devices whose availability is that of the hub. It also forgets those that have been deleted, which the hub's
@@ -150,6 +171,16 @@ fn devices_of(outcome: &StatefulOutcome) -> Vec<(StateKey, Option<bool>)> {
         }
     }
     devices
+}
+
+fn online_report(key: &StateKey, is_online: bool, message: &RawMessage) -> ReportedValues {
+    let (kind, value) = split_key(key);
+    ReportedValues {
+        external_id: value.to_owned(),
+        external_id_type: Some(kind.to_owned()),
+        time_ms: message.time_ms,
+        values: [(ONLINE.to_owned(), DiscreteValue::OnOff(is_online))].into(),
+    }
 }
 
 fn split_key(key: &StateKey) -> (&str, &str) {

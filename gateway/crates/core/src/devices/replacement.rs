@@ -133,10 +133,7 @@ impl Replacement {
         updates.extend(clear_alarms(app, retired, now_ms).await?.into_iter().map(|alarm| (retired, alarm)));
         let values = current_values::get(app, &self.devices.both()).await?;
         let kept_values = carry_states(&values[1], &values[0]);
-        let mut retired_values = carry_states(&values[0], &[]);
-        // They are the new hardware's, so they must not suggest that the old plug is off.
-        let numbers = values[1].iter().filter(|value| matches!(value.data, ValueData::Number(_)));
-        retired_values.extend(numbers.map(|value| (value.name().to_string(), DiscreteValue::Unavailable)));
+        let retired_values = carry_states(&values[0], &values[1]);
         let reports = [(kept, to_report(kept_values, now_ms)), (retired, to_report(retired_values, now_ms))];
         let reports: Vec<_> = reports.into_iter().filter(|(_, report)| !report.values.is_empty()).collect();
 
@@ -227,7 +224,7 @@ fn to_update(fields: &[u8]) -> ParsedObject {
 }
 
 /// The on/off and text values in `carried`, for a device whose current values are `replaced`. Hardware may report such
-/// values only when they change.
+/// values only when they change. The other replaced values become unavailable, because they describe other hardware.
 fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue]) -> Vec<(String, DiscreteValue)> {
     let mut values = Vec::new();
     for value in carried.iter().filter(|value| value.quality == Quality::Good) {
@@ -235,10 +232,12 @@ fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue]) -> Vec<(Str
             values.push((value.name().to_string(), state.clone()));
         }
     }
-    let has_online = |values: &[CurrentValue]| values.iter().any(|value| value.name().is_displayed_as(ONLINE));
-    // Otherwise the device would stay offline for good, if only the old hardware has reported its availability.
-    if has_online(replaced) && !has_online(carried) {
-        values.push((ONLINE.to_owned(), DiscreteValue::OnOff(true)));
+    for name in replaced.iter().map(|value| value.name().to_string()) {
+        if values.iter().all(|(carried, _)| *carried != name) {
+            // The device must not stay offline for good if only the other hardware has reported its availability.
+            let value = if name == ONLINE { DiscreteValue::OnOff(true) } else { DiscreteValue::Unavailable };
+            values.push((name, value));
+        }
     }
     values
 }

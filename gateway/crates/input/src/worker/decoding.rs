@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tidegate_base::message::SourceId;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_core::App;
+use tidegate_core::current_values::value_names::reported_online;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::reported::Arrival;
@@ -26,7 +27,6 @@ use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, p
 use super::late_results::LateMessage;
 use super::online_reports::online_reports;
 use super::state_shares::StateShares;
-use crate::discovery::availability::AvailabilityTracker;
 use crate::hubs::HubTracker;
 use crate::queue::InputQueue;
 use crate::queue::fair_share::Origin;
@@ -41,6 +41,8 @@ pub(crate) struct DecodedBatch<'a> {
     pub(crate) dispositions: Vec<Disposition>,
     pub(crate) objects: Vec<(PlannedDevice, ParsedObject)>,
     pub(crate) reports: Vec<(PlannedDevice, DiscreteReport)>,
+    /// Reports of being online, which join `reports` if their device is offline.
+    recoveries: Vec<(u64, DiscreteReport)>,
     /// Why some on/off or text values have no device.
     pub(crate) missing_device: Option<String>,
     pub(crate) devices: DevicePlan<'a>,
@@ -79,6 +81,7 @@ impl<'a> BatchDecoder<'a, '_> {
             dispositions: Vec::with_capacity(size),
             objects: Vec::with_capacity(size),
             reports: Vec::new(),
+            recoveries: Vec::new(),
             missing_device: None,
             devices: DevicePlan::new(self.app, &self.queue.tenant, &self.active.spec, created),
             states: StateChanges::default(),
@@ -103,7 +106,22 @@ impl<'a> BatchDecoder<'a, '_> {
             round_size = max_round_size.min(2 * (decoded.dispositions.len() - done));
         }
         decoded.crash_time = decoded.crash_time.min(started.elapsed());
+        self.add_recoveries(&mut decoded).await;
         decoded
+    }
+
+    async fn add_recoveries(&self, decoded: &mut DecodedBatch<'_>) {
+        if decoded.recoveries.is_empty() {
+            return;
+        }
+        let devices: Vec<u64> = decoded.recoveries.iter().map(|(device, _)| *device).collect();
+        // The reports are true in any case, so after a failed read all of them apply.
+        if let Ok(online) = reported_online(self.app, &devices).await {
+            decoded.recoveries.retain(|(device, _)| online.get(device) == Some(&false));
+        }
+        // They go first, because a later message of the batch may take the device offline again.
+        let recoveries = decoded.recoveries.drain(..).map(|(device, report)| (PlannedDevice::Existing(device), report));
+        decoded.reports.splice(..0, recoveries);
     }
 
     /// Calls the decoder, and evaluates its results up to the first that builds on a state which is not kept. Returns
@@ -254,16 +272,17 @@ impl DecodedBatch<'_> {
         let arrival =
             Arrival { is_late: claimed.held.is_some(), is_live: outcome.is_live, ..arrival_of(message, claimed.seq) };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
-        let tracker = AvailabilityTracker { app: decoder.app, queue: decoder.queue, states: decoder.states };
-        let mut availability = tracker.track(&mut self.states, message, outcome, claimed.is_overtaken());
-        if !claimed.is_overtaken() {
-            let exists = |kind: &str, value: &str| self.devices.has(kind, value);
-            let hubs = HubTracker { app: decoder.app, queue: decoder.queue, states: decoder.states, exists: &exists };
-            availability.extend(hubs.track(&mut self.states, message, outcome));
+        let exists = |kind: &str, value: &str| self.devices.has(kind, value);
+        let hubs = HubTracker { app: decoder.app, queue: decoder.queue, states: decoder.states, exists: &exists };
+        let online = online_reports(&hubs, decoder.active, &mut self.states, message, outcome, claimed.is_overtaken());
+        for reported in &online.recoveries {
+            if let Ok(Some((PlannedDevice::Existing(device), report))) =
+                self.devices.add_values(reported, true, arrival, message)
+            {
+                self.recoveries.push((device, report));
+            }
         }
-        for reported in
-            outcome.values.iter().chain(&availability).chain(&online_reports(decoder.active, message, outcome))
-        {
+        for reported in outcome.values.iter().chain(&online.changes) {
             match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
                 Ok(report) => self.reports.extend(report),
                 // As faults, the status messages of foreign devices would fill the input with held messages.

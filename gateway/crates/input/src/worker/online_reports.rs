@@ -1,12 +1,15 @@
-//! Reports the devices of a successful poll as online. See `polled_devices.rs` for the opposite.
+//! Derives the value `online` from availability topics, hubs and successful polls. `polled_devices.rs` handles failed polls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::discrete::ONLINE;
+use tidegate_engine::plugin_state::StateChanges;
 use tidegate_plugin::{ReportedValues, StatefulOutcome};
 
+use crate::discovery::availability::AvailabilityTracker;
+use crate::hubs::{HubTracker, OnlineReports};
 use crate::spec::ActiveInput;
 use crate::status::shared_values::for_each_written_value;
 
@@ -22,12 +25,25 @@ pub(super) fn values_by_device(outcome: &StatefulOutcome) -> ValuesByDevice {
     devices
 }
 
-/// Returns nothing for an input that is not polled, or for a device whose decoder says whether it is online.
+/// Stages what a decoded message says about availability. A message that `is_overtaken` does not replace what a newer
+/// one has said.
 pub(super) fn online_reports(
+    hubs: &HubTracker<'_>,
     active: &ActiveInput,
+    changes: &mut StateChanges,
     message: &RawMessage,
     outcome: &StatefulOutcome,
-) -> Vec<ReportedValues> {
+    is_overtaken: bool,
+) -> OnlineReports {
+    let HubTracker { app, queue, states, .. } = *hubs;
+    let mut reports = if is_overtaken { OnlineReports::default() } else { hubs.track(changes, message, outcome) };
+    reports.changes.extend(AvailabilityTracker { app, queue, states }.track(changes, message, outcome, is_overtaken));
+    reports.changes.extend(polled_reports(active, message, outcome));
+    reports
+}
+
+/// Returns nothing for an input that is not polled, or for a device whose decoder says whether it is online.
+fn polled_reports(active: &ActiveInput, message: &RawMessage, outcome: &StatefulOutcome) -> Vec<ReportedValues> {
     if !active.spec.source.is_polled() {
         return Vec::new();
     }

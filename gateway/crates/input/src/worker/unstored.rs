@@ -21,7 +21,6 @@ use super::decoding::{arrival_of, state_entries};
 use super::devices::parse_objects;
 use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
-use crate::discovery::availability::AvailabilityTracker;
 use crate::hubs::HubTracker;
 use crate::spec::ActiveInput;
 
@@ -106,13 +105,9 @@ impl UnstoredDecoder {
                 objects.extend(find(&id.kind, &id.value).map(|device| (device, object.with_arrival(arrival))));
             }
             queue.failed_polls.reset();
-            let tracker = AvailabilityTracker { app, queue, states };
-            let mut availability = tracker.track(&mut self.scratch_states, &message, &outcome, false);
             let hubs = HubTracker { app, queue, states, exists: &|kind, value| find(kind, value).is_some() };
-            availability.extend(hubs.track(&mut self.scratch_states, &message, &outcome));
-            for reported in
-                outcome.values.iter().chain(&availability).chain(&online_reports(active, &message, &outcome))
-            {
+            let online = online_reports(&hubs, active, &mut self.scratch_states, &message, &outcome, false);
+            for reported in outcome.values.iter().chain(&online.changes) {
                 let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
                 let Some(device) = find(kind, &reported.external_id) else { continue };
                 let values = reported.values.clone();
