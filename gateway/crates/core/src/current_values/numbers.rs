@@ -22,11 +22,21 @@ const MAX_VALUES_PER_DEVICE: usize = 1000;
 /// Estimated memory of a value, without its text.
 const VALUE_BYTES: usize = 160;
 
-/// What to do about a number that must be searched in the history.
+/// Which numbers of a device to read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnDoubt {
-    Search,
-    LeaveOut,
+pub(super) enum NumberScope<'a> {
+    All,
+    /// Those with these names, unless they must be searched in the history. Others may be returned too, and be outdated.
+    Named(&'a [&'a str]),
+}
+
+impl NumberScope<'_> {
+    /// Whether a measurement is worth parsing. JSON without escapes contains the last part of each name as it is.
+    fn may_include(self, body: &[u8]) -> bool {
+        let Self::Named(names) = self else { return true };
+        let mut last_parts = names.iter().filter_map(|name| name.rsplit('.').next());
+        body.contains(&b'\\') || last_parts.any(|part| memchr::memmem::find(body, part.as_bytes()).is_some())
+    }
 }
 
 struct NumberEntry {
@@ -47,10 +57,10 @@ type DeviceNumbers = BTreeMap<SeriesKey, NumberEntry>;
 pub(super) async fn read(
     app: &App,
     devices: &[u64],
-    on_doubt: OnDoubt,
+    scope: NumberScope<'_>,
 ) -> Result<BTreeMap<u64, Vec<CurrentValue>>, ApiError> {
-    let mut by_device = read_known(app, devices).await?;
-    if on_doubt == OnDoubt::Search
+    let mut by_device = read_known(app, devices, scope).await?;
+    if scope == NumberScope::All
         && let Some(results) = search_doubtful(app, &mut by_device).await?
     {
         // No reader waits for the disk. After an error, the next one searches again.
@@ -79,10 +89,14 @@ pub(super) async fn read(
     Ok(by_device)
 }
 
-async fn read_known(app: &App, devices: &[u64]) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
+async fn read_known(
+    app: &App,
+    devices: &[u64],
+    scope: NumberScope<'_>,
+) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
     let unsaved = app.current_values.unsaved.of_devices(devices);
-    let mut by_device = read_saved(app, devices).await?;
-    for source in &unsaved {
+    let mut by_device = read_saved(app, devices, scope).await?;
+    for source in unsaved.iter().filter(|source| scope.may_include(&source.body)) {
         apply(source, by_device.entry(source.device).or_default());
     }
     Ok(by_device)
@@ -92,11 +106,20 @@ fn value_bytes(fragment: &str, series: &str, unit: &str) -> usize {
     VALUE_BYTES + fragment.len() + series.len() + unit.len()
 }
 
-async fn read_saved(app: &App, devices: &[u64]) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
+async fn read_saved(
+    app: &App,
+    devices: &[u64],
+    scope: NumberScope<'_>,
+) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
     let sql = "SELECT device, fragment, name, json, unit, time, measurement, since, doubts FROM current_number
-               WHERE device IN (SELECT value FROM json_each(?))";
+               WHERE device IN (SELECT value FROM json_each(?1))
+                 AND (?2 IS NULL OR iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?2)))";
+    let names = match scope {
+        NumberScope::All => None,
+        NumberScope::Named(names) => Some(serde_json::json!(names).to_string()),
+    };
     type SavedRow = (u64, String, String, String, String, i64, i64, i64, i64);
-    let mut rows = sqlx::query_as::<_, SavedRow>(sql).bind(id_list(devices)).fetch(&app.store);
+    let mut rows = sqlx::query_as::<_, SavedRow>(sql).bind(id_list(devices)).bind(names).fetch(&app.store);
     let mut by_device = BTreeMap::<u64, DeviceNumbers>::new();
     let mut bytes = 0;
     while let Some(row) = rows.try_next().await? {
@@ -218,9 +241,22 @@ pub async fn resolve_doubts(app: &App) -> Result<(), ApiError> {
             sqlx::query_scalar(sql).bind(after).bind(DEVICES_PER_READ).fetch_all(&app.store).await?;
         let Some(last) = devices.last() else { break };
         after = last.cast_signed();
-        if let Some(results) = search_doubtful(app, &mut read_known(app, &devices).await?).await? {
+        if let Some(results) = search_doubtful(app, &mut read_known(app, &devices, NumberScope::All).await?).await? {
             app.writer.commit(results).await?;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_measurement_is_skipped_only_if_it_cannot_have_the_name() {
+        let scope = NumberScope::Named(&["online", "valve.level"]);
+        assert!(scope.may_include(br#""valve":{"level":{"value":1}}"#));
+        assert!(scope.may_include(br#""valve":{"\u006cevel":{"value":1}}"#));
+        assert!(!scope.may_include(br#""valve":{"flow":{"value":1}}"#));
+    }
 }

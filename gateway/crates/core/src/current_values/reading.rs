@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use tidegate_base::reading::DiscreteValue;
 
-use super::numbers::{self, OnDoubt};
+use super::numbers::{self, NumberScope};
 use super::quality::{TimeOrder, mark_unavailable};
 use super::value::{CurrentValue, ValueData};
 use super::{retained, value_names};
@@ -17,20 +17,27 @@ use crate::error::ApiError;
 /// are marked. Stale ones are not, because rules have their own maximum age; see [`crate::devices::status`].
 pub fn get<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<Vec<CurrentValue>>, ApiError>> {
     Box::pin(async move {
-        let all_numbers = numbers::read(app, devices, OnDoubt::Search).await?;
+        let all_numbers = numbers::read(app, devices, NumberScope::All).await?;
         join(app, devices, all_numbers, app.current_values.discrete.read(app, devices).await?).await
     })
 }
 
-/// Like [`get`], for a command. It includes the states of the commit that has created the command. A command cannot wait
-/// for a search of the history, so the numbers that need one, after a deletion or an upgrade, are left out.
+/// Like [`get`], for the named values that commands need. It includes the states of the commit that has created the
+/// commands. They cannot wait for a search of the history, so the numbers that need one, after a deletion or an upgrade,
+/// are left out.
 pub fn get_for_command<'a>(
     app: &'a App,
     devices: &'a [u64],
+    names: &'a [&'a str],
 ) -> BoxFuture<'a, Result<Vec<Vec<CurrentValue>>, ApiError>> {
     Box::pin(async move {
-        let all_numbers = numbers::read(app, devices, OnDoubt::LeaveOut).await?;
-        join(app, devices, all_numbers, app.current_values.discrete.read_committed(app, devices).await?).await
+        let all_numbers = numbers::read(app, devices, NumberScope::Named(names)).await?;
+        let all_discrete = app.current_values.discrete.read_committed(app, devices).await?;
+        let mut all_values = join(app, devices, all_numbers, all_discrete).await?;
+        for values in &mut all_values {
+            values.retain(|value| names.iter().any(|name| value.name().is_displayed_as(name)));
+        }
+        Ok(all_values)
     })
 }
 

@@ -91,17 +91,20 @@ impl Commands {
     /// The current values of the commands' devices, as far as they can be read quickly. Drivers and sites need none.
     async fn read_values(&self, batch: &[EncodingJob]) -> BTreeMap<u64, Vec<CurrentValue>> {
         let mut devices = BTreeSet::new();
+        let mut names = BTreeSet::from([ONLINE]);
         for EncodingJob { command, .. } in batch {
-            let (device, _) = target(command);
+            let (device, name) = target(command);
             if !command.body.policy.is_for_driver && !command.body.policy.is_for_site {
                 devices.insert(device);
+                names.insert(name);
             }
         }
         if devices.is_empty() {
             return BTreeMap::new();
         }
         let devices = Vec::from_iter(devices);
-        match timeout(READ_TIMEOUT, get_for_command(&self.app, &devices)).await {
+        let names = Vec::from_iter(names);
+        match timeout(READ_TIMEOUT, get_for_command(&self.app, &devices, &names)).await {
             Ok(Ok(values)) => devices.iter().copied().zip(values).collect(),
             _ => BTreeMap::new(),
         }
