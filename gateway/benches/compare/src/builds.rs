@@ -14,7 +14,7 @@ use crate::testbed::{BenchmarkRun, Testbed};
 use crate::{rules, topics};
 
 /// `gateway/benches/README.md` states these numbers.
-const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(15, 1_000)), (Disk::Slow, Rounds::new(3, 1_000))];
+const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(15, 1_000)), (Disk::Slow, Rounds::new(15, 1_000))];
 
 /// The run must have an earlier binary.
 pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
@@ -45,9 +45,8 @@ fn compare<S: System + 'static>(
     for binary in run.binaries() {
         comparison.add(&binary.name, start(&testbed, binary)?);
     }
-    let describe = |result: &SystemResult| {
-        format!("{}, {:.0} B written", result.describe_rate(), result.median(|round| round.written_bytes))
-    };
+    let describe =
+        |result: &SystemResult| format!("{}, {:.0} B written", result.describe_rate(), result.mean_written_bytes());
     let mut rows = Vec::new();
     for (disk, rounds) in ROUNDS {
         let results = comparison.measure(disk, rounds)?;

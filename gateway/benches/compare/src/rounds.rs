@@ -109,6 +109,7 @@ impl<'a> Comparison<'a> {
             latencies.extend(inbox.take(wanted_count(consumer, count))?.delays);
         }
         Ok(RoundResult {
+            messages: count as f64,
             rate: count as f64 / elapsed.as_secs_f64(),
             latency: median(latencies),
             server_cpu,
@@ -135,6 +136,7 @@ pub(crate) fn flush_disks() -> Result<()> {
 }
 
 pub(crate) struct RoundResult {
+    messages: f64,
     /// Messages per second, from the first publication until the last consumer has the last message.
     pub(crate) rate: f64,
     /// The median time from publication to reception, in milliseconds.
@@ -167,6 +169,12 @@ pub(crate) struct SystemResult {
 impl SystemResult {
     pub(crate) fn median(&self, value: fn(&RoundResult) -> f64) -> f64 {
         median(self.rounds.iter().map(value))
+    }
+
+    /// The bytes per message over all rounds. A median would depend on which rounds happen to include a checkpoint.
+    pub(crate) fn mean_written_bytes(&self) -> f64 {
+        let bytes: f64 = self.rounds.iter().map(|round| round.written_bytes * round.messages).sum();
+        bytes / self.rounds.iter().map(|round| round.messages).sum::<f64>()
     }
 
     /// Divides the value of each round by that of the baseline's round.
