@@ -7,7 +7,7 @@ use super::reconciler::{Admission, DesiredValue, Lifetime};
 use super::state::{DelayedAction, OpenAlarm, count_timers};
 use super::step::InstanceStep;
 use super::values::{Row, tidy};
-use crate::spec::{Action, ActionKind, Branch, Name, Operand, TextTemplate, WILDCARD};
+use crate::spec::{Action, ActionKind, Branch, Name, Operand, Rule, TextTemplate, WILDCARD, is_off};
 
 /// Describes the failure of an expression, which users do not know as a plugin.
 pub(super) fn describe_fault(fault: &PluginFault) -> String {
@@ -228,7 +228,9 @@ impl InstanceStep<'_> {
         };
         let desired = DesiredValue::new(effect.clone(), self.key.clone(), *branch, lifetime, self.due_ms);
         let is_stored = self.environment.is_stored();
-        let admission = self.environment.reconciler.request(desired, is_stored, self.now_ms);
+        let may_need_off =
+            lifetime == Lifetime::State || switches_off_without_state(self.rule, effect, &self.instance.name);
+        let admission = self.environment.reconciler.request(desired, is_stored, may_need_off, self.now_ms);
         if admission == Admission::Untracked {
             let text = "will not repeat a safe publication, because too many others are undelivered";
             self.record_incident("action", text.to_owned());
@@ -285,6 +287,17 @@ impl InstanceStep<'_> {
         state.alarms.retain(|alarm| &*alarm.device != device);
         state.totals.retain(|total| &*total.address.device != device);
     }
+}
+
+pub(super) fn is_constant_off(action: &Action) -> bool {
+    !action.is_in_sequence && action.constant().is_some_and(|to| is_off(&to))
+}
+
+/// Whether a later firing can switch off the target of `command`, as in a thermostat that uses `on` or `every`.
+pub(super) fn switches_off_without_state(rule: &Rule, command: &Effect, instance: &Name) -> bool {
+    !rule.trigger.has_state()
+        && rule.plugin.is_none()
+        && rule.actions.iter().any(|action| is_constant_off(action) && command.is_for_target_of(action, instance))
 }
 
 /// Whether `repeat` runs the action again.

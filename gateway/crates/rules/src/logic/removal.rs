@@ -1,10 +1,11 @@
 //! Leaves the targets of a deleted or edited instance, and replaced hardware, in a safe state.
 
+use super::actions::{is_constant_off, switches_off_without_state};
 use super::firing::{Cause, Effect, RULE_TYPE};
 use super::reconciler::{DesiredValue, Lifetime};
 use super::state::DelayedAction;
 use super::step::InstanceStep;
-use crate::spec::{Action, Branch, Name, Rule, Upkeep, is_off};
+use crate::spec::{Action, Branch, Name, Rule, Upkeep};
 
 impl InstanceStep<'_> {
     /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.
@@ -25,7 +26,7 @@ impl InstanceStep<'_> {
         self.plan_branch(safe_branch, |action| is_postponed && action.is_safe() && !action.is_in_sequence)
     }
 
-    /// Before an edit, secures the targets that the rule will no longer have, or no longer keep in a state.
+    /// Before an edit, secures the targets that the rule will no longer have, or might never switch off.
     pub(super) fn leave_targets(&mut self, edited: &Rule) {
         let name = self.instance.name.clone();
         self.instance.state.delayed.retain(|delayed| match &delayed.effect {
@@ -37,7 +38,11 @@ impl InstanceStep<'_> {
         let mut effects: Vec<_> = postponed.into_iter().filter_map(|action| self.perform(action)).collect();
         let rule = self.rule;
         let is_left = |desired: &DesiredValue| {
-            !desired.command.has_target_of(edited, &name)
+            let loses_off = is_running(&desired.command)
+                && switches_off_without_state(rule, &desired.command, &name)
+                && !switches_off_without_state(edited, &desired.command, &name);
+            loses_off
+                || !desired.command.has_target_of(edited, &name)
                 || (desired.lasts_with_state() && !continues_state(rule, edited, &desired.command, &name))
         };
         effects.extend(self.abandon_targets(is_left));
@@ -65,10 +70,7 @@ impl InstanceStep<'_> {
     fn plan_offs(&mut self, select: impl Fn(&DesiredValue) -> bool) -> Vec<DelayedAction> {
         let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
         let selected = owned.filter(|desired| select(desired)).map(|desired| desired.command.clone());
-        let is_running = |command: &Effect| !command.options().is_safe && !command.switches_off();
         let running: Vec<_> = selected.filter(is_running).collect();
-        let is_constant_off =
-            |action: &Action| !action.is_in_sequence && action.constant().is_some_and(|to| is_off(&to));
         let mut offs = self.plan_branch(Branch::Else, is_constant_off);
         offs.extend(self.plan_branch(Branch::Then, is_constant_off));
         let mut planned = Vec::new();
@@ -116,6 +118,10 @@ impl InstanceStep<'_> {
             (command, lifetime)
         });
     }
+}
+
+fn is_running(command: &Effect) -> bool {
+    !command.options().is_safe && !command.switches_off()
 }
 
 /// An "on" is as safe as the edited rule says. When a frost guard has become a thermostat, the rule's end must switch it

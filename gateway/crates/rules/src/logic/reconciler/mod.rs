@@ -62,8 +62,15 @@ pub(super) struct Reconciler {
 }
 
 impl Reconciler {
-    /// Makes `desired` the value of its target. `is_stored` says whether its command will be in the store.
-    pub(super) fn request(&mut self, mut desired: DesiredValue, is_stored: bool, now_ms: i64) -> Admission {
+    /// Makes `desired` the value of its target. `is_stored` says whether its command will be in the store, and
+    /// `may_need_off` whether the end of its rule may have to switch the target off.
+    pub(super) fn request(
+        &mut self,
+        mut desired: DesiredValue,
+        is_stored: bool,
+        may_need_off: bool,
+        now_ms: i64,
+    ) -> Admission {
         let target = desired.command.target().expect("invariant: only commands are requested");
         let is_topic = matches!(target, Target::Topic(_));
         desired.progress.differs_ms = Some(desired.requested_ms);
@@ -76,10 +83,10 @@ impl Reconciler {
         }
         desired.mark_sent(is_stored, now_ms);
         if is_topic && !desired.options().is_safe {
-            // It is never repeated. Only a rule with a state needs to know of it, to switch off when it is deleted.
+            // It is never repeated. Its rule needs to know of it only to switch off when it is edited or deleted.
             desired.end();
             desired.is_failing = false;
-            if desired.lifetime != Lifetime::State {
+            if !may_need_off {
                 self.replace(&target, None, Cause::Replaced);
                 return Admission::Accepted;
             }

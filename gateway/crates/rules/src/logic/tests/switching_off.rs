@@ -276,3 +276,46 @@ fn an_edit_that_ends_the_state_switches_off() {
         site.expect(1, &["1 plug off"]);
     }
 }
+
+// The simulation edits between four kinds of rule. This covers the other triggers too.
+#[test]
+fn an_edit_from_any_trigger_to_any_other_leaves_no_heater_on() {
+    const VALUES: &str = "values.t = 'room/t'";
+    for command in ["set = 'plug/POWER', to =", "publish = 'plug', payload ="] {
+        let both = format!("then = [{{ {command} 'on' }}]; else = [{{ {command} 'off' }}]");
+        let pulse = format!("then = [{{ {command} 'on' }}, {{ {command} 'off', after = '20m' }}]");
+        let rules = [
+            format!("{VALUES}; when = 't < 19'; {both}"),
+            format!("{VALUES}; when = 't < 19'; {pulse}"),
+            format!("{VALUES}; silent = '3m'; {both}"),
+            format!("{VALUES}; on = 't'; when = 't < 19'; {both}"),
+            format!("{VALUES}; on = 't'; when = 't < 19'; {pulse}"),
+            format!("{VALUES}; every = '4m'; when = 't < 19'; {both}"),
+            format!("{VALUES}; every = '4m'; when = 't < 19'; {pulse}"),
+            format!("at = '00:02'; {pulse}"),
+            pulse.clone(),
+        ];
+        // This plugin has the heater as a target, but never chooses that action.
+        let plugin = format!(
+            "{VALUES}; plugin.plugin = 'count'; actions.report.store = 'a/n'; actions.heat = {{ {command} 'on' }}"
+        );
+        let is_off = |site: &Site| {
+            let mut effects = site.firings.iter().flat_map(|firing| &firing.effects);
+            effects.rfind(|effect| effect.is_command()).unwrap().switches_off()
+        };
+        for before in &rules {
+            for after in rules.iter().chain([&plugin]) {
+                let mut site = Site::with(before);
+                site.read("room/t", &[(0, 18)]);
+                if *before == pulse {
+                    assert_eq!(site.run(0, "rule"), None);
+                }
+                site.process(&[], ms(5));
+                assert!(!is_off(&site), "{before}");
+                site.put(5, "rule", &fields(after));
+                site.read("room/t", &Vec::from_iter((6..60).map(|minute| (minute, 22))));
+                assert!(is_off(&site), "from {before}\nto {after}");
+            }
+        }
+    }
+}

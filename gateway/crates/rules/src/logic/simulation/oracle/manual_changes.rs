@@ -68,6 +68,7 @@ impl ManualChangeCheck {
     /// restore, anything may have happened since the backup.
     pub(super) fn go_back_to(&mut self, stored: &Self, is_restore: bool, situation: &mut Situation<'_>) {
         self.lease_end_ms = self.lease_end_ms.or(stored.lease_end_ms);
+        self.is_target &= stored.is_target;
         if is_restore
             || (self.occasions, self.decision, self.change) != (stored.occasions, stored.decision, stored.change)
         {
