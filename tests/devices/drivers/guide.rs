@@ -45,7 +45,7 @@ pub(super) async fn wait_for_device(gateway: &Gateway, device: &str, expected: V
     wait_for_json(gateway, &format!("/tidegate/v1/devices/{device}"), "", &expected).await
 }
 
-pub(super) async fn wait_for_connections(gateway: &Gateway, input: &str, count: usize) {
+pub(crate) async fn wait_for_connections(gateway: &Gateway, input: &str, count: usize) {
     eventually(&format!("{input} has connected {count} times"), async || {
         let frames = gateway.get(&format!("/tidegate/v1/inputs/{input}/frames")).await.text();
         (frames.matches("opened").count() >= count).then_some(())

@@ -5,8 +5,11 @@
 #![allow(clippy::print_stdout, reason = "a failure shows the steps that have led to it")]
 
 use jiff::Timestamp;
+use tokio::net::TcpListener;
 
 use super::*;
+use crate::devices::drivers::guide::wait_for_connections;
+use crate::devices::inputs::upload_script;
 use crate::harness::SeededRng;
 use crate::rules::StoppedClock;
 use crate::storage::backup::{backup, prepare_restore};
@@ -22,8 +25,14 @@ const STEPS: u64 = 200;
 const SECRET: &str = "a-secret-of-some-length";
 /// The address of the device that InfluxDB's API writes to. Its values are called `m.a` and so on.
 const SERIES: &str = "db:m";
+/// The device of a site that reports over the link.
+const REMOTE: &str = "north:device:fan";
+/// Reports the values that a query gives it.
+const DRIVER: &str = "export function onLine() {}
+export function onQuery({ id, request }, context) { context.report(request.device, request.values); context.answer(id, {}); }";
 /// The devices, each with the error of its clock.
-const CLOCKS: [(&str, i64); 5] = [("one", 0), ("two", 0), ("slow", -130_000), ("fast", 2 * HOUR_MS), (SERIES, 0)];
+const CLOCKS: [(&str, i64); 6] =
+    [("one", 0), ("two", 0), ("slow", -130_000), ("fast", 2 * HOUR_MS), (SERIES, 0), (REMOTE, 0)];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Way {
@@ -33,6 +42,8 @@ enum Way {
     Webhook,
     Import,
     Influx,
+    Driver,
+    Link,
 }
 
 #[derive(Clone)]
@@ -59,6 +70,9 @@ struct Site {
     gateway: Gateway,
     clock: StoppedClock,
     now_ms: i64,
+    site_key: String,
+    /// The driver connects to it.
+    _equipment: TcpListener,
     /// In the order of [`CLOCKS`].
     ids: Vec<String>,
     readings: Vec<ModelReading>,
@@ -73,25 +87,51 @@ fn value_name(device: usize, name: &str) -> String {
     if CLOCKS[device].0 == SERIES { format!("m.{name}") } else { name.to_owned() }
 }
 
+async fn send_over_link(gateway: &Gateway, key: &str, id: u64, measurement: &Value) {
+    const STAMP: &str = "tidegate-link";
+    let item = json!({"id": id, "device": "fan", "api": "measurements", "waitedSeconds": 0, "body": measurement});
+    let body = json!({"data": {"output": 1, "items": [item]}});
+    let request = || gateway.post("/tidegate/v1/link", &body).user("north", key);
+    let unstamped = request().await.expect(412);
+    request().header(STAMP, unstamped.header(STAMP).unwrap()).await.expect(204);
+}
+
 impl Site {
     async fn start() -> Self {
         let clock = StoppedClock::at(START);
-        let gateway = clock.gateway().default_retention().start().await;
+        let gateway =
+            clock.gateway().default_retention().config("[push]\nallowed_networks = '127.0.0.0/8'").start().await;
         let decoder = json!({"plugin": "json", "settings": {"device": "{1}", "time": "/time"}});
         create_input(&gateway, "sensors", &json!({"topic": "sensors/+", "decoder": decoder})).await;
         let webhook = json!({"topic": "sensors/+", "webhook": {"secret": SECRET}, "decoder": decoder});
         create_input(&gateway, "hook", &webhook).await;
         gateway.call("POST", "/influx/query?q=CREATE+DATABASE+db").await.expect(200);
         gateway.call("POST", "/influx/write?db=db").body("text/plain", "m x=0").await.expect(204);
+        let equipment = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        upload_script(&gateway, "probe&world=driver", DRIVER).await.expect(201);
+        let url = format!("tcp://{}", equipment.local_addr().unwrap());
+        create_input(&gateway, "probe", &json!({"connect": url, "driver": {"plugin": "probe"}})).await;
+        let enrolled = gateway.post("/tidegate/v1/sites", &json!({"name": "north"})).await.expect(201).json();
+        let site_key = enrolled["key"].as_str().unwrap().to_owned();
+        send_over_link(&gateway, &site_key, 1, &json!({"type": "t", "time": START, "x": {"x": {"value": 0}}})).await;
         let mut ids = Vec::new();
         for (address, _) in CLOCKS {
             ids.push(match address {
-                SERIES => get_device(&gateway, SERIES).await["objectId"].as_str().unwrap().to_owned(),
+                SERIES | REMOTE => get_device(&gateway, address).await["objectId"].as_str().unwrap().to_owned(),
                 _ => create_device(&gateway, address, SERIAL, address).await,
             });
         }
         let now_ms = START.parse::<Timestamp>().unwrap().as_millisecond();
-        let mut site = Self { gateway, clock, now_ms, ids, readings: Vec::new(), backed_up: None };
+        let mut site = Self {
+            gateway,
+            clock,
+            now_ms,
+            site_key,
+            _equipment: equipment,
+            ids,
+            readings: Vec::new(),
+            backed_up: None,
+        };
         // The error of a clock shows with its second reading.
         for _ in 0..2 {
             site.advance(6000).await;
@@ -123,23 +163,28 @@ impl Site {
     }
 
     async fn send(&mut self, rng: &mut SeededRng, number: u64) {
-        use Way::{CumulocityHttp, CumulocityMqtt, Import, Influx, MqttInput, Webhook};
+        use Way::{CumulocityHttp, CumulocityMqtt, Driver, Import, Influx, Link, MqttInput, Webhook};
 
         let device = rng.below(CLOCKS.len() as u64) as usize;
         let (address, error_ms) = CLOCKS[device];
-        let ways = [CumulocityHttp, CumulocityMqtt, MqttInput, Webhook, Import];
-        let way = if address == SERIES { Influx } else { *rng.choose(&ways[..if error_ms == 0 { 5 } else { 4 }]) };
+        let ways = [CumulocityHttp, CumulocityMqtt, MqttInput, Webhook, Import, Driver];
+        let way = match address {
+            SERIES => Influx,
+            REMOTE => Link,
+            _ => *rng.choose(&ways[..if error_ms == 0 { 6 } else { 4 }]),
+        };
         // No two late or future readings have the same offset, which would count as the error of a clock.
         let unique = 1 + (number * 37 % STEPS) as i64;
         let offsets = [-1000, -1000, -1000, -unique * HOUR_MS, HOUR_MS + unique * 60_000];
         let offset_ms = match way {
             _ if error_ms != 0 => error_ms - 1,
-            Import => *rng.choose(&offsets[2..4]),
+            Import | Link => *rng.choose(&offsets[2..4]),
+            Driver => 0,
             _ => *rng.choose(&offsets),
         };
         if error_ms != 0 {
             self.advance(6000).await;
-        } else if way != Influx {
+        } else if !matches!(way, Influx | Link) {
             // A reading on time comes first, so that the gateway does not take a forecast for a wrong clock.
             self.send_present(device).await;
         }
@@ -152,10 +197,10 @@ impl Site {
         let id = self.deliver(way, &template, &names).await;
         let has_time = |reading: &ModelReading| (reading.device, reading.dated_ms) == (device, dated_ms);
         match way {
-            MqttInput | Webhook => names.push(MARKER),
+            MqttInput | Webhook | Driver => names.push(MARKER),
             Import => names.retain(|name| !self.readings.iter().any(|old| has_time(old) && old.name == *name)),
             Influx => self.readings.retain(|old| !has_time(old) || !names.contains(&old.name)),
-            CumulocityHttp | CumulocityMqtt => {}
+            CumulocityHttp | CumulocityMqtt | Link => {}
         }
         self.readings.extend(names.into_iter().map(|name| ModelReading { name, id: id.clone(), ..template.clone() }));
     }
@@ -190,6 +235,14 @@ impl Site {
                 gateway.post(&path, &message).bearer(SECRET).await.expect(202);
                 self.wait_for_marker(reading).await;
             }
+            Way::Driver => {
+                message.as_object_mut().unwrap().remove("time");
+                let query = json!({"device": address, "values": message});
+                wait_for_connections(gateway, "probe", 1).await;
+                gateway.post("/tidegate/v1/inputs/probe/query", &query).await.expect(200);
+                self.wait_for_marker(reading).await;
+            }
+            Way::Link => send_over_link(gateway, &self.site_key, 1 + number, &measurement).await,
             Way::Import => {
                 let values: Value =
                     names.iter().map(|name| json!({"name": name, "readings": [[dated_ms, number]]})).collect();

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 
 use super::*;
 use crate::rules::{StoppedClock, connect_devices, expect_message, post_number, rule_status};
+use crate::storage::crash::switches::FaultSwitches;
 use crate::storage::history::select_number;
 use crate::storage::upgrades::write_database;
 
@@ -155,6 +156,34 @@ async fn an_upgrade_finds_the_current_values_and_leaves_out_those_in_the_future(
     let sql = "SELECT count(*) FROM current_number WHERE doubts = 0";
     eventually("the search is saved", async || (select_number(&gateway, sql).await == 2).then_some(())).await;
     assert_eq!(select_number(&gateway, "SELECT id FROM forecast WHERE NOT fires_rules").await, 14);
+}
+
+#[tokio::test]
+async fn rules_do_not_wait_until_an_upgrade_has_searched_all_values() {
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().start().await;
+    let room = create_device(&gateway, "Room", SERIAL, "room").await;
+    let meter = create_device(&gateway, "Meter", SERIAL, "meter").await;
+    post_number(&gateway, &room, "setpoint", 21, Timestamp::now()).await.expect(201);
+    post_number(&gateway, &meter, "energy", 5, Timestamp::now()).await.expect(201);
+    let values = json!({"t": "room/t", "setpoint": "room/setpoint"});
+    let rule = json!({"values": values, "on": "t", "then": [{"publish": "down/echo", "payload": "{setpoint}"}]});
+    put_rule(&gateway, "echo", &rule).await.expect(201);
+    gateway.stop().await;
+    // Migration 0059 leaves the numbers like this.
+    let doubt = sqlx::query("UPDATE current_number SET json = '0', doubts = 1");
+    assert_eq!(doubt.execute(&mut gateway.database().await).await.unwrap().rows_affected(), 2);
+
+    switches.hold("value-search");
+    gateway.start_process().await;
+    switches.reached("value-search").await;
+    let mut devices = connect_devices(&gateway).await;
+    post_number(&gateway, &room, "t", 18, Timestamp::now()).await.expect(201);
+    expect_message(&mut devices, "down/echo", "21").await;
+    let sql = "SELECT doubts FROM current_number WHERE name = 'energy'";
+    assert_eq!(select_number(&gateway, sql).await, 1);
+    switches.release("value-search");
+    eventually("the search is saved", async || (select_number(&gateway, sql).await == 0).then_some(())).await;
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt as _;
 use serde_json::Number;
+use tidegate_base::process::fault_points;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::reading::{MAX_AHEAD_MS, Quality};
 use tidegate_engine::writer::Change;
@@ -241,6 +242,7 @@ pub async fn resolve_doubts(app: &App) -> Result<(), ApiError> {
             sqlx::query_scalar(sql).bind(after).bind(DEVICES_PER_READ).fetch_all(&app.store).await?;
         let Some(last) = devices.last() else { break };
         after = last.cast_signed();
+        fault_points::async_point("value-search").await;
         if let Some(results) = search_doubtful(app, &mut read_known(app, &devices, NumberScope::All).await?).await? {
             app.writer.commit(results).await?;
         }
