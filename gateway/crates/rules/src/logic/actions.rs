@@ -229,7 +229,7 @@ impl InstanceStep<'_> {
         let desired = DesiredValue::new(effect.clone(), self.key.clone(), *branch, lifetime, self.due_ms);
         let is_stored = self.environment.is_stored();
         let may_need_off =
-            lifetime == Lifetime::State || switches_off_without_state(self.rule, effect, &self.instance.name);
+            lifetime == Lifetime::State || is_stateless_with_off_action(self.rule, effect, &self.instance.name);
         let admission = self.environment.reconciler.request(desired, is_stored, may_need_off, self.now_ms);
         if admission == Admission::Untracked {
             let text = "will not repeat a safe publication, because too many others are undelivered";
@@ -293,8 +293,9 @@ pub(super) fn is_constant_off(action: &Action) -> bool {
     !action.is_in_sequence && action.constant().is_some_and(|to| is_off(&to))
 }
 
-/// Whether a later firing can switch off the target of `command`, as in a thermostat that uses `on` or `every`.
-pub(super) fn switches_off_without_state(rule: &Rule, command: &Effect, instance: &Name) -> bool {
+/// Whether the rule has no state or plugin, and a constant "off" for the target of `command`, like a thermostat that uses
+/// `on` or `every`.
+pub(super) fn is_stateless_with_off_action(rule: &Rule, command: &Effect, instance: &Name) -> bool {
     !rule.trigger.has_state()
         && rule.plugin.is_none()
         && rule.actions.iter().any(|action| is_constant_off(action) && command.is_for_target_of(action, instance))

@@ -1,6 +1,6 @@
 //! Leaves the targets of a deleted or edited instance, and replaced hardware, in a safe state.
 
-use super::actions::{is_constant_off, switches_off_without_state};
+use super::actions::{is_constant_off, is_stateless_with_off_action};
 use super::firing::{Cause, Effect, RULE_TYPE};
 use super::reconciler::{DesiredValue, Lifetime};
 use super::state::DelayedAction;
@@ -39,8 +39,8 @@ impl InstanceStep<'_> {
         let rule = self.rule;
         let is_left = |desired: &DesiredValue| {
             let loses_off = is_running(&desired.command)
-                && switches_off_without_state(rule, &desired.command, &name)
-                && !switches_off_without_state(edited, &desired.command, &name);
+                && is_stateless_with_off_action(rule, &desired.command, &name)
+                && !is_stateless_with_off_action(edited, &desired.command, &name);
             loses_off
                 || !desired.command.has_target_of(edited, &name)
                 || (desired.lasts_with_state() && !continues_state(rule, edited, &desired.command, &name))
@@ -70,7 +70,9 @@ impl InstanceStep<'_> {
     fn plan_offs(&mut self, select: impl Fn(&DesiredValue) -> bool) -> Vec<DelayedAction> {
         let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
         let selected = owned.filter(|desired| select(desired)).map(|desired| desired.command.clone());
-        let running: Vec<_> = selected.filter(is_running).collect();
+        let running: Vec<_> = selected
+            .filter(|command| is_running(command) && !is_safe_after_edit(command, self.rule, &self.instance.name))
+            .collect();
         let mut offs = self.plan_branch(Branch::Else, is_constant_off);
         offs.extend(self.plan_branch(Branch::Then, is_constant_off));
         let mut planned = Vec::new();

@@ -376,10 +376,9 @@ impl InstanceStep<'_> {
         }
         let mut actions = self.plan_branch(self.instance.branch(), |action| action.is_safe() && !action.is_in_sequence);
         let table = &self.environment.reconciler.table;
-        // The instance's own value is from before an edit, when the rule had no state.
-        let is_void =
-            |desired: &DesiredValue| desired.is_orphan() || (desired.owner == *self.key && !desired.is_wanted());
-        let is_free = |target| table.get(&target).is_none_or(is_void);
+        // The rule has not fired, so a value of its own is left from before an edit.
+        let is_obsolete = |desired: &DesiredValue| desired.is_orphan() || desired.owner == *self.key;
+        let is_free = |target| table.get(&target).is_none_or(is_obsolete);
         actions.retain(|action| action.effect.target().is_some_and(is_free));
         actions
     }

@@ -99,7 +99,7 @@ pub(in crate::logic) struct DesiredValue {
     /// When it was due, which for a missed time is before it was sent.
     pub(super) requested_ms: i64,
     pub(super) lifetime: Lifetime,
-    /// When its rule has ended, if that was after the request.
+    /// When its rule was removed or gave up the target. If `None`, an orphan's age counts from `requested_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) orphaned_ms: Option<i64>,
     pub(super) phase: Phase,
@@ -127,12 +127,13 @@ pub(in crate::logic) struct DesiredValue {
     pub(super) progress: Progress,
 }
 
-/// A lease that is no longer renewed. The device's timer may still be running, because no report confirms a cancellation.
+/// The lease of a command that was replaced or edited. The device's timer may still be running, because no report
+/// confirms a cancellation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct FormerLease {
     /// The value that the timer reverts.
     value: DeviceValue,
-    /// The lease, and the time that the report of its expiry may take.
+    /// The lease's duration plus [`EXPIRY_REPORT_MS`].
     duration_ms: i64,
     /// The latest time at which the device reports the expiry.
     end_ms: i64,
@@ -251,7 +252,7 @@ impl DesiredValue {
     }
 
     /// Whether the gateway still wants the device to have it.
-    pub(in crate::logic) fn is_wanted(&self) -> bool {
+    pub(super) fn is_wanted(&self) -> bool {
         self.is_held() || self.is_unsettled()
     }
 

@@ -201,7 +201,7 @@ impl Reconciler {
                 CommandResult::LinkLost(failure) => desired.on_link_lost(failure, now_ms),
                 CommandResult::Overridden => desired.on_overridden(now_ms),
                 CommandResult::Replaced => {}
-                // The end of a rule cancels its pending "on", for which another rule may have asked since.
+                // Deleting a rule cancels its pending "on", but another rule may since have requested the same value.
                 CommandResult::Cancelled if finished.owner.rule != desired.owner.rule => {}
                 CommandResult::Cancelled => desired.end(),
                 CommandResult::Discarded => desired.distrust(now_ms),

@@ -103,9 +103,6 @@ impl DesiredValue {
             // A correction that is still planned is dropped, so the value holds from now on.
             self.progress.corrected_ms = self.progress.corrected_ms.min(now_ms);
             self.end_verification();
-            if self.unsafe_expiry_ms().is_some_and(|end_ms| end_ms < now_ms) {
-                self.former_lease = None;
-            }
             match self.phase {
                 Phase::Ended => self.is_failing = false,
                 // An orphan is forgotten once it is settled, so only the result of its command counts.
@@ -135,7 +132,7 @@ impl DesiredValue {
             self.progress.corrections = 0;
         }
         let mut delay_ms = if self.progress.corrections == 0 { 0 } else { backoff_ms(self.progress.corrections) };
-        if self.is_safe() && self.progress.verify_until_ms.is_some() {
+        if self.is_safe() && self.progress.verify_until_ms.or(self.unsafe_expiry_ms()).is_some() {
             delay_ms = delay_ms.min(MAX_SAFE_BACKOFF_MS);
         }
         self.progress.corrected_ms = now_ms.max(self.progress.corrected_ms + delay_ms);

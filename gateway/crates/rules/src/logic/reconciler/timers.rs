@@ -25,8 +25,12 @@ impl DesiredValue {
 
     /// The next time for [`DesiredValue::on_timer`], and its reason for users.
     pub(super) fn next_timer(&self) -> Option<(i64, &'static str)> {
-        let timers =
-            [(self.progress.resend_ms, "retry"), (self.refresh_ms(), "refresh"), (self.recovery_ms(), "retry")];
+        let timers = [
+            (self.progress.resend_ms, "retry"),
+            (self.refresh_ms(), "refresh"),
+            (self.recovery_ms(), "retry"),
+            (self.unsafe_expiry_ms(), "retry"),
+        ];
         timers.into_iter().filter_map(|(time_ms, reason)| Some((time_ms?, reason))).min()
     }
 
@@ -36,6 +40,9 @@ impl DesiredValue {
         if is_due(self.recovery_ms()) {
             self.is_failing = false;
             self.progress.corrections = 0;
+        }
+        if is_due(self.unsafe_expiry_ms()) {
+            self.former_lease = None;
         }
         let mut command = self.command.clone();
         let has_reached_nobody = self.phase == Phase::Failed && !self.progress.was_received;

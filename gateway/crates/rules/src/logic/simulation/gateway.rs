@@ -253,7 +253,8 @@ impl Gateway {
         let rules = self.begin_step(world);
         let mut reports = vec![ValueReport { arrival, ..ValueReport::new(source.id(), time_ms, values) }];
         self.outage.skip_handled(&mut reports, world.clock.wall_ms());
-        if rules.unsaved.is_some() {
+        // The input also shows a message whose commit is the first to fail.
+        if rules.unsaved.is_some() || world.store.disk != Disk::Working {
             self.outage.record_handled(&reports);
         }
         let is_committed = self.finish_step(world, rules, Vec::new(), readings, reports);

@@ -217,15 +217,17 @@ fn an_edit_of_a_lease_reaches_the_device_at_once() {
 fn the_expiry_of_a_removed_lease_does_not_end_a_safe_state() {
     for (restart, off, expected) in [
         (None, 10, &["1 plug on", "10 plug on"][..]),
-        (Some(60), 61, &["1 plug on", "61 plug on"][..]),
+        (Some((2, 60)), 61, &["1 plug on", "61 plug on"][..]),
         // After the lease, only a person can have switched off.
         (None, 13, &["1 plug on"][..]),
+        (Some((13, 60)), 61, &["1 plug on"][..]),
     ] {
         let mut site = heating(", lease = '10m'");
         site.put(1, "rule", &fields(&heater_rule(", safe = true")));
         site.finish(1, "rule", "plug", true, CONFIRMED);
-        if let Some(minute) = restart {
-            site.restart(minute);
+        if let Some((stop, start)) = restart {
+            site.process(&[], ms(stop));
+            site.restart(start);
         }
         site.read("plug/POWER", &[(off, false)]);
         site.expect(DAY, expected);

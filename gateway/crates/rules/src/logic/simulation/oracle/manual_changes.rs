@@ -58,7 +58,7 @@ pub(super) struct ManualChangeCheck {
     is_safe_pending: bool,
     /// Whether that request is an "off" from before an edit has made "on" the safe state.
     is_former_off_pending: bool,
-    /// Until this true time, the gateway has to reckon with the expiry of a lease.
+    /// Until this true time, the gateway may treat an "off" as the expiry of a lease.
     lease_end_ms: Option<i64>,
     has_lease: bool,
 }
@@ -141,10 +141,10 @@ impl ManualChangeCheck {
             // Another rule takes the target from a thermostat, which may take it back.
             Observation::RuleRequested { ref rule, is_on, .. } if circuit.has_state() && *rule != circuit.rule => {
                 self.occasions = [true; 2];
-                self.note_request(is_on, situation);
+                self.note_request(rule, is_on, situation);
                 self.occasions = [true; 2];
             }
-            Observation::RuleRequested { is_on, .. } => self.note_request(is_on, situation),
+            Observation::RuleRequested { ref rule, is_on, .. } => self.note_request(rule, is_on, situation),
             Observation::PersonRequested { is_on, .. } => {
                 self.decision.take_if(|decided| *decided != is_on);
                 self.unconfirmed.take_if(|requested| *requested != is_on);
@@ -179,7 +179,7 @@ impl ManualChangeCheck {
                 self.forget_unseen_change(situation);
                 // Exception: if the renewals have failed for a whole lease, "off" looks like its expiry.
                 let is_overdue = self.unconfirmed == Some(true) && situation.true_ms - self.executed_ms >= LEASE_MS;
-                // So does leaving a safe state while a lease from before an edit may be running.
+                // If "on" is safe, "off" also looks like the expiry of a lease that an edit has removed.
                 let may_have_timer = safe && Some(situation.true_ms) <= self.lease_end_ms;
                 if !is_on && (may_have_timer || (self.has_lease && is_overdue)) {
                     situation.coverage.count("exception: a change by hand looks like the end of a lease");
@@ -257,7 +257,7 @@ impl ManualChangeCheck {
         self.unconfirmed.take_if(|requested| *requested == is_on);
     }
 
-    fn note_request(&mut self, is_on: bool, situation: &Situation<'_>) {
+    fn note_request(&mut self, rule: &str, is_on: bool, situation: &Situation<'_>) {
         // An inverter that has disabled its limit has neither value, so its correction is pending like a decision.
         // So is a repetition for a device whose value the rules do not know.
         let is_inverter = situation.circuit.purpose == Purpose::ExportLimit;
@@ -268,7 +268,7 @@ impl ManualChangeCheck {
         let has_occasion = std::mem::take(&mut self.occasions[usize::from(is_on)])
             || (is_on == situation.circuit.safe_value()
                 && situation.true_ms <= std::mem::take(&mut self.second_occasion_until_ms))
-            || (!is_on && std::mem::take(&mut self.has_inherited_delay));
+            || (!is_on && rule == &*situation.circuit.rule && std::mem::take(&mut self.has_inherited_delay));
         if has_occasion || is_correction {
             self.decision = Some(is_on);
             self.is_executed = false;

@@ -82,6 +82,8 @@ struct RuleMemory {
 pub(super) struct SafeStateCheck {
     rule: RuleMemory,
     excuse: Option<Excuse>,
+    /// The excuse that a request has ended, until the device carries out a command.
+    ended_excuse: Option<Excuse>,
     silence_ms: i64,
     started_ms: i64,
     /// The true time of the last live reading.
@@ -122,6 +124,14 @@ impl SafeStateCheck {
         // Exception: the gateway respects a request whose end it could not store.
         let stored_excuse = stored.excuse.filter(|excuse| !is_restore || *excuse == Excuse::LaterRule);
         self.excuse = self.excuse.max(stored_excuse);
+        // A change by hand stands again if the store has lost the request that was to undo it.
+        if !is_restore
+            && self.ended_excuse == Some(Excuse::Hand)
+            && stored.ended_excuse.is_none()
+            && situation.circuit.publishes
+        {
+            self.excuse = self.excuse.max(self.ended_excuse);
+        }
         if has_forgotten_request || self.is_on != stored.is_on || stored.unreported.is_some() {
             self.unreported.get_or_insert(ChangeCause::Command(Issuer::Rule));
         }
@@ -176,6 +186,7 @@ impl SafeStateCheck {
                 self.rule.inherits_on &= is_on;
                 self.rule.follows_frost_guard &= situation.true_ms - self.reading_ms >= SECOND_MS;
                 let is_own = (*rule == circuit.rule && !is_inherited) || circuit.purpose == Purpose::Schedule;
+                self.ended_excuse = self.excuse.or(self.ended_excuse);
                 self.excuse = (!is_own).then_some(Excuse::LaterRule);
                 self.rule.may_have_left &= is_on == safe;
                 self.rule.has_requested |= is_own && is_on != safe;
@@ -204,6 +215,7 @@ impl SafeStateCheck {
                 }
             }
             Observation::Executed { issuer, is_on, .. } => {
+                self.ended_excuse = None;
                 if std::mem::take(&mut self.losses) > 0 {
                     self.reachable_ms = 0;
                 }
@@ -222,7 +234,7 @@ impl SafeStateCheck {
                 self.reachable_ms = 0;
                 self.known_ms = 0;
                 self.leased_ms = self.leased_ms.filter(|_| cause == ChangeCause::Command(Issuer::Rule));
-                self.unreported = Some(cause).filter(|cause| !matches!(cause, ChangeCause::Command(_)));
+                self.unreported = Some(cause).filter(|cause| *cause != ChangeCause::Command(Issuer::Rule));
                 self.excuse_change(situation);
             }
             Observation::Reported { is_on } if is_on == self.is_on => {
