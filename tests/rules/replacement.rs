@@ -21,7 +21,7 @@ async fn get_device(gateway: &Gateway, address: &str) -> Value {
 /// Newest first.
 async fn temperatures(gateway: &Gateway, address: &str) -> Value {
     let id = get_device(gateway, address).await["objectId"].take();
-    let path = format!("/measurement/measurements?source={}&pageSize=100", id.as_str().unwrap());
+    let path = format!("/measurement/measurements?source={}&valueFragmentType=t&pageSize=100", id.as_str().unwrap());
     let list = gateway.get(&path).await.expect(200).json();
     list["measurements"].as_array().unwrap().iter().map(|measurement| measurement["t"]["t"]["value"].clone()).collect()
 }
@@ -32,12 +32,14 @@ async fn a_new_sensor_keeps_the_history_settings_and_rules() {
     site.apply("[devices.room]\nname = 'Cellar'\nvalues.t = { unit = 'K' }");
     site.add_rule("heat", &thermostat(set_plug, "heater")).await;
     site.expect_at_temperature(18, &["heater ON"]).await;
+    site.report("room", json!({"battery": 3})).await;
     site.report("0x51", json!({"t": 25})).await;
     site.expect(&[]).await;
     let retired = format!("id:{}", get_device(&site.gateway, "0x51").await["objectId"].as_str().unwrap());
 
     let (succeeded, stdout, stderr) = site.gateway.run(&["device", "replace", "room", "0x51"], "");
     assert!(succeeded && stdout.contains("rules that use it: heat") && stdout.contains(&retired), "{stdout}{stderr}");
+    assert!(stdout.contains("has never reported battery\n"), "{stdout}");
     site.expect(&[]).await;
     assert_eq!(get_device(&site.gateway, &retired).await["values"]["t"]["quality"], "unavailable");
     assert_eq!(get_device(&site.gateway, "room").await["values"]["t"]["quality"], "unavailable");

@@ -15,7 +15,8 @@ async function replace(page, device, successor) {
   const consequence = [
     "From now on, the readings of ", isolate(deviceName(successor)), " belong to ", isolate(deviceName(device)),
     ", and its rules read and switch the new hardware. Both histories are kept. The old hardware may be switched ",
-    "off, as when its rules are deleted. Check it before you remove it.",
+    "off, as when its rules are deleted. Check it before you remove it. Numbers are unavailable until the new ",
+    "hardware reports again, which can put a rule into its safe state.",
   ];
   if (!await confirmAction("Replace the device?", consequence, "Replace")) return;
   await request("POST", DEVICES + path`/id:${device.id}/replacement`, { json: { with: `id:${successor.id}` } });

@@ -68,16 +68,16 @@ impl HubTracker<'_> {
     ) -> OnlineReports {
         let mut reports = OnlineReports::default();
         let Some(hub) = &outcome.hub else { return reports };
-        let has_new_reading = !message.is_replay && !outcome.objects.is_empty();
         let mut devices = devices_of(outcome);
         for (key, is_online) in &devices {
-            if self.record_device(changes, key, &hub.name, *is_online, has_new_reading) {
+            if self.record_device(changes, key, &hub.name, *is_online, message.is_replay) {
                 reports.recoveries.push(online_report(key, true, message));
             }
         }
         let hub_key = (OFFLINE_HUB_SCOPE, hub.name.as_str().into());
         let was_online = self.states.get_staged(changes, &hub_key).is_empty();
         // A new reading shows that the hub is back, even if its own message was lost.
+        let has_new_reading = !message.is_replay && !outcome.objects.is_empty();
         let is_online = hub.is_online.unwrap_or(was_online || has_new_reading);
         if is_online != was_online {
             self.stage(changes, hub_key, if is_online { Bytes::new() } else { Bytes::from_static(OFFLINE) });
@@ -96,7 +96,7 @@ impl HubTracker<'_> {
         key: &StateKey,
         hub: &str,
         is_online: Option<bool>,
-        has_new_reading: bool,
+        is_replay: bool,
     ) -> bool {
         let stored = self.states.get_staged(changes, key);
         let known: Option<HubDevice<'_>> = serde_json::from_slice(&stored).ok();
@@ -105,13 +105,13 @@ impl HubTracker<'_> {
         let device = HubDevice {
             hub: hub.into(),
             is_offline: is_online.map_or(was_offline, |is_online| !is_online),
-            is_unverified: needs_reading && !has_new_reading,
+            is_unverified: needs_reading && is_replay,
         };
         if known.as_ref() != Some(&device) {
             let bytes = serde_json::to_vec(&device).expect("invariant: it has only text keys");
             self.stage(changes, key.clone(), bytes.into());
         }
-        needs_reading && has_new_reading
+        needs_reading && !is_replay
     }
 
     /// The devices whose availability is that of the hub. It also forgets those that have been deleted, which the hub's

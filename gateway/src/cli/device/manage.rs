@@ -52,13 +52,19 @@ pub(super) struct ReplaceArgs {
 pub(super) async fn replace(client: &GatewayClient, args: &ReplaceArgs) -> anyhow::Result<()> {
     let path = format!("{}/replacement", device_path(&args.old));
     let response = client.post(&path, &NewHardware { with: args.new.clone() }).await?;
-    print_response(args.json, &response, |ReplacedDevice { device, retired, rules }: &ReplacedDevice| {
+    print_response(args.json, &response, |ReplacedDevice { device, retired, rules, missing }: &ReplacedDevice| {
         let mut lines = vec![format!("{device} now uses the hardware of {}", args.new)];
+        lines.push("its numbers are unavailable until the new hardware reports again".to_owned());
         if !rules.is_empty() {
             lines.push(format!("rules that use it: {}", rules.join(", ")));
-            lines.push(
-                "they leave the old hardware safe; `tidegate status` reports a command that it misses".to_owned(),
-            );
+            lines.push("until then, a rule that reads those numbers may take its safe state".to_owned());
+            lines.push("if the old hardware misses a final command, `tidegate status` reports that".to_owned());
+        }
+        if !missing.is_empty() {
+            lines.push(format!("warning: the new hardware has never reported {}", missing.join(", ")));
+            lines.push(format!(
+                "to remove a value that it lacks, with its history: tidegate device delete-value {device} NAME"
+            ));
         }
         lines.push(format!(
             "{retired} is retired; it keeps the new hardware's earlier readings, and gets those of the old hardware"

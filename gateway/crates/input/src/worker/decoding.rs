@@ -115,7 +115,7 @@ impl<'a> BatchDecoder<'a, '_> {
             return;
         }
         let devices: Vec<u64> = decoded.recoveries.iter().map(|(device, _)| *device).collect();
-        // The reports are true in any case, so after a failed read all of them apply.
+        // Each of these devices has just sent a reading, so if the query fails, all of them go online.
         if let Ok(online) = reported_online(self.app, &devices).await {
             decoded.recoveries.retain(|(device, _)| online.get(device) == Some(&false));
         }

@@ -107,6 +107,7 @@ impl UnstoredDecoder {
             queue.failed_polls.reset();
             let hubs = HubTracker { app, queue, states, exists: &|kind, value| find(kind, value).is_some() };
             let online = online_reports(&hubs, active, &mut self.scratch_states, &message, &outcome, false);
+            // Recoveries need the store, and follow with the first reading that is stored.
             for reported in outcome.values.iter().chain(&online.changes) {
                 let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
                 let Some(device) = find(kind, &reported.external_id) else { continue };

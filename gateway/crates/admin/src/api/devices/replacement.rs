@@ -12,6 +12,7 @@ use tidegate_core::devices::address::address_of;
 use tidegate_core::devices::listing;
 use tidegate_core::devices::replacement::Replacement;
 use tidegate_core::devices::settings::changes;
+use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_address;
 use tidegate_rules::spec::{ValueRef, Write};
@@ -46,6 +47,8 @@ pub struct ReplacedDevice {
     pub retired: String,
     /// The names of the rules that use either device.
     pub rules: Vec<String>,
+    /// The values of the old hardware that the new one has never reported.
+    pub missing: Vec<String>,
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -85,7 +88,10 @@ async fn replace(
             format!("'{new_address}' has already replaced the hardware of '{}'.", address_of(&app, tenant, new).await?);
         return Err(ApiError::unprocessable(message));
     }
-    let rules = check_rules(&app, &caller, &replacement).await?;
+    let old_names = names_of(&app, old).await?;
+    let new_names = names_of(&app, new).await?;
+    let missing = old_names.difference(&new_names).filter(|name| *name != ONLINE).cloned().collect();
+    let rules = check_rules(&app, &caller, &replacement, &(&old_names | &new_names))?;
     let displaced = app.device_settings.addresses_of(tenant, new);
 
     app.rules.replace_device(&caller, &replacement).await?;
@@ -93,7 +99,12 @@ async fn replace(
     for address in displaced {
         let _ = changes::remove(&app, tenant, address).await;
     }
-    Ok(ok(&ReplacedDevice { device: address_of(&app, tenant, old).await?, retired: format!("id:{new}"), rules }))
+    Ok(ok(&ReplacedDevice {
+        device: address_of(&app, tenant, old).await?,
+        retired: format!("id:{new}"),
+        rules,
+        missing,
+    }))
 }
 
 fn parse(body: &str, limits: &JsonLimits) -> Result<String, InvalidInput> {
@@ -104,14 +115,19 @@ fn parse(body: &str, limits: &JsonLimits) -> Result<String, InvalidInput> {
     Ok(json::string(raw, "with")?.into_owned())
 }
 
+async fn names_of(app: &AdminState, device: u64) -> sqlx::Result<BTreeSet<String>> {
+    Ok(value_names::of_device(&app.store, device).await?.into_iter().map(|(name, _)| name).collect())
+}
+
 /// Checks the caller's rights for the rules that use either device, and returns their names. Disabled rules count too.
-async fn check_rules(app: &AdminState, caller: &Caller, replacement: &Replacement) -> Result<Vec<String>, ApiError> {
+fn check_rules(
+    app: &AdminState,
+    caller: &Caller,
+    replacement: &Replacement,
+    value_names: &BTreeSet<String>,
+) -> Result<Vec<String>, ApiError> {
     let principal = &caller.principal;
     let devices = replacement.devices;
-    let mut value_names = BTreeSet::new();
-    for device in devices.both() {
-        value_names.extend(value_names::of_device(&app.store, device).await?.into_iter().map(|(name, _)| name));
-    }
     let is_affected = |value: &ValueRef| match parse_id_address(&value.device) {
         Some(id) => devices.both().contains(&id),
         None if value.is_wildcard() => value_names.contains(&*value.value),
