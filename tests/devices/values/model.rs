@@ -351,7 +351,7 @@ impl Site {
 
 #[tokio::test]
 async fn current_values_follow_the_model() {
-    let mut rng = SeededRng::new("VALUES_SEED");
+    let mut rng = SeededRng::with_default("VALUES_SEED", 1);
     let seed = rng.seed();
     let mut site = Site::start().await;
     for step in 1..=STEPS {

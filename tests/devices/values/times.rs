@@ -220,3 +220,34 @@ async fn a_declared_value_that_never_arrives_is_a_problem() {
     post_number(&gateway, &room, "temperature", 4, at(61)).await.expect(201);
     assert_eq!(values_lines(&gateway).await, Vec::<Value>::new());
 }
+
+#[tokio::test]
+async fn a_reading_on_time_replaces_one_that_is_slightly_ahead() {
+    let clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().start().await;
+    let room = create_device(&gateway, "Room", SERIAL, "room").await;
+    for (t, seconds) in [(35, 50), (21, -1)] {
+        post_number(&gateway, &room, "t", t, at(seconds)).await.expect(201);
+        gateway.restart().await;
+        assert_eq!(numbers(&gateway, "room").await, json!({"t": t}));
+    }
+}
+
+#[tokio::test]
+async fn a_forecast_of_replaced_hardware_never_becomes_current() {
+    let mut clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().start().await;
+    let room = create_device(&gateway, "Room", SERIAL, "room").await;
+    create_device(&gateway, "New", SERIAL, "new").await;
+    for (t, seconds) in [(20, -1), (99, HOUR)] {
+        post_number(&gateway, &room, "t", t, at(seconds)).await.expect(201);
+    }
+    gateway.post("/tidegate/v1/devices/room/replacement", &json!({"with": "new"})).await.expect(200);
+    assert_eq!(select_number(&gateway, "SELECT count(*) FROM forecast").await, 0);
+    clock.advance(10_000);
+    post_number(&gateway, &room, "t", 21, at(9)).await.expect(201);
+    gateway.kill9();
+    clock.advance(2 * HOUR * 1000);
+    gateway.start_process().await;
+    assert_eq!(numbers(&gateway, "room").await, json!({"t": 21}));
+}

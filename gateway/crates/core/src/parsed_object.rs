@@ -91,7 +91,7 @@ impl ParsedObject {
         Ok(Self::Measurement(new))
     }
 
-    /// Clears the open alarm of this type.
+    /// An update that clears the open alarm of this type.
     pub fn cleared_alarm(kind: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
         let body = serde_json::json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
         Self::parse(Api::Alarms.as_str(), &body.to_string(), time_ms, limits)

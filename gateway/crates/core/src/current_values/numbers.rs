@@ -27,7 +27,8 @@ const VALUE_BYTES: usize = 160;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NumberScope<'a> {
     All,
-    /// Those with these names, unless they must be searched in the history. Others may be returned too, and be outdated.
+    /// The numbers with these names, except those that need a search of the history. The result may include other,
+    /// outdated numbers, which the caller must filter out.
     Named(&'a [&'a str]),
 }
 
@@ -180,13 +181,12 @@ async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>
     for (&device, numbers) in by_device.iter_mut().filter(|(_, numbers)| has_doubts(numbers)) {
         let doubtful: Vec<_> = numbers.extract_if(.., |_, entry| entry.is_doubtful).collect();
         let all_found;
-        let error = app.current_values.clocks.error_of(device);
-        let ahead_ms = error.map_or(0, |error| error.ahead_ms.max(0));
+        let ahead_ms = app.current_values.clocks.ahead_ms(device).max(0);
         let series = doubtful.iter().map(|(key, _)| key.clone());
         (search, all_found) = search.run(&app.long_reads, device, until_ms.saturating_add(ahead_ms), series).await?;
         for ((key, entry), found) in doubtful.into_iter().zip(all_found) {
             let dated_ms = found.as_ref().map_or(0, |found| found.position.time_ms);
-            let time_ms = error.map_or(dated_ms, |error| error.correct_stored(dated_ms, None, until_ms));
+            let time_ms = if dated_ms > until_ms { dated_ms - ahead_ms } else { dated_ms };
             let result = found.as_ref().map(|found| (found, time_ms));
             statements.extend(entry.saved_doubts.map(|doubts| result_statement(device, &key, doubts, result)));
             if let Some(FoundNumber { position, number, unit }) = found {

@@ -52,18 +52,6 @@ pub(crate) struct ClockError {
     pub(crate) series: u64,
 }
 
-impl ClockError {
-    /// The time by the gateway's clock of a stored measurement, whose arrival is unknown. `series` is the hash of its
-    /// names if it is recent; an older measurement may be from before the error. Times after `horizon_ms` are ahead.
-    pub(super) fn correct_stored(self, dated_ms: i64, series: Option<u64>, horizon_ms: i64) -> i64 {
-        // Other series may have another clock, but a time that is too late is better than an outdated value.
-        let has_error =
-            dated_ms > horizon_ms || series.is_some_and(|series| series == self.series || self.ahead_ms < 0);
-        let corrected_ms = dated_ms - self.ahead_ms;
-        if has_error && corrected_ms <= horizon_ms { corrected_ms } else { dated_ms }
-    }
-}
-
 /// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
 pub struct DatedReading<'a> {
     /// The id of its device.
@@ -154,9 +142,9 @@ impl SourceClocks {
         table.changed.extend(devices.both());
     }
 
-    /// The steady error of a device's clock.
-    pub(super) fn error_of(&self, device: u64) -> Option<ClockError> {
-        self.0.lock().by_device.get(&device).and_then(|clock| clock.error)
+    /// The steady error of a device's clock, or 0.
+    pub(super) fn ahead_ms(&self, device: u64) -> i64 {
+        self.0.lock().by_device.get(&device).and_then(|clock| clock.error).map_or(0, |error| error.ahead_ms)
     }
 
     /// The errors that matter to users, by device.

@@ -9,7 +9,7 @@ use rusqlite::OptionalExtension as _;
 use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{MAX_AHEAD_MS, ValueName, is_historical};
+use tidegate_base::reading::{ValueName, is_historical};
 use tidegate_store::chunk::Position;
 use tidegate_store::current_numbers::NumberSource;
 use tidegate_store::{
@@ -22,7 +22,10 @@ use crate::discrete::cache::DiscreteCache;
 use crate::history::rows::MeasurementRef;
 use crate::measurements::measurement::series_hash;
 
-const UNSAVED: &str = "SELECT time, id, body, source, type FROM measurement AS own
+const UNSAVED: &str = "SELECT time, id, body, source, type,
+      (SELECT ahead FROM time_correction WHERE device = own.source AND measurement <= own.id ORDER BY measurement DESC),
+      EXISTS (SELECT 1 FROM time_correction WHERE device = own.source AND measurement <= own.id)
+    FROM measurement AS own
     WHERE id > ? AND NOT EXISTS (SELECT 1 FROM forecast WHERE time = own.time AND id = own.id) ORDER BY id LIMIT ?";
 const ROWS_PER_READ: i64 = 4096;
 
@@ -80,15 +83,12 @@ impl CurrentValues {
         while let Some(after_id) = next {
             let read = move |snapshot: &Snapshot| read_unsaved(snapshot, after_id, now_ms);
             let (sources, last_id) = reads.read_step(read).await?;
-            for (series, mut source) in sources {
-                if let Some(error) = errors.get(&source.device) {
-                    source.time_ms = error.correct_stored(source.time_ms, Some(series), now_ms + MAX_AHEAD_MS);
-                }
+            for (series, source) in sources {
                 unsaved.restore(series, source);
             }
             next = last_id;
         }
-        unsaved.start(watermark);
+        unsaved.start(watermark, reads.read_step(read_corrections).await?);
         let clocks = SourceClocks::new(errors);
         Ok(Self {
             discrete: DiscreteCache::new(),
@@ -167,6 +167,14 @@ fn read_saved_state(snapshot: &Snapshot) -> Result<(u64, FastHashMap<u64, ClockE
     Ok((watermark.unwrap_or(0).max(0).cast_unsigned(), errors.collect::<Result<_, _>>()?))
 }
 
+/// The last recorded correction of each device's times.
+fn read_corrections(snapshot: &Snapshot) -> Result<FastHashMap<u64, Option<i64>>, StoreError> {
+    let mut statement =
+        snapshot.prepare("SELECT device, ahead, max(measurement) FROM time_correction GROUP BY device")?;
+    let rows = statement.query_map([], |row| Ok((row.get::<_, i64>(0)?.cast_unsigned(), row.get(1)?)))?;
+    Ok(rows.collect::<Result<_, _>>()?)
+}
+
 /// Measurements, each with the hash of its series, and the id after which more may follow.
 type UnsavedPage = (Vec<(u64, NumberSource)>, Option<u64>);
 
@@ -183,8 +191,11 @@ fn read_unsaved(snapshot: &Snapshot, after_id: u64, now_ms: i64) -> Result<Unsav
         let MeasurementRef { position, source, kind, body } = MeasurementRef::from_row(row)?;
         last_id = Some(position.id);
         bytes += body.len();
-        if !is_historical(kind) {
-            let time_ms = position.time_ms;
+        let has_correction: bool = row.get(6)?;
+        // A forecast is skipped. It is saved when it becomes current, unless it is cancelled first.
+        let ahead_ms: Option<i64> = if has_correction { row.get(5)? } else { Some(0) };
+        if let Some(ahead_ms) = ahead_ms.filter(|_| !is_historical(kind)) {
+            let time_ms = position.time_ms - ahead_ms;
             let body = Bytes::copy_from_slice(body);
             let source =
                 NumberSource { device: source, position, time_ms, arrival_ms: now_ms, body, is_doubtful: false };

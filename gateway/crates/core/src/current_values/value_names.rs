@@ -84,8 +84,8 @@ pub(crate) async fn saved_series(app: &App, device: u64, name: &str) -> sqlx::Re
     sqlx::query_as(sql).bind(device.cast_signed()).bind(name).fetch_all(&app.store).await
 }
 
-/// Whether anything but numbers is stored under this name.
-pub(crate) fn is_stored(snapshot: &Snapshot, device: u64, name: &str) -> rusqlite::Result<bool> {
+/// Whether the name has an on/off or text value, a change, an outage, a retained value, a description or a pin.
+pub(crate) fn exists_outside_measurements(snapshot: &Snapshot, device: u64, name: &str) -> rusqlite::Result<bool> {
     let sql = "SELECT 1 FROM discrete_value WHERE source = ?1 AND name = ?2
                UNION ALL SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2
                UNION ALL SELECT 1 FROM unavailable_value WHERE source = ?1 AND name = ?2

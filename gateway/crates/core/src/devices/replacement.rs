@@ -162,6 +162,8 @@ impl Replacement {
         statements.extend(self.retired_ids.iter().map(|id| id.bind_statement(tenant, retired)));
         statements.extend(self.addresses.iter().map(|address| keep_statement(tenant, address, kept)));
         statements.extend(exchange_statements!("value_description", self.devices));
+        statements.extend(exchange_statements!("source_clock", self.devices));
+        statements.extend(self.devices.both().map(current_values::schedule::cancel_statement));
         statements
     }
 }
@@ -242,7 +244,7 @@ fn carry_states(carried: &[CurrentValue], replaced: &[CurrentValue]) -> Vec<(Str
     values
 }
 
-/// Like a retained message, the report triggers no rule.
+/// The copied values count as retained, so they trigger no rule. Unavailable ones can put a rule into its safe state.
 fn to_report(values: Vec<(String, DiscreteValue)>, now_ms: i64) -> DiscreteReport {
     let arrival = Arrival { received_ms: now_ms, is_retained: true, ..Arrival::default() };
     DiscreteReport { time_ms: now_ms, values: values.into(), has_objects: false, arrival }

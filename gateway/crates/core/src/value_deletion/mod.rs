@@ -67,7 +67,7 @@ impl StoredName {
         let name = ValueName { fragment: fragment.unwrap_or(name), series: name }.to_string();
         let wanted = name.clone();
         let find = move |snapshot: &Snapshot| -> Result<_, StoreError> {
-            let has_name = value_names::is_stored(snapshot, device, &wanted)?;
+            let has_name = value_names::exists_outside_measurements(snapshot, device, &wanted)?;
             Ok((SeriesName::find(snapshot, device, &wanted)?, has_name))
         };
         let (mut all_series, has_name) = app.long_reads.read_step(find).await?;

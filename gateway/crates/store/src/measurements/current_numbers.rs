@@ -11,6 +11,8 @@ use crate::{Statement, Value};
 const MAX_UNIT_CHARS: usize = 100;
 /// A number outlasts its history, so a device that keeps inventing names loses those that it has reported longest ago.
 const MAX_ROWS_PER_DEVICE: i64 = 4000;
+/// A measurement that is dated this close to its arrival is on time.
+const ON_TIME_MS: i64 = 5_000;
 
 /// The condition is that of [`NumberSource::supersedes`].
 const SAVE: &str =
@@ -58,8 +60,10 @@ impl NumberSource {
         is_newer || (time_ms > self.horizon_ms() && since_id < self.position.id)
     }
 
+    /// A measurement that is on time also replaces one that is only slightly ahead, as it does for rules.
     fn horizon_ms(&self) -> i64 {
-        self.arrival_ms.saturating_add(MAX_AHEAD_MS)
+        let is_on_time = self.time_ms.abs_diff(self.arrival_ms) <= ON_TIME_MS.unsigned_abs();
+        self.arrival_ms.saturating_add(if is_on_time { ON_TIME_MS } else { MAX_AHEAD_MS })
     }
 
     /// Visits each number with its name and unit.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
 
+use super::corrections::{CorrectionChange, TimeCorrections, prune_statement};
 use super::current_numbers::{NumberSource, finish_statements};
 use crate::chunk::Position;
 use crate::{ObjectRow, Statement, Transaction, Value};
@@ -39,6 +40,7 @@ pub struct UnsavedMeasurements(Arc<Mutex<UnsavedState>>);
 struct UnsavedState {
     /// Each measurement has the hash of its series.
     by_device: FastHashMap<u64, Vec<(u64, NumberSource)>>,
+    corrections: TimeCorrections,
     entry_count: usize,
     bytes: usize,
     /// The stored watermark. `None` until the measurements above it have been read; nothing is kept or saved then.
@@ -59,9 +61,12 @@ impl UnsavedMeasurements {
         state.add(series, source);
     }
 
-    /// Starts to follow the commits. Call this after the last [`UnsavedMeasurements::restore`].
-    pub fn start(&self, watermark: u64) {
-        self.0.lock().watermark = Some(watermark);
+    /// Starts to follow the commits. Call this after the last [`UnsavedMeasurements::restore`]. `corrections` has the
+    /// last row of each device in `time_correction`.
+    pub fn start(&self, watermark: u64, corrections: FastHashMap<u64, Option<i64>>) {
+        let mut state = self.0.lock();
+        state.watermark = Some(watermark);
+        state.corrections = TimeCorrections(corrections);
     }
 
     /// The measurements of these devices, in the order in which to apply them. Call this before reading the table, so
@@ -86,9 +91,16 @@ impl UnsavedMeasurements {
         }
     }
 
+    /// What must be committed with `measurements`, so that a start after a crash restores them. Usually nothing.
+    pub(crate) fn statements_for(&self, measurements: &[ObjectRow]) -> Vec<Statement> {
+        let corrections = self.0.lock().corrections.changes(measurements);
+        let watermark = self.lower_watermark_for(measurements).map(watermark_statement);
+        corrections.iter().map(CorrectionChange::to_statement).chain(watermark).collect()
+    }
+
     /// Ids are allocated before their commits, so one may be below the watermark. Returns the watermark that
     /// `measurements` need, if that is lower.
-    pub(crate) fn lower_watermark_for(&self, measurements: &[ObjectRow]) -> Option<u64> {
+    fn lower_watermark_for(&self, measurements: &[ObjectRow]) -> Option<u64> {
         let min_id = measurements.iter().map(|row| row.id).min()?;
         (min_id <= self.0.lock().watermark?).then(|| min_id.saturating_sub(1))
     }
@@ -97,6 +109,7 @@ impl UnsavedMeasurements {
     pub(crate) fn record(&self, measurements: &[ObjectRow]) {
         let mut state = self.0.lock();
         let Some(mut watermark) = state.watermark else { return };
+        state.corrections.record(measurements);
         for row in measurements {
             watermark = watermark.min(row.id.saturating_sub(1));
             state.count(row.id);
@@ -144,8 +157,14 @@ impl UnsavedMeasurements {
     pub(crate) fn finish_save(&self) {
         let mut state = self.0.lock();
         let max_id = state.max_id;
-        let saved =
-            UnsavedState { watermark: Some(max_id), max_id, saved_at: Some(Instant::now()), ..Default::default() };
+        let corrections = std::mem::take(&mut state.corrections);
+        let saved = UnsavedState {
+            watermark: Some(max_id),
+            max_id,
+            corrections,
+            saved_at: Some(Instant::now()),
+            ..Default::default()
+        };
         let previous = std::mem::replace(&mut *state, saved);
         // Readers need not wait until the bodies are freed.
         drop(state);
@@ -198,13 +217,14 @@ impl Iterator for NumberSave {
         }
         finish_statements(&self.sources[start..self.saved], &mut statements);
         if self.saved == self.sources.len() {
+            statements.push(prune_statement());
             statements.extend(self.watermark.take().map(watermark_statement));
         }
         Some(Transaction { statements, ..Transaction::default() })
     }
 }
 
-pub(crate) fn watermark_statement(id: u64) -> Statement {
+fn watermark_statement(id: u64) -> Statement {
     let sql = "INSERT INTO meta(k, v) VALUES ('saved_measurement', ?) ON CONFLICT DO UPDATE SET v = excluded.v";
     Statement { sql, values: vec![Value::Int(id.cast_signed())] }
 }
@@ -233,7 +253,7 @@ mod tests {
 
     fn started() -> UnsavedMeasurements {
         let unsaved = UnsavedMeasurements::default();
-        unsaved.start(0);
+        unsaved.start(0, FastHashMap::default());
         unsaved
     }
 
@@ -252,6 +272,21 @@ mod tests {
         assert_eq!(count_until_due(10_000, 1), MAX_MEASUREMENTS);
         assert_eq!(count_until_due(1_000_000, 1), MAX_BYTES.div_ceil(ENTRY_BYTES + row(0, 0, 0).body.len()));
         assert_eq!(count_until_due(1, 1000), MAX_COMBINATIONS);
+    }
+
+    #[test]
+    fn a_correction_is_written_only_when_it_changes() {
+        let unsaved = started();
+        let count_writes = |corrections: &[i64]| {
+            let rows = Vec::from_iter(corrections.iter().map(|ms| ObjectRow { time_ms: *ms, ..row(1, 1, 1) }));
+            let count = unsaved.statements_for(&rows).len();
+            unsaved.record(&rows);
+            count
+        };
+        assert_eq!(count_writes(&[0, 0]), 0);
+        assert_eq!(count_writes(&[90_000, 90_400]), 1);
+        assert_eq!(count_writes(&[91_000]), 0);
+        assert_eq!(count_writes(&[0, -90_000]), 2);
     }
 
     #[test]

@@ -202,7 +202,7 @@ impl Transaction {
         connection: &Connection,
         new_series: &[u64],
         must_index: bool,
-        extra: Option<&Statement>,
+        extra: &[Statement],
     ) -> rusqlite::Result<()> {
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // Delete first, so that a full store has space for the inserts.
@@ -211,7 +211,7 @@ impl Transaction {
             delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
         }
         let groups = self.statements.chunk_by(|statement, next| statement.sql == next.sql);
-        for group in groups.chain(extra.map(std::slice::from_ref)) {
+        for group in groups.chain(extra.iter().map(std::slice::from_ref)) {
             let mut prepared = connection.prepare_cached(group[0].sql)?;
             for Statement { values, .. } in group {
                 prepared.execute(params_from_iter(values))?;

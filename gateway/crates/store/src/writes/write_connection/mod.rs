@@ -24,7 +24,7 @@ use crate::disk_space::{
 };
 use crate::measurements::index::MeasurementIndexer;
 use crate::measurements::series::SeriesCache;
-use crate::measurements::unsaved::{UnsavedMeasurements, watermark_statement};
+use crate::measurements::unsaved::UnsavedMeasurements;
 use crate::measurements::value_feed::ValueFeed;
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
@@ -272,8 +272,8 @@ impl WriteConnection {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
         self.long_reads.inserts.set_in_flight(transaction.measurements.iter().map(|row| row.id).min());
-        let watermark = self.unsaved.lower_watermark_for(&transaction.measurements).map(watermark_statement);
-        let committed = transaction.run(&self.direct_connection, &new_series, must_index, watermark.as_ref());
+        let for_unsaved = self.unsaved.statements_for(&transaction.measurements);
+        let committed = transaction.run(&self.direct_connection, &new_series, must_index, &for_unsaved);
         let committed = committed.map_err(|error| self.record_error(error));
         self.long_reads.inserts.set_in_flight(None);
         if committed.is_err() {
