@@ -450,12 +450,14 @@ async fn table_matches_the_openapi_security_requirements() {
         let key = key.unwrap_or_else(|| panic!("decide who may call {method} {path}, and add it to TABLE"));
         let schemes = operation["security"].as_array().unwrap();
         let basic: Vec<_> = schemes.iter().filter_map(|scheme| scheme["basic"].as_array()).collect();
-        let roles: Vec<_> = basic.iter().copied().flatten().map(|role| &role.as_str().unwrap()[5..]).collect();
+        let names =
+            |roles: &&Vec<Value>| Vec::from_iter(roles.iter().map(|role| &role.as_str().unwrap()[5..])).join("+");
+        let alternatives: BTreeSet<_> = basic.iter().map(names).collect();
         let agrees = match table.remove(&key).unwrap() {
             Public => schemes.is_empty(),
             Token => !schemes.is_empty() && basic.is_empty(),
-            AnyUser => !basic.is_empty() && roles.is_empty(),
-            Roles(expected) => roles.join(" ") == expected.replace('+', " "),
+            AnyUser => alternatives.contains(""),
+            Roles(expected) => alternatives == expected.split(' ').map(str::to_owned).collect(),
         };
         assert!(agrees, "{method} {path} is documented with {schemes:?}");
     }

@@ -21,6 +21,7 @@ use hyper::{HeaderMap, Method, StatusCode, Uri};
 use tidegate_server::http::methods::on;
 use tidegate_server::http::request::{accepts, list_items};
 use tidegate_server::http::response_budget::CHUNK_BYTES;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::{HttpRoute, route};
 
 use super::unknown_paths::not_found;
@@ -28,7 +29,7 @@ use super::{AdminState, AdminStateExtractor};
 use crate::embedded::{CONSOLE_VERSION, ConsoleFile};
 
 /// The console's paths. They are not part of the API, so the OpenAPI document leaves them out.
-pub(super) const PATHS: [&str; 4] = ["/", "/console", "/console/", "/console/{*file}"];
+const PATHS: [&str; 4] = ["/", "/console", "/console/", "/console/{*file}"];
 
 /// Routing all methods gives them the 404 of an unknown path instead of a 405.
 const ALL_METHODS: MethodFilter = MethodFilter::GET
@@ -47,7 +48,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 const VERSION_HEADER: &str = "tidegate-console-version";
 
 pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    PATHS.into_iter().map(|path| route(path, on("GET", ALL_METHODS, serve)))
+    PATHS.into_iter().map(|path| route(path, on("GET", ALL_METHODS, Access::Public, serve)))
 }
 
 async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, headers: HeaderMap) -> Response {

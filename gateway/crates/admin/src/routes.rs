@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::{Router, middleware};
 use tidegate_audit::audited;
 use tidegate_influx::routes as influx;
+use tidegate_server::access::Role;
 use tidegate_server::http::methods::{delete, get, post, put};
+use tidegate_server::http::route_access::Access;
 #[cfg(test)]
 use tidegate_server::http::routes::RouteDescription;
 use tidegate_server::http::routes::{HttpRoute, route};
@@ -13,6 +15,7 @@ use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::{cors, routes};
 
 use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
+use super::monitoring::status::STATISTICS_READERS;
 use super::monitoring::{health, metrics};
 use super::unknown_paths::not_found;
 use super::{AdminRoute, AdminState, api, console, monitoring, openapi, site_file};
@@ -23,8 +26,16 @@ type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 pub(super) struct RouteFamily {
     /// Each path with its methods and description, for the tests that generate and check the OpenAPI document.
     #[cfg(test)]
-    pub(super) paths: Vec<(String, String, RouteDescription)>,
+    pub(super) paths: Vec<DeclaredPath>,
     router: RouterFactory,
+}
+
+#[cfg(test)]
+pub(super) struct DeclaredPath {
+    /// In the syntax of OpenAPI.
+    pub(super) path: String,
+    pub(super) methods: Vec<(&'static str, Access)>,
+    pub(super) description: RouteDescription,
 }
 
 impl RouteFamily {
@@ -33,7 +44,11 @@ impl RouteFamily {
             #[cfg(test)]
             paths: routes
                 .iter()
-                .map(|route| (route.path.to_string(), route.allowed(), route.description.clone()))
+                .map(|route| DeclaredPath {
+                    path: route.path.replace("{*", "{"),
+                    methods: route.access(),
+                    description: route.description.clone(),
+                })
                 .collect(),
             router: Box::new(move |app| {
                 let routes = routes.into_iter().map(|route| audited(route, &app.core.shared));
@@ -134,16 +149,46 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
 /// Cumulocity's users and device registration.
 fn account_routes() -> impl Iterator<Item = AdminRoute> {
     [
-        route("/user/currentUser", get(users::get_current).put(users::update_current)),
-        route("/user/currentUser/password", put(users::update_own_password)),
-        route("/user/{tenant}/users", get(users::list).post(users::create)),
-        route("/user/{tenant}/users/{id}", get(users::get).put(users::update).delete(users::delete)),
-        route("/user/{tenant}/users/{id}/password", put(users::update_password)),
-        route("/devicecontrol/newDeviceRequests", get(devices::list).post(devices::create)),
-        route("/devicecontrol/newDeviceRequests/acceptAll", post(devices::accept_all)),
-        route("/devicecontrol/newDeviceRequests/limit", get(devices::get_limit)),
-        route("/devicecontrol/newDeviceRequests/{id}", get(devices::get).put(devices::accept).delete(devices::delete)),
-        route("/devicecontrol/deviceCredentials", post(devices::request_credentials)),
+        route(
+            "/user/currentUser",
+            get(Access::AnyUser, users::get_current).put(Access::AnyUser, users::update_current),
+        ),
+        route("/user/currentUser/password", put(Access::AnyUser, users::update_own_password)),
+        route(
+            "/user/{tenant}/users",
+            get(Access::Role(Role::UserManagementAdmin), users::list)
+                .post(Access::Role(Role::UserManagementAdmin), users::create),
+        ),
+        route(
+            "/user/{tenant}/users/{id}",
+            get(Access::Role(Role::UserManagementAdmin), users::get)
+                .put(Access::Role(Role::UserManagementAdmin), users::update)
+                .delete(Access::Role(Role::UserManagementAdmin), users::delete),
+        ),
+        route(
+            "/user/{tenant}/users/{id}/password",
+            put(Access::Role(Role::UserManagementAdmin), users::update_password),
+        ),
+        route(
+            "/devicecontrol/newDeviceRequests",
+            get(Access::Role(Role::DeviceControlRead), devices::list)
+                .post(Access::Role(Role::DeviceControlAdmin), devices::create),
+        ),
+        route(
+            "/devicecontrol/newDeviceRequests/acceptAll",
+            post(Access::Role(Role::DeviceControlAdmin), devices::accept_all),
+        ),
+        route("/devicecontrol/newDeviceRequests/limit", get(Access::Role(Role::DeviceControlRead), devices::get_limit)),
+        route(
+            "/devicecontrol/newDeviceRequests/{id}",
+            get(Access::Role(Role::DeviceControlRead), devices::get)
+                .put(Access::Role(Role::DeviceControlAdmin), devices::accept)
+                .delete(Access::Role(Role::DeviceControlAdmin), devices::delete),
+        ),
+        route(
+            "/devicecontrol/deviceCredentials",
+            post(Access::Role(Role::DeviceBootstrap), devices::request_credentials),
+        ),
     ]
     .into_iter()
 }
@@ -154,13 +199,16 @@ fn messaging_routes() -> impl Iterator<Item = AdminRoute> {
     const TOPIC: &str = "{namespace}/topics/{topic}/types/{persistence}";
     let messaging = |rest: &str, methods| route(format!("{NAMESPACES}{rest}"), methods);
     [
-        messaging("", get(messaging::list_namespaces)),
-        messaging("/{namespace}", get(messaging::get_namespace)),
-        messaging("/{namespace}/policies", get(messaging::get_policies)),
-        messaging("/{namespace}/topics", get(messaging::list_namespace_topics)),
-        messaging(&format!("/{TOPIC}"), get(messaging::get_topic)),
-        messaging(&format!("/{TOPIC}/subscribers"), get(messaging::list_subscribers)),
-        messaging(&format!("/{TOPIC}/subscribers/{{subscriber}}"), delete(messaging::unsubscribe)),
+        messaging("", get(STATISTICS_READERS, messaging::list_namespaces)),
+        messaging("/{namespace}", get(STATISTICS_READERS, messaging::get_namespace)),
+        messaging("/{namespace}/policies", get(STATISTICS_READERS, messaging::get_policies)),
+        messaging("/{namespace}/topics", get(STATISTICS_READERS, messaging::list_namespace_topics)),
+        messaging(&format!("/{TOPIC}"), get(STATISTICS_READERS, messaging::get_topic)),
+        messaging(&format!("/{TOPIC}/subscribers"), get(STATISTICS_READERS, messaging::list_subscribers)),
+        messaging(
+            &format!("/{TOPIC}/subscribers/{{subscriber}}"),
+            delete(Access::AnyRole(&[Role::Notification2Admin, Role::TenantManagementAdmin]), messaging::unsubscribe),
+        ),
     ]
     .into_iter()
 }
@@ -168,14 +216,23 @@ fn messaging_routes() -> impl Iterator<Item = AdminRoute> {
 /// The other routes whose handlers neither take locks nor change in-memory state.
 fn stateless_routes() -> impl Iterator<Item = AdminRoute> {
     [
-        route("/user/roles", get(users::list_roles)),
-        route("/user/roles/{id}", get(users::get_role)),
-        route("/user/{tenant}/userByName/{id}", get(users::get)),
-        route("/ca.pem", get(api::ca_certificate::get)),
-        route("/health/live", get(health::live)),
-        route("/health/ready", get(health::ready)),
-        route("/metrics", get(metrics::get)),
-        route("/openapi.json", get(openapi::document)),
+        route("/user/roles", get(Access::AnyUser, users::list_roles)),
+        route("/user/roles/{id}", get(Access::AnyUser, users::get_role)),
+        route("/user/{tenant}/userByName/{id}", get(Access::Role(Role::UserManagementAdmin), users::get)),
+        route("/ca.pem", get(Access::Public, api::ca_certificate::get)),
+        route("/health/live", get(Access::Public, health::live)),
+        route("/health/ready", get(Access::Public, health::ready)),
+        route(
+            "/metrics",
+            get(
+                Access::AnyRoleUnless(
+                    |config| config.metrics.public,
+                    &[Role::TidegateMetricsRead, Role::TidegateOperator],
+                ),
+                metrics::get,
+            ),
+        ),
+        route("/openapi.json", get(Access::Public, openapi::document)),
     ]
     .into_iter()
     .chain(console::routes())

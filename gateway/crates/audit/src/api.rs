@@ -19,6 +19,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{acquire_list_connection, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::entry::{AuditEntry, AuditRow};
@@ -60,12 +61,12 @@ pub struct AuditPage {
 
 /// The route of the log.
 pub fn routes() -> Vec<HttpRoute<Arc<App>>> {
-    vec![HttpRoute::new(AUDIT_PATH).get(list, describe_list)]
+    vec![HttpRoute::new(AUDIT_PATH).get(Access::Role(Role::TidegateAuditRead), list, describe_list)]
 }
 
 fn describe_list() -> Operation {
     let limit = json!({"type": "integer", "minimum": 1, "maximum": MAX_LIMIT, "default": DEFAULT_LIMIT});
-    let mut operation = Operation::new("Users", "List the audit log").role(Role::TidegateAuditRead);
+    let mut operation = Operation::new("Users", "List the audit log");
     for (name, description) in FILTERS {
         operation = operation.parameter(Parameter::query(name, description));
     }
@@ -76,7 +77,7 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): State<Arc<App>>, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegateAuditRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &[&FILTERS.map(|(name, _)| name)[..], &["limit"]].concat())?;
     let text = |name: &str| parameter(&query, name).filter(|text| !text.is_empty());

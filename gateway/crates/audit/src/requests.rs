@@ -12,7 +12,7 @@ use tidegate_server::access::{ClientConnection, DEFAULT_TENANT};
 use tidegate_server::http::methods::{Interceptor, NextHandler};
 use tidegate_server::http::request::query;
 use tidegate_server::http::routes::HttpRoute;
-use tidegate_server::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::{HandlerState, SharedState};
 
 /// The paths that record nothing. A final `*` matches any rest.
 const EXEMPT: &[&str] = &[
@@ -54,7 +54,7 @@ const SHOWN_PARAMETERS: &[&[&str]] = &[
 ];
 
 /// Makes the writing methods of a route record their requests. Exempt ones stay as they are, and so cost nothing.
-pub fn audited<S: Clone + Send + Sync + 'static>(route: HttpRoute<S>, app: &Arc<SharedState>) -> HttpRoute<S> {
+pub fn audited<S: HandlerState + Clone>(route: HttpRoute<S>, app: &Arc<SharedState>) -> HttpRoute<S> {
     route.intercept(&|path, method| interceptor(app, path, method))
 }
 

@@ -8,7 +8,9 @@ use tidegate_core::devices::relation::LinkKind;
 use tidegate_core::events::event::Event;
 use tidegate_core::measurements::measurement::Measurement;
 use tidegate_core::operations::operation::Operation;
+use tidegate_server::access::Role;
 use tidegate_server::http::methods::{get, post};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::router_bypass::FastRoute;
 use tidegate_server::http::routes::{HttpRoute, route};
 
@@ -27,6 +29,9 @@ use super::notifications::{
 };
 use super::operations::handlers as operations;
 
+const CREATORS: Access = Access::AnyRole(&[Role::InventoryCreate, Role::InventoryAdmin]);
+const CONSUMERS: Access = Access::Credentials(&["consumer"]);
+
 /// The routes whose handlers take locks or change in-memory state.
 pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
@@ -37,22 +42,57 @@ fn inventory_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.collection_name());
         let child_path = format!("{collection}/{{child}}");
         [
-            route(collection, get(children::list).post(children::create).delete(children::delete_many)),
-            route(child_path, get(children::get).delete(children::delete)),
+            route(
+                collection,
+                get(Access::Role(Role::InventoryRead), children::list)
+                    .post(Access::RoleOrOwner(Role::InventoryAdmin), children::create)
+                    .delete(Access::RoleOrOwner(Role::InventoryAdmin), children::delete_many),
+            ),
+            route(
+                child_path,
+                get(Access::Role(Role::InventoryRead), children::get)
+                    .delete(Access::RoleOrOwner(Role::InventoryAdmin), children::delete),
+            ),
         ]
     });
     children.chain([
-        route("/inventory/managedObjects", get(inventory::list).post(collection::create).put(collection::update)),
-        route("/inventory/managedObjects/count", get(inventory::count)),
-        route("/inventory/managedObjects/{id}", get(inventory::get).put(inventory::update).delete(inventory::delete)),
-        route("/inventory/binaries", get(files::list).post(files::create)),
-        route("/inventory/binaries/{id}", get(files::get).put(files::replace).delete(files::delete)),
-        route("/inventory/managedObjects/{id}/user", get(inventory::owner)),
-        route("/inventory/managedObjects/{id}/availability", get(inventory::availability)),
-        route("/identity/search", post(identity::search)),
-        route("/identity/globalIds/{id}/externalIds", get(identity::list).post(identity::create)),
+        route(
+            "/inventory/managedObjects",
+            get(Access::Role(Role::InventoryRead), inventory::list)
+                .post(CREATORS, collection::create)
+                .put(Access::Role(Role::InventoryAdmin), collection::update),
+        ),
+        route("/inventory/managedObjects/count", get(Access::Role(Role::InventoryRead), inventory::count)),
+        route(
+            "/inventory/managedObjects/{id}",
+            get(Access::RoleOrOwner(Role::InventoryRead), inventory::get)
+                .put(Access::RoleOrOwner(Role::InventoryAdmin), inventory::update)
+                .delete(Access::RoleOrOwner(Role::InventoryAdmin), inventory::delete),
+        ),
+        route("/inventory/binaries", get(Access::Role(Role::InventoryRead), files::list).post(CREATORS, files::create)),
+        route(
+            "/inventory/binaries/{id}",
+            get(Access::Role(Role::InventoryRead), files::get)
+                .put(Access::Role(Role::InventoryAdmin), files::replace)
+                .delete(Access::RoleOrOwner(Role::InventoryAdmin), files::delete),
+        ),
+        route("/inventory/managedObjects/{id}/user", get(Access::Role(Role::InventoryRead), inventory::owner)),
+        route(
+            "/inventory/managedObjects/{id}/availability",
+            get(Access::RoleOrOwner(Role::InventoryRead), inventory::availability),
+        ),
+        route("/identity/search", post(Access::Role(Role::IdentityRead), identity::search)),
+        route(
+            "/identity/globalIds/{id}/externalIds",
+            get(Access::RoleOrOwner(Role::IdentityRead), identity::list)
+                .post(Access::RoleOrOwner(Role::IdentityAdmin), identity::create),
+        ),
         // A value may contain slashes that the client did not encode.
-        route("/identity/externalIds/{type}/{*externalId}", get(identity::get).delete(identity::delete)),
+        route(
+            "/identity/externalIds/{type}/{*externalId}",
+            get(Access::RoleOrOwner(Role::IdentityRead), identity::get)
+                .delete(Access::Role(Role::IdentityAdmin), identity::delete),
+        ),
     ])
 }
 
@@ -61,28 +101,47 @@ fn object_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/measurement/measurements/{id}",
-            get(get_handlers::get::<Measurement>).delete(delete_handlers::delete::<Measurement>),
+            get(Access::RoleOrOwner(Role::MeasurementRead), get_handlers::get::<Measurement>)
+                .delete(Access::Role(Role::MeasurementAdmin), delete_handlers::delete::<Measurement>),
         ),
         route(
             "/event/events/{id}",
-            get(get_handlers::get::<Event>).put(events::update).delete(delete_handlers::delete::<Event>),
+            get(Access::RoleOrOwner(Role::EventRead), get_handlers::get::<Event>)
+                .put(Access::RoleOrOwner(Role::EventAdmin), events::update)
+                .delete(Access::Role(Role::EventAdmin), delete_handlers::delete::<Event>),
         ),
         route(
             "/event/events/{id}/binaries",
-            get(attachments::get).post(attachments::create).put(attachments::replace).delete(attachments::delete),
+            get(Access::RoleOrOwner(Role::EventRead), attachments::get)
+                .post(Access::RoleOrOwner(Role::EventAdmin), attachments::create)
+                .put(Access::RoleOrOwner(Role::EventAdmin), attachments::replace)
+                .delete(Access::RoleOrOwner(Role::EventAdmin), attachments::delete),
         ),
         route(
             "/alarm/alarms",
-            get(get_handlers::list::<Alarm>).post(alarms::create).put(alarms::update_all).delete(alarms::delete_all),
+            get(Access::RoleOrOwner(Role::AlarmRead), get_handlers::list::<Alarm>)
+                .post(Access::RoleOrOwner(Role::AlarmAdmin), alarms::create)
+                .put(Access::Role(Role::AlarmAdmin), alarms::update_all)
+                .delete(Access::Role(Role::AlarmAdmin), alarms::delete_all),
         ),
-        route("/alarm/alarms/count", get(alarms::count)),
-        route("/alarm/alarms/upsert", post(alarms::upsert)),
-        route("/alarm/alarms/{id}", get(get_handlers::get::<Alarm>).put(alarms::update)),
+        route("/alarm/alarms/count", get(Access::RoleOrOwner(Role::AlarmRead), alarms::count)),
+        route("/alarm/alarms/upsert", post(Access::RoleOrOwner(Role::AlarmAdmin), alarms::upsert)),
+        route(
+            "/alarm/alarms/{id}",
+            get(Access::RoleOrOwner(Role::AlarmRead), get_handlers::get::<Alarm>)
+                .put(Access::RoleOrOwner(Role::AlarmAdmin), alarms::update),
+        ),
         route(
             "/devicecontrol/operations",
-            get(operations::list).post(operations::create).delete(operations::delete_all),
+            get(Access::RoleOrOwner(Role::DeviceControlRead), operations::list)
+                .post(Access::RoleOrOwner(Role::DeviceControlAdmin), operations::create)
+                .delete(Access::Role(Role::DeviceControlAdmin), operations::delete_all),
         ),
-        route("/devicecontrol/operations/{id}", get(get_handlers::get::<Operation>).put(operations::update)),
+        route(
+            "/devicecontrol/operations/{id}",
+            get(Access::RoleOrOwner(Role::DeviceControlRead), get_handlers::get::<Operation>)
+                .put(Access::RoleOrOwner(Role::DeviceControlAdmin), operations::update),
+        ),
     ]
     .into_iter()
 }
@@ -91,15 +150,21 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/notification2/subscriptions",
-            get(subscriptions::list).post(subscriptions::create).delete(subscriptions::delete_by_query),
+            get(Access::Role(Role::Notification2Admin), subscriptions::list)
+                .post(Access::Role(Role::Notification2Admin), subscriptions::create)
+                .delete(Access::Role(Role::Notification2Admin), subscriptions::delete_by_query),
         ),
-        route("/notification2/subscriptions/{id}", get(subscriptions::get).delete(subscriptions::delete)),
+        route(
+            "/notification2/subscriptions/{id}",
+            get(Access::Role(Role::Notification2Admin), subscriptions::get)
+                .delete(Access::Role(Role::Notification2Admin), subscriptions::delete),
+        ),
     ]
     .into_iter()
     .chain(subscriptions::routes())
 }
 
-/// Fast paths for the most frequent of the [`stateless_routes`].
+/// Fast paths for the most frequent of the [`stateless_routes`]. Their handlers authenticate, and check the role or owner.
 pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
     [
         FastRoute::post("/measurement/measurements", post_handlers::create::<Measurement>, app.clone()),
@@ -109,29 +174,42 @@ pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
 pub fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
-    let resources = discovery::resource_paths().map(|path| route(path, get(discovery::resource)));
+    let resources = discovery::resource_paths().map(|path| route(path, get(Access::AnyUser, discovery::resource)));
     resources.chain([
         route(
             "/measurement/measurements",
-            get(get_handlers::list::<Measurement>)
-                .post(post_handlers::create::<Measurement>)
-                .delete(delete_handlers::delete_all::<Measurement>),
+            get(Access::RoleOrOwner(Role::MeasurementRead), get_handlers::list::<Measurement>)
+                .post(Access::RoleOrOwner(Role::MeasurementAdmin), post_handlers::create::<Measurement>)
+                .delete(Access::Role(Role::MeasurementAdmin), delete_handlers::delete_all::<Measurement>),
         ),
-        route("/measurement/measurements/series", get(series_handlers::series)),
-        route("/inventory/managedObjects/{id}/supportedSeries", get(supported_series::series)),
-        route("/inventory/managedObjects/{id}/supportedMeasurements", get(supported_series::fragments)),
+        route(
+            "/measurement/measurements/series",
+            get(Access::RoleOrOwner(Role::MeasurementRead), series_handlers::series),
+        ),
+        route(
+            "/inventory/managedObjects/{id}/supportedSeries",
+            get(Access::RoleOrOwner(Role::InventoryRead), supported_series::series),
+        ),
+        route(
+            "/inventory/managedObjects/{id}/supportedMeasurements",
+            get(Access::RoleOrOwner(Role::InventoryRead), supported_series::fragments),
+        ),
         route(
             "/event/events",
-            get(get_handlers::list::<Event>)
-                .post(post_handlers::create::<Event>)
-                .delete(delete_handlers::delete_all::<Event>),
+            get(Access::RoleOrOwner(Role::EventRead), get_handlers::list::<Event>)
+                .post(Access::RoleOrOwner(Role::EventAdmin), post_handlers::create::<Event>)
+                .delete(Access::Role(Role::EventAdmin), delete_handlers::delete_all::<Event>),
         ),
-        route("/notification2", get(subscriptions::resource)),
-        route("/notification2/token", get(tokens::get).post(tokens::create)),
-        route("/notification2/unsubscribe", post(tokens::unsubscribe)),
-        route("/notification2/consumer", get(consumer::connect)),
-        route("/platform", get(discovery::platform)),
-        route("/tenant/currentTenant", get(discovery::tenant)),
-        route("/tenant/loginOptions", get(discovery::login_options)),
+        route("/notification2", get(Access::Role(Role::Notification2Admin), subscriptions::resource)),
+        route(
+            "/notification2/token",
+            get(Access::Role(Role::Notification2Admin), tokens::get)
+                .post(Access::Role(Role::Notification2Admin), tokens::create),
+        ),
+        route("/notification2/unsubscribe", post(CONSUMERS, tokens::unsubscribe)),
+        route("/notification2/consumer", get(CONSUMERS, consumer::connect)),
+        route("/platform", get(Access::AnyUser, discovery::platform)),
+        route("/tenant/currentTenant", get(Access::AnyUser, discovery::tenant)),
+        route("/tenant/loginOptions", get(Access::Public, discovery::login_options)),
     ])
 }

@@ -4,6 +4,8 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 
@@ -45,6 +47,19 @@ impl InfluxError {
             _ => "invalid",
         };
         self.respond_with(&json!({"code": code, "message": self.message}))
+    }
+
+    /// Shows the error in the status, because the client drops its `count` points, and nobody may be reading its log.
+    pub(crate) fn record_refused_write(&self, tenant: &Tenant, client: &str, count: usize) {
+        let refusal = RefusedPublication {
+            reason: RefusalReason::InfluxLine,
+            tenant: Some(tenant),
+            client,
+            topic: "",
+            payload: &[],
+            explanation: &self.message,
+        };
+        refusal.record(count as u64);
     }
 
     fn respond_with(&self, body: &Value) -> Response {

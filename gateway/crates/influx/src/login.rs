@@ -1,32 +1,43 @@
 //! Translates each way in which InfluxDB's clients log in to the `Authorization` header that the gateway verifies.
 
-use axum::extract::FromRequestParts as _;
+use axum::response::{IntoResponse as _, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
-use tidegate_server::http::caller::Caller;
+use tidegate_server::access::{ClientConnection, DEFAULT_TENANT, Principal};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{parameter, query};
 
 use crate::error::InfluxError;
-use crate::state::InfluxApp;
 
-/// Returns the user of a request.
-pub(crate) async fn authenticate(app: &InfluxApp, parts: &mut Parts) -> Result<Caller, InfluxError> {
+pub(crate) fn translate_credentials(parts: &mut Parts) -> Result<(), Problem> {
     if let Some(credentials) = other_credentials(parts)? {
         let header = HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(credentials)));
         parts.headers.insert(AUTHORIZATION, header.expect("invariant: Base64 is valid in a header"));
     }
-    let mut result = Caller::from_request_parts(parts, app).await;
+    Ok(())
+}
+
+/// The response to a request without a valid login, or to one whose `user` lacks the role.
+pub(crate) fn refuse(parts: &Parts, user: Option<&Principal>, mut error: InfluxError) -> Response {
+    let has_credentials = parts.headers.contains_key(AUTHORIZATION);
     // InfluxDB needs no login by default, so a client that has moved here may have none.
-    if let Err(error) = &mut result
-        && error.status == StatusCode::UNAUTHORIZED
-        && !parts.headers.contains_key(AUTHORIZATION)
-    {
+    if error.status == StatusCode::UNAUTHORIZED && !has_credentials {
         error.message = "login required: give this client the name and password of a gateway user".to_owned();
     }
-    result
+    let path = parts.uri.path();
+    if path.ends_with("/write") {
+        match (user, parts.extensions.get::<ClientConnection>()) {
+            (Some(user), _) => error.record_refused_write(&user.tenant, &user.user, 1),
+            // A wrong password is recorded as a refused login, but a missing one is not.
+            (None, Some(peer)) if !has_credentials => {
+                error.record_refused_write(&DEFAULT_TENANT.into(), &peer.address().to_string(), 1);
+            }
+            (None, _) => {}
+        }
+    }
+    if path.ends_with("/api/v2/write") { error.into_v2_response() } else { error.into_response() }
 }
 
 /// Returns `USER:PASSWORD` from the URL or from a token. As in InfluxDB, the URL wins.

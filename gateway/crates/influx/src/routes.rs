@@ -6,8 +6,10 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::json;
+use tidegate_server::access::Role;
 use tidegate_server::http::methods::{get, post};
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::{HttpRoute, route, router};
 
 use crate::error::{InfluxError, json_response};
@@ -17,16 +19,18 @@ use crate::write;
 
 /// The path below which the gateway's HTTP listeners serve this API.
 pub const PREFIX: &str = "/influx";
+const WRITERS: Access = Access::Role(Role::MeasurementAdmin);
 
 /// All routes, below `prefix`.
 pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
     vec![
-        route(format!("{prefix}/write"), post(write::write_v1)),
-        route(format!("{prefix}/api/v2/write"), post(write::write_v2)),
+        route(format!("{prefix}/write"), post(WRITERS, write::write_v1)),
+        route(format!("{prefix}/api/v2/write"), post(WRITERS, write::write_v2)),
         // A disconnect must cancel a query. What it changes, it changes on its own thread.
-        route(format!("{prefix}/query"), get(handler::query).post(handler::query)).stateless(),
-        route(format!("{prefix}/ping"), get(ping)).stateless(),
-        route(format!("{prefix}/health"), get(health)).stateless(),
+        route(format!("{prefix}/query"), get(Access::AnyUser, handler::query).post(Access::AnyUser, handler::query))
+            .stateless(),
+        route(format!("{prefix}/ping"), get(Access::Public, ping)).stateless(),
+        route(format!("{prefix}/health"), get(Access::Public, health)).stateless(),
     ]
 }
 

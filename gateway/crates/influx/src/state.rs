@@ -5,12 +5,16 @@ use std::sync::Arc;
 use axum::response::Response;
 use axum::{Router, middleware};
 use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_server::access::Principal;
+use tidegate_server::http::problem::Problem;
 use tidegate_server::http::shared_state::{HandlerState, SharedState};
 
 use crate::catalog::Catalogs;
 use crate::error::InfluxError;
+use crate::login;
 use crate::query::shared::QueryState;
 use crate::write::{PointStore, WriteAdmission};
 
@@ -57,6 +61,14 @@ impl HandlerState for InfluxApp {
 
     fn add_middleware(router: Router) -> Router {
         router.route_layer(middleware::map_response(async |response| with_version(response)))
+    }
+
+    fn translate_credentials(request: &mut Parts) -> Result<(), Problem> {
+        login::translate_credentials(request)
+    }
+
+    fn refuse(request: &Parts, user: Option<&Principal>, error: InfluxError) -> Response {
+        login::refuse(request, user, error)
     }
 }
 

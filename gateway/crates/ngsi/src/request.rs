@@ -1,7 +1,4 @@
-//! Helpers for all NGSI-LD handlers: authorization, tenants, contexts and content negotiation.
-//!
-//! Handlers take `ReadAccess` or `WriteAccess`, so the route and the method determine the required role, never the text
-//! of the path.
+//! Helpers for all NGSI-LD handlers: the caller, tenants, contexts and content negotiation.
 
 use std::sync::Arc;
 
@@ -13,7 +10,7 @@ use hyper::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LINK};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
-use tidegate_base::config::NgsiAuth;
+use tidegate_base::config::{Config, NgsiAuth};
 use tidegate_base::json::{JsonFields, JsonLimits, count_plain_fields};
 use tidegate_base::message::Tenant;
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
@@ -37,7 +34,7 @@ const SIMPLIFIED_ATTRIBUTE_NODES: usize = 10;
 /// The usual fields with plain values that are not attributes.
 const ATTRIBUTE_FIELDS: [&str; 5] = ["type", "value", "object", "observedAt", "unitCode"];
 
-const WRITE_ROLE: Role = Role::InventoryAdmin;
+pub(crate) const WRITE_ROLE: Role = Role::InventoryAdmin;
 
 /// The user and tenant of a request.
 pub(crate) struct NgsiCaller {
@@ -48,48 +45,33 @@ pub(crate) struct NgsiCaller {
     pub(crate) principal: Option<Principal>,
 }
 
-/// A caller who may read. Each handler takes this or [`WriteAccess`], so the route and method decide which role is
-/// needed.
-pub(crate) struct ReadAccess(pub(crate) NgsiCaller);
+/// Whether the configuration opens the API to anyone.
+pub(crate) fn needs_no_login(config: &Config) -> bool {
+    config.ngsi.auth == NgsiAuth::None
+}
 
-/// A caller who may create, change and delete.
-pub(crate) struct WriteAccess(pub(crate) NgsiCaller);
-
-impl FromRequestParts<Arc<NgsiApp>> for ReadAccess {
+impl FromRequestParts<Arc<NgsiApp>> for NgsiCaller {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<NgsiApp>) -> Result<Self, Error> {
-        NgsiCaller::authorize(parts, app, Role::InventoryRead).await.map(Self)
-    }
-}
-
-impl FromRequestParts<Arc<NgsiApp>> for WriteAccess {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<NgsiApp>) -> Result<Self, Error> {
-        NgsiCaller::authorize(parts, app, WRITE_ROLE).await.map(Self)
-    }
-}
-
-impl NgsiCaller {
-    async fn authorize(parts: &mut Parts, app: &Arc<NgsiApp>, role: Role) -> Result<Self, Error> {
         let header =
             parts.headers.get(TENANT_HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        if app.config.ngsi.auth == NgsiAuth::None {
+        if needs_no_login(&app.config) {
             let BaseUrl(base_url) = BaseUrl::from_request_parts(parts, app).await?;
             let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::tenant_from_header(&name))?;
             return Ok(Self { tenant, base_url, principal: None });
         }
         let Caller { principal, base_url } = Caller::from_request_parts(parts, app).await?;
-        principal.require(role)?;
         if let Some(name) = header.filter(|name| name != principal.tenant.as_str()) {
             let reason = format!("{TENANT_HEADER}: '{name}' is not the tenant of this user");
             return Err(Error::new(ErrorKind::NonexistentTenant, reason));
         }
         Ok(Self { tenant: principal.tenant.clone(), base_url, principal: Some(principal) })
     }
+}
 
-    /// Whether the caller would also pass the [`WriteAccess`] check.
+impl NgsiCaller {
+    /// Whether the caller may create, change and delete.
     pub(crate) fn may_write(&self) -> bool {
         self.principal.as_ref().is_none_or(|principal| principal.allows(WRITE_ROLE))
     }

@@ -10,13 +10,13 @@ use super::NgsiAppExtractor;
 use super::context::hash_id;
 use super::entities::query_parameters::QueryParameters;
 use super::error::Error;
-use super::request::{ReadAccess, context_from_headers, negotiate_media_type, ok_response};
+use super::request::{NgsiCaller, context_from_headers, negotiate_media_type, ok_response};
 use super::subscriptions::endpoint::MediaType;
 
 /// GET (GS CIM 009, 5.15.1).
 pub(super) async fn get(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {

@@ -22,6 +22,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 
 use super::outputs::ROLE;
 use super::outputs::bodies::OutputAttempt;
@@ -120,12 +121,24 @@ impl Receiver {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    let mut routes = vec![consumer_route("/skip").post(skip, describe_skip)];
+    let mut routes = vec![consumer_route("/skip").post(Access::Role(ROLE), skip, describe_skip)];
     for route in [output_route, consumer_route] {
         routes.extend([
-            route("/dead-letters").get(list, describe_list).delete(delete_all, describe_delete_all),
-            route("/dead-letters/{messageId}").parameter(message_id_parameter).delete(delete, describe_delete),
-            route("/dead-letters/{messageId}/retry").parameter(message_id_parameter).post(retry, describe_retry),
+            route("/dead-letters").get(Access::Role(ROLE), list, describe_list).delete(
+                Access::Role(ROLE),
+                delete_all,
+                describe_delete_all,
+            ),
+            route("/dead-letters/{messageId}").parameter(message_id_parameter).delete(
+                Access::Role(ROLE),
+                delete,
+                describe_delete,
+            ),
+            route("/dead-letters/{messageId}/retry").parameter(message_id_parameter).post(
+                Access::Role(ROLE),
+                retry,
+                describe_retry,
+            ),
         ]);
     }
     routes
@@ -138,7 +151,6 @@ fn message_id_parameter() -> Parameter {
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List dead letters, oldest first")
-        .role(ROLE)
         .page("One page of results.", "DeadLetterPage", "deadLetters", schema::<DeadLetter>())
         .vendor_type("deadlettercollection")
         .errors(&[404])
@@ -168,7 +180,6 @@ async fn list(
 
 fn describe_delete_all() -> Operation {
     Operation::new(TAG, "Delete all dead letters")
-        .role(ROLE)
         .response(200, "The dead letters were deleted.", schema::<DeletedDeadLetters>())
         .errors(&[404, 507])
 }
@@ -183,10 +194,7 @@ async fn delete_all(
 }
 
 fn describe_delete() -> Operation {
-    Operation::new(TAG, "Delete a dead letter")
-        .role(ROLE)
-        .empty_response(204, "The dead letter was deleted.")
-        .errors(&[404, 507])
+    Operation::new(TAG, "Delete a dead letter").empty_response(204, "The dead letter was deleted.").errors(&[404, 507])
 }
 
 async fn delete(
@@ -206,7 +214,6 @@ fn describe_retry() -> Operation {
             "An output uses its current settings, and a consumer needs a connected client. The dead letter is deleted if \
              the receiver accepts it.",
         )
-        .role(ROLE)
         .response(200, "The result of the attempt.", schema::<OutputAttempt>())
         .errors(&[404, 507])
 }
@@ -235,7 +242,6 @@ async fn retry(
 fn describe_skip() -> Operation {
     let message_id = Parameter::query("messageId", "Refuse the request unless the oldest message has this id.");
     Operation::new(TAG, "Turn a consumer's oldest unacknowledged message into a dead letter")
-        .role(ROLE)
         .parameter(message_id.schema(json!({"type": "string", "pattern": "^[0-9]{0,18}$"})))
         .response(200, "The new dead letter.", schema::<DeadLetter>())
         .errors(&[404, 409, 422, 507])

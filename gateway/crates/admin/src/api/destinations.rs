@@ -19,6 +19,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, StoreError, Value};
@@ -47,11 +48,11 @@ pub struct DestinationList {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(DESTINATIONS_PATH).get(list, describe_list),
+        HttpRoute::new(DESTINATIONS_PATH).get(Access::Role(ROLE), list, describe_list),
         HttpRoute::new(format!("{DESTINATIONS_PATH}/{{destination}}"))
             .parameter(|| Parameter::path("destination", "`HOST:PORT`, with the host as URIs name it."))
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
     ]
 }
 
@@ -72,15 +73,14 @@ pub async fn load(app: &SharedState) -> Result<(), StoreError> {
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List the allowed destinations").description("They apply to all tenants.").role(ROLE).response(
+    Operation::new(TAG, "List the allowed destinations").description("They apply to all tenants.").response(
         200,
         "The destinations.",
         schema::<DestinationList>(),
     )
 }
 
-async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
+async fn list(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     let settings = &app.config.push;
     let networks = settings.allowed_networks.iter().flat_map(|list| list.split(','));
     Ok(ok(&DestinationList {
@@ -97,7 +97,6 @@ fn describe_put() -> Operation {
              Public, link-local and cloud metadata addresses get 422. With `push.lock_destinations`, the request gets \
              403.",
         )
-        .role(ROLE)
         .empty_response(204, "The destination is allowed.")
         .errors(&[422, 507])
 }
@@ -107,7 +106,6 @@ async fn put(
     caller: Caller,
     PathParams(text): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    caller.require(ROLE)?;
     allow(&app, &caller, &parse(&text)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -115,7 +113,6 @@ async fn put(
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Remove an allowed destination")
         .description("Its open connections carry no further data.")
-        .role(ROLE)
         .empty_response(204, "The destination was removed.")
         .errors(&[404, 422, 507])
 }
@@ -125,7 +122,6 @@ async fn delete(
     caller: Caller,
     PathParams(text): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    caller.require(ROLE)?;
     let destination = parse(&text)?;
     let _guard = allowed(&app).update_lock.lock().await;
     if allowed(&app).get(&destination).is_none() {

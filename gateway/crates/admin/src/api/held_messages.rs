@@ -23,6 +23,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::dead_letters::StoredMessage;
@@ -85,11 +86,13 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/held")
             .parameter(lookup::id_parameter)
-            .get(list, describe_list)
-            .delete(discard, describe_discard),
-        HttpRoute::new("/tidegate/v1/subscriptions/{id}/release")
-            .parameter(lookup::id_parameter)
-            .post(release, describe_release),
+            .get(Access::Role(ROLE), list, describe_list)
+            .delete(Access::Role(ROLE), discard, describe_discard),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/release").parameter(lookup::id_parameter).post(
+            Access::Role(ROLE),
+            release,
+            describe_release,
+        ),
     ]
 }
 
@@ -99,7 +102,6 @@ fn describe_list() -> Operation {
             "The list ends once it holds 4 MiB, so it can have fewer messages than `limit`. `id` is that of a \
              subscription, or of an output with its own queue.",
         )
-        .role(ROLE)
         .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages, oldest first.", schema::<HeldMessages>())
         .errors(&[404, 409, 422])
@@ -141,7 +143,6 @@ fn describe_release() -> Operation {
             "Runs the plugins on the held messages again. `id` is that of a subscription, or of an output with its \
              own queue.",
         )
-        .role(ROLE)
         .response(200, "How many messages were forwarded, filtered out, or are still held.", schema::<HeldRelease>())
         .errors(&[404, 409, 507])
 }
@@ -163,7 +164,6 @@ fn describe_discard() -> Operation {
              while a plugin is quarantined or unavailable. `id` is that of a subscription, or of an output with its \
              own queue.",
         )
-        .role(ROLE)
         .parameter(all_parameter("Delete all held messages without running the plugins."))
         .response(200, "The messages were deleted.", schema::<HeldDiscard>())
         .errors(&[404, 409, 422, 507])
@@ -190,7 +190,7 @@ async fn discard(
 
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let route = lookup::find_route(app, tenant, id)?;
     check_output_access(app, &caller.principal, route.id)?;
     Some(route).filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)

@@ -6,18 +6,18 @@ use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_fleet::link::{PATH, handle_request};
 use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::{AdminRoute, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(PATH).post(receive, describe_receive).stateless()]
+    vec![HttpRoute::new(PATH).post(Access::Credentials(&["siteKey"]), receive, describe_receive).stateless()]
 }
 
 fn describe_receive() -> Operation {
     Operation::new("Operation of the gateway", "Exchange data and commands with a site")
         .description("Only for outputs with the format `tidegate`. The login is a site's name and key.")
-        .security_scheme("siteKey")
         .body(json!({"type": "object"}))
         .response(200, "Commands, or the devices that were refused.", json!({"type": "object"}))
         .empty_response(204, "The request was carried out.")

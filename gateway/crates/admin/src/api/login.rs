@@ -16,6 +16,7 @@ use tidegate_server::http::caller::{Caller, bearer_token, client_connection};
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::{AdminRoute, AdminState, AdminStateExtractor, login_sessions};
@@ -41,9 +42,9 @@ struct LoginToken<'a> {
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/login")
-            .post(log_in, describe_log_in)
-            .put(renew, describe_renew)
-            .delete(log_out, describe_log_out),
+            .post(Access::UserOrCredentials(&["sessionSecret"]), log_in, describe_log_in)
+            .put(Access::Credentials(&["loginToken"]), renew, describe_renew)
+            .delete(Access::Credentials(&["loginToken", "sessionSecret"]), log_out, describe_log_out),
     ]
 }
 
@@ -55,15 +56,12 @@ fn token_operation(summary: &str) -> Operation {
 }
 
 fn describe_log_in() -> Operation {
-    token_operation("Log in")
-        .description(
-            "Exchanges a user name and password, or the secret of a session, for a token that is valid for 15 \
+    token_operation("Log in").description(
+        "Exchanges a user name and password, or the secret of a session, for a token that is valid for 15 \
              minutes. Send it as `Authorization: Bearer` with any request that takes a password. A request with a \
              token gets 403 here. A user can have 32 logins; a further one ends the login that was renewed longest \
              ago. A restart of the gateway ends all logins.",
-        )
-        .roles(&[])
-        .security_scheme("sessionSecret")
+    )
 }
 
 async fn log_in(State(app): AdminStateExtractor, request: Request) -> Result<Response, ApiError> {
@@ -97,7 +95,6 @@ fn describe_renew() -> Operation {
             "Issues another token for the same login. Earlier tokens stay valid until they expire. A login lasts at \
              most 12 hours. A device's token gets 403.",
         )
-        .security_scheme("loginToken")
         .without_errors(&[500, 503])
 }
 
@@ -109,8 +106,6 @@ async fn renew(State(app): AdminStateExtractor, caller: LoggedInCaller) -> Resul
 fn describe_log_out() -> Operation {
     Operation::new(TAG, "Log out")
         .description("Revokes all tokens of the login, and ends its session if it has one. A device's token gets 403.")
-        .security_scheme("loginToken")
-        .security_scheme("sessionSecret")
         .empty_response(204, "The login has ended.")
         .errors(&[507])
 }

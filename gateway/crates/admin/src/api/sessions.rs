@@ -17,6 +17,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::login_sessions::{self, LoginSession};
@@ -106,10 +107,14 @@ pub struct SessionList {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(SESSIONS_PATH).get(list, describe_list).post(create, describe_create),
+        HttpRoute::new(SESSIONS_PATH).get(Access::AnyUser, list, describe_list).post(
+            Access::AnyUser,
+            create,
+            describe_create,
+        ),
         HttpRoute::new(format!("{SESSIONS_PATH}/{{id}}"))
             .parameter(|| Parameter::path("id", "The session's id."))
-            .delete(end, describe_end),
+            .delete(Access::AnyUser, end, describe_end),
     ]
 }
 
@@ -121,7 +126,6 @@ fn describe_create() -> Operation {
              can have 16 sessions, and a tenant 256; a further one ends the session that was used longest ago, of the \
              user who has the most.",
         )
-        .roles(&[])
         .body(schema::<NewSession>())
         .response(201, "The session has started.", schema::<CreatedSession>())
         .location_header()
@@ -144,7 +148,6 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
 fn describe_list() -> Operation {
     Operation::new(TAG, "List lasting sessions")
         .description("Lists the caller's sessions. With `ROLE_USER_MANAGEMENT_ADMIN`, it lists all of the tenant.")
-        .roles(&[])
         .response(200, "The sessions.", schema::<SessionList>())
 }
 
@@ -158,7 +161,6 @@ async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Respons
 fn describe_end() -> Operation {
     Operation::new(TAG, "End a lasting session")
         .description("Also revokes its tokens. Another user's session needs `ROLE_USER_MANAGEMENT_ADMIN`, or gets 404.")
-        .roles(&[])
         .empty_response(204, "The session has ended.")
         .errors(&[404, 507])
 }

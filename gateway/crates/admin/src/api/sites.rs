@@ -15,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::support::request_body::read_object;
@@ -59,52 +60,51 @@ pub struct SiteList {
     pub sites: Vec<SiteStatus>,
 }
 
+const READERS: Access = Access::AnyRole(&[Role::TidegateMetricsRead, Role::TidegateOperator]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     let of_site = |rest: &str| {
         HttpRoute::new(format!("{SITES_PATH}/{{name}}{rest}")).parameter(|| Parameter::path("name", "The site's name."))
     };
     vec![
-        HttpRoute::new(SITES_PATH).get(list, describe_list).post(enrol, describe_enrol),
-        of_site("").get(get, describe_get).delete(remove, describe_remove),
-        of_site("/limits").put(set_limits, describe_set_limits),
-        of_site("/key").post(replace_key, describe_replace_key).delete(revoke, describe_revoke),
+        HttpRoute::new(SITES_PATH).get(READERS, list, describe_list).post(
+            Access::Role(Role::TidegateOperator),
+            enrol,
+            describe_enrol,
+        ),
+        of_site("").get(READERS, get, describe_get).delete(
+            Access::Role(Role::TidegateOperator),
+            remove,
+            describe_remove,
+        ),
+        of_site("/limits").put(Access::Role(Role::TidegateOperator), set_limits, describe_set_limits),
+        of_site("/key").post(Access::Role(Role::TidegateOperator), replace_key, describe_replace_key).delete(
+            Access::Role(Role::TidegateOperator),
+            revoke,
+            describe_revoke,
+        ),
     ]
 }
 
-fn operation(summary: &str) -> Operation {
-    Operation::new(TAG, summary).role(Role::TidegateOperator)
-}
-
-fn require_reader(caller: &Caller) -> Result<(), ApiError> {
-    caller.require(Role::TidegateOperator).or_else(|_| caller.require(Role::TidegateMetricsRead))?;
-    Ok(())
-}
-
 fn describe_list() -> Operation {
-    operation("List the sites").role(Role::TidegateMetricsRead).response(200, "The sites.", schema::<SiteList>())
+    Operation::new(TAG, "List the sites").response(200, "The sites.", schema::<SiteList>())
 }
 
-async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    require_reader(&caller)?;
+async fn list(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     Ok(ok(&SiteList { sites: app.sites.statuses() }))
 }
 
 fn describe_get() -> Operation {
-    let operation = operation("Get a site").role(Role::TidegateMetricsRead);
+    let operation = Operation::new(TAG, "Get a site");
     operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
 }
 
-async fn get(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(name): PathParams<String>,
-) -> Result<Response, ApiError> {
-    require_reader(&caller)?;
+async fn get(State(app): AdminStateExtractor, PathParams(name): PathParams<String>) -> Result<Response, ApiError> {
     Ok(ok(&app.sites.status(&*app.sites.require(&name)?)))
 }
 
 fn describe_enrol() -> Operation {
-    operation("Enrol a site")
+    Operation::new(TAG, "Enrol a site")
         .description("Creates a key that works only on `/tidegate/v1/link`. A request with a token gets 403.")
         .body(schema::<NewSite>())
         .response(201, "The site is enrolled.", schema::<SiteEnrolment>())
@@ -113,14 +113,14 @@ fn describe_enrol() -> Operation {
 }
 
 async fn enrol(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?.require_password_login()?;
+    caller.principal.require_password_login()?;
     let NewSite { name, limits } = spec::parse(&read_object(&app, request, &[]).await?)?;
     let key = app.sites.enrol(&name, limits).await?;
     Ok(enrolment(&app, &caller, name, key))
 }
 
 fn describe_replace_key() -> Operation {
-    operation("Give a site a new key")
+    Operation::new(TAG, "Give a site a new key")
         .description("The old key stops working. The site keeps its devices. A request with a token gets 403.")
         .response(201, "The site has a new key.", schema::<SiteEnrolment>())
         .location_header()
@@ -132,7 +132,7 @@ async fn replace_key(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?.require_password_login()?;
+    caller.principal.require_password_login()?;
     let key = app.sites.replace_key(&name).await?;
     Ok(enrolment(&app, &caller, name, key))
 }
@@ -151,7 +151,7 @@ fn enrolment(app: &AdminState, caller: &Caller, name: String, key: String) -> Re
 }
 
 fn describe_set_limits() -> Operation {
-    let operation = operation("Change a site's limits").body(schema::<SiteLimitsPatch>());
+    let operation = Operation::new(TAG, "Change a site's limits").body(schema::<SiteLimitsPatch>());
     operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
 }
 
@@ -161,42 +161,31 @@ async fn set_limits(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?;
     let patch = spec::parse(&read_object(&app, request, &[]).await?)?;
     app.sites.set_limits(&name, patch).await?;
     get(State(app), caller, PathParams(name)).await
 }
 
 fn describe_revoke() -> Operation {
-    operation("Revoke a site's key")
+    Operation::new(TAG, "Revoke a site's key")
         .description("Takes effect at once. The site's devices go offline, and keep their history.")
         .empty_response(204, "The key is revoked.")
         .errors(&[404])
 }
 
-async fn revoke(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(name): PathParams<String>,
-) -> Result<StatusCode, ApiError> {
-    caller.require(Role::TidegateOperator)?;
+async fn revoke(State(app): AdminStateExtractor, PathParams(name): PathParams<String>) -> Result<StatusCode, ApiError> {
     app.sites.revoke(&name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 fn describe_remove() -> Operation {
-    operation("Remove a site")
+    Operation::new(TAG, "Remove a site")
         .description("Its devices and their history stay, as the central gateway's own.")
         .empty_response(204, "The site is removed.")
         .errors(&[404])
 }
 
-async fn remove(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(name): PathParams<String>,
-) -> Result<StatusCode, ApiError> {
-    caller.require(Role::TidegateOperator)?;
+async fn remove(State(app): AdminStateExtractor, PathParams(name): PathParams<String>) -> Result<StatusCode, ApiError> {
     app.sites.remove(&name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

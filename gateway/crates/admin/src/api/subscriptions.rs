@@ -6,12 +6,13 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
+use tidegate_core::subscriptions::subscription::{ROLE, Subscription, check_extended_name};
 use tidegate_cumulocity::notifications::subscription_handlers::NewSubscription;
 use tidegate_engine::audit;
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::topics::store_settings;
@@ -19,7 +20,7 @@ use crate::site_file::queue_policy::site_file_defaults;
 use crate::{AdminRoute, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new("/tidegate/v1/subscriptions").post(create, describe_create)]
+    vec![HttpRoute::new("/tidegate/v1/subscriptions").post(Access::Role(ROLE), create, describe_create)]
 }
 
 fn describe_create() -> Operation {
@@ -30,7 +31,7 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let new = NewSubscription::read(&app, &caller, request, check_extended_name).await?;
+    let new = NewSubscription::read(&app, request, check_extended_name).await?;
     let tenant = &caller.principal.tenant;
     let Subscription { subscription: name, non_persistent, .. } = &new.subscription;
     let key =

@@ -18,15 +18,16 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::plugins::{TAG, require_plugin_admin_or};
+use super::plugins::TAG;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of tables.
 pub const TABLES_PATH: &str = "/tidegate/v1/tables";
-/// These roles can give plugins to subscriptions and outputs, or to NGSI-LD subscriptions, and so read any table.
-const SUBSCRIBER_ROLES: [Role; 2] = [Role::Notification2Admin, Role::InventoryAdmin];
+/// The last two roles can give plugins to subscriptions and outputs, or to NGSI-LD subscriptions, and so read any table.
+const READERS: Access = Access::AnyRole(&[Role::TidegatePluginAdmin, Role::Notification2Admin, Role::InventoryAdmin]);
 const FILE_MEDIA_TYPE: &str = "application/octet-stream";
 
 /// A lookup table, without its rows.
@@ -88,20 +89,18 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
             .parameter(|| Parameter::path("name", "The name of the table."))
     };
     vec![
-        HttpRoute::new(TABLES_PATH).get(list, describe_list),
-        table("").get(get, describe_get).put(upload, describe_upload).delete(delete, describe_delete),
-        table("/file").get(download, describe_download),
-        table("/rows/{key}").parameter(|| Parameter::path("key", "The key of the row.")).get(get_row, describe_get_row),
+        HttpRoute::new(TABLES_PATH).get(READERS, list, describe_list),
+        table("")
+            .get(READERS, get, describe_get)
+            .put(Access::Role(Role::TidegatePluginAdmin), upload, describe_upload)
+            .delete(Access::Role(Role::TidegatePluginAdmin), delete, describe_delete),
+        table("/file").get(READERS, download, describe_download),
+        table("/rows/{key}").parameter(|| Parameter::path("key", "The key of the row.")).get(
+            READERS,
+            get_row,
+            describe_get_row,
+        ),
     ]
-}
-
-fn read_operation(summary: &str) -> Operation {
-    let operation = Operation::new(TAG, summary).role(Role::TidegatePluginAdmin);
-    SUBSCRIBER_ROLES.into_iter().fold(operation, Operation::role)
-}
-
-fn require_reader(caller: &Caller) -> Result<&Tenant, ApiError> {
-    require_plugin_admin_or(caller, &SUBSCRIBER_ROLES)
 }
 
 fn not_found() -> ApiError {
@@ -109,16 +108,16 @@ fn not_found() -> ApiError {
 }
 
 fn describe_list() -> Operation {
-    read_operation("List the lookup tables").response(200, "The tables, sorted by name.", schema::<TableList>())
+    Operation::new(TAG, "List the lookup tables").response(200, "The tables, sorted by name.", schema::<TableList>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let stored = app.tables.loaded().list(require_reader(&caller)?);
+    let stored = app.tables.loaded().list(&caller.principal.tenant);
     Ok(ok(&TableList { tables: stored.iter().map(|table| TableSummary::new(table)).collect() }))
 }
 
 fn describe_get() -> Operation {
-    read_operation("Get a lookup table")
+    Operation::new(TAG, "Get a lookup table")
         .response(200, "The table, without its rows.", schema::<TableSummary>())
         .errors(&[404])
 }
@@ -128,12 +127,12 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let table = app.tables.loaded().get(require_reader(&caller)?, &name).ok_or_else(not_found)?;
+    let table = app.tables.loaded().get(&caller.principal.tenant, &name).ok_or_else(not_found)?;
     Ok(ok(&TableSummary::new(&table)))
 }
 
 fn describe_get_row() -> Operation {
-    read_operation("Look up a row")
+    Operation::new(TAG, "Look up a row")
         .response(200, "The row, as a plugin gets it.", json!({"type": "object"}))
         .errors(&[404, 422])
 }
@@ -143,14 +142,14 @@ async fn get_row(
     caller: Caller,
     PathParams((name, key)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let table = app.tables.loaded().get(require_reader(&caller)?, &name).ok_or_else(not_found)?;
+    let table = app.tables.loaded().get(&caller.principal.tenant, &name).ok_or_else(not_found)?;
     let row = table.row(&key).map_err(ApiError::unprocessable)?;
     let row = row.ok_or_else(|| ApiError::not_found("table", "The table has no row with this key."))?;
     Ok(ok_serialized(row.into_bytes()))
 }
 
 fn describe_download() -> Operation {
-    read_operation("Download a lookup table")
+    Operation::new(TAG, "Download a lookup table")
         .empty_response(200, "The uploaded file, byte for byte.")
         .content(FILE_MEDIA_TYPE, json!({}))
         .errors(&[404])
@@ -161,7 +160,7 @@ async fn download(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let file = app.tables.file(require_reader(&caller)?, &name).await?.ok_or_else(not_found)?;
+    let file = app.tables.file(&caller.principal.tenant, &name).await?.ok_or_else(not_found)?;
     Ok(([(CONTENT_TYPE, FILE_MEDIA_TYPE)], file).into_response())
 }
 
@@ -174,7 +173,6 @@ fn describe_upload() -> Operation {
             "Creates or replaces the table. The format is detected from the content. If the upload is refused, the \
              previous table stays in use.",
         )
-        .role(Role::TidegatePluginAdmin)
         .parameter(Parameter::query("key", key))
         .body(rows)
         .body_as("text/csv", json!({"type": "string", "description": "A header and rows."}))
@@ -188,7 +186,7 @@ async fn upload(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let principal = caller.require(Role::TidegatePluginAdmin)?;
+    let principal = &caller.principal;
     check_name(&name)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
@@ -208,7 +206,6 @@ fn body_limit(app: &AdminState) -> BodyLimit {
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a lookup table")
         .description("A plugin that still looks up rows in it fails on its messages.")
-        .role(Role::TidegatePluginAdmin)
         .empty_response(204, "The table was deleted.")
         .errors(&[404, 507])
 }
@@ -218,7 +215,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let existed = app.tables.delete(tenant, &name).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(not_found()) }

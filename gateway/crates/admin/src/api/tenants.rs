@@ -24,6 +24,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::support::pagination::page_body;
@@ -107,18 +108,21 @@ struct CreatedTenant {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(TENANTS_PATH).get(list, describe_list).post(create, describe_create),
+        HttpRoute::new(TENANTS_PATH).get(Access::Role(ROLE), list, describe_list).post(
+            Access::Role(ROLE),
+            create,
+            describe_create,
+        ),
         HttpRoute::new(format!("{TENANTS_PATH}/{{id}}"))
             .parameter(|| Parameter::path("id", "The tenant name.").schema(json!({"type": "string", "minLength": 1})))
-            .get(get, describe_get)
-            .delete(delete, describe_delete),
+            .get(Access::Role(ROLE), get, describe_get)
+            .delete(Access::Role(ROLE), delete, describe_delete),
     ]
 }
 
 fn describe_create() -> Operation {
     Operation::new(TAG, "Create a tenant and its first administrator")
         .description("If the request has no password, the gateway generates one and returns it in this response only.")
-        .role(ROLE)
         .body(schema::<NewTenant>())
         .response(201, "The resource was created.", schema::<CreatedTenant>())
         .location_header()
@@ -151,7 +155,6 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List tenants, sorted by name")
-        .role(ROLE)
         .page("One page of results.", "TenantPage", "tenants", schema::<TenantResponse>())
         .vendor_type("tenantcollection")
 }
@@ -176,7 +179,6 @@ async fn list(
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get a tenant")
-        .role(ROLE)
         .response(200, "The tenant.", schema::<TenantResponse>())
         .vendor_type("tenant")
         .errors(&[404])
@@ -199,7 +201,6 @@ fn describe_delete() -> Operation {
     let removed = "The tenant's users, inputs, rules and subscriptions were deleted. Consumers that have a token can \
                    still receive their backlog, unless it is purged. The tenant name can never be reused.";
     Operation::new(TAG, "Remove a tenant")
-        .role(ROLE)
         .parameter(Parameter::flag("purge", purge))
         .empty_response(204, removed)
         .errors(&[404, 422, 507])

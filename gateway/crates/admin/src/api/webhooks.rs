@@ -19,6 +19,7 @@ use tidegate_server::http::caller::client_connection;
 use tidegate_server::http::openapi::{Operation, Parameter};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::{check_name, filters_overlap};
 
@@ -36,6 +37,8 @@ struct WebhookPath {
     topic: Option<String>,
 }
 
+const SENDERS: Access = Access::Credentials(&["webhookSecret", "webhookSecretParameter"]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     let tenant = || Parameter::path("tenant", "The input's tenant.");
     let name = || Parameter::path("name", "The input's name.");
@@ -43,15 +46,16 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         Parameter::path("topic", "The message's topic, which may contain slashes. It must match the input's filter.")
     };
     vec![
-        HttpRoute::new("/tidegate/v1/webhooks/{tenant}/{name}")
-            .parameter(tenant)
-            .parameter(name)
-            .post(receive, describe_receive),
+        HttpRoute::new("/tidegate/v1/webhooks/{tenant}/{name}").parameter(tenant).parameter(name).post(
+            SENDERS,
+            receive,
+            describe_receive,
+        ),
         HttpRoute::new("/tidegate/v1/webhooks/{tenant}/{name}/{*topic}")
             .parameter(tenant)
             .parameter(name)
             .parameter(topic)
-            .post(receive, describe_receive_with_topic),
+            .post(SENDERS, receive, describe_receive_with_topic),
     ]
 }
 
@@ -66,8 +70,6 @@ fn describe_receive_with_topic() -> Operation {
 
 fn webhook_operation(summary: &str) -> Operation {
     Operation::new(TAG, summary)
-        .security_scheme("webhookSecret")
-        .security_scheme("webhookSecretParameter")
         .body_as("*/*", json!({}))
         .body_is_optional()
         .empty_response(202, "The message is on disk, either decoded or raw.")

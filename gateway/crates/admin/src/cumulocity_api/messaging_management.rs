@@ -13,7 +13,7 @@ use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
-use tidegate_server::access::{AuthError, Role};
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, parameter, query};
@@ -129,11 +129,8 @@ pub(crate) async fn unsubscribe(
     PathParams((tenant, namespace, topic, persistence, name)): PathParams<(String, String, String, String, String)>,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    if !principal.allows(Role::TenantManagementAdmin) {
-        principal.require(Role::Notification2Admin)?;
-        if principal.tenant.as_str() != tenant {
-            return Err(AuthError::NotAllowed(Role::TenantManagementAdmin).into());
-        }
+    if principal.tenant.as_str() != tenant {
+        principal.require(Role::TenantManagementAdmin)?;
     }
     let tenant = resolve_tenant(&app, &caller, Some(&tenant)).await?;
     check_namespace(&namespace)?;

@@ -23,8 +23,6 @@ use tidegate_store::Statement;
 
 use crate::{AdminState, AdminStateExtractor};
 
-const ROLE: Role = Role::UserManagementAdmin;
-
 /// POST `/user/{tenant}/users`: creates a user.
 pub(crate) async fn create(
     State(app): AdminStateExtractor,
@@ -32,7 +30,7 @@ pub(crate) async fn create(
     PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = require_user_admin(&caller, &tenant)?;
+    let tenant = own_tenant(&caller, &tenant)?;
     let (headers, mut fields) = read_user_fields(&app, tenant, request).await?;
     let is_mqtt_only = fields.is_mqtt_only.unwrap_or(false);
     if is_mqtt_only && fields.name.as_deref().is_some_and(is_guest) {
@@ -109,7 +107,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = require_user_admin(&caller, &tenant)?;
+    let tenant = own_tenant(&caller, &tenant)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let users = user_table(&app, tenant);
@@ -129,7 +127,7 @@ pub(crate) async fn get(
     PathParams((tenant, name)): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = require_user_admin(&caller, &tenant)?;
+    let tenant = own_tenant(&caller, &tenant)?;
     let account = user_table(&app, tenant).get(&name).await?;
     Ok(read_response(&headers, "user", render(&caller, &account).to_string().into_bytes()))
 }
@@ -141,7 +139,7 @@ pub(crate) async fn update(
     PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = require_user_admin(&caller, &tenant)?;
+    let tenant = own_tenant(&caller, &tenant)?;
     let (headers, fields) = read_user_fields(&app, tenant, request).await?;
     let account = update_user(&app, &caller.principal, &name, fields).await?;
     let write_response = WriteResponse { status: StatusCode::OK, location: None, media_name: "user" };
@@ -154,7 +152,7 @@ pub(crate) async fn delete(
     caller: Caller,
     PathParams((tenant, name)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_user_admin(&caller, &tenant)?;
+    let tenant = own_tenant(&caller, &tenant)?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let statements = user_table(&app, tenant).remove(&name).await?;
     app.writer.delete_rows(statements).await?;
@@ -209,7 +207,7 @@ pub(crate) async fn update_password(
     PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    require_user_admin(&caller, &tenant)?;
+    own_tenant(&caller, &tenant)?;
     change_password(&app, &caller.principal, &name, request).await
 }
 
@@ -268,9 +266,9 @@ pub(crate) async fn get_role(
     Ok(read_response(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
 }
 
-/// Checks that `tenant` is the caller's and that the caller may manage its users.
-fn require_user_admin<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
-    let own_tenant = &caller.require(ROLE)?.tenant;
+/// Checks that `tenant` is the caller's.
+fn own_tenant<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
+    let own_tenant = &caller.principal.tenant;
     if own_tenant.as_str() == tenant { Ok(own_tenant) } else { Err(AuthError::OtherTenant.into()) }
 }
 

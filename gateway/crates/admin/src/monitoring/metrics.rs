@@ -36,13 +36,7 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 type Labels = Vec<(&'static str, String)>;
 
 /// GET: returns all metrics in the Prometheus text format.
-pub(crate) async fn get(State(app): AdminStateExtractor, request: Request) -> Result<Response, ApiError> {
-    if !app.config.metrics.public {
-        let caller = Caller::from_request_parts(&mut request.into_parts().0, &app).await?;
-        if !caller.principal.allows(Role::TidegateOperator) {
-            caller.require(Role::TidegateMetricsRead)?;
-        }
-    }
+pub(crate) async fn get(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     refresh_damaged_chunks(&app.store).await;
     let usage = StoreUsage::read(&app).await;
     // Rendering thousands of series takes milliseconds, so keep it off the async runtime.

@@ -11,7 +11,7 @@ use tidegate_server::http::routes::RouteDescription;
 use super::document_text::{retain_entries, set_entries};
 use super::spec_schemas;
 use super::type_schemas::TypeSchemas;
-use crate::routes::families;
+use crate::routes::{DeclaredPath, families};
 
 /// The generated schemas that the other APIs refer to. No type may replace any other schema of theirs.
 const SHARED_SCHEMAS: [&str; 2] = ["NewPluginUse", "PluginUse"];
@@ -45,6 +45,7 @@ fn regenerate(text: &str) -> String {
     set_entries(&mut text, &["info"], [("version", json!(env!("CARGO_PKG_VERSION")))]);
     set_entries(&mut text, &["paths"], paths.clone());
     set_entries(&mut text, &["components", "schemas"], schemas);
+    set_security(&mut text);
 
     let document: Value = serde_json::from_str(&text).unwrap();
     for (path, item) in &paths {
@@ -60,8 +61,8 @@ fn regenerate(text: &str) -> String {
 
 fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
     let mut paths = Map::new();
-    for (path, _, RouteDescription { parameters, operations }) in families().into_iter().flat_map(|family| family.paths)
-    {
+    for DeclaredPath { path, methods, description } in families().into_iter().flat_map(|family| family.paths) {
+        let RouteDescription { parameters, operations } = description;
         if operations.is_empty() {
             assert!(
                 !path.starts_with("/tidegate/v1/"),
@@ -76,9 +77,29 @@ fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
         for (method, describe) in operations {
             item[method.to_ascii_lowercase()] = describe().render(build);
         }
-        paths.insert(path.replace("{*", "{"), item);
+        for (method, access) in methods {
+            item[method.to_ascii_lowercase()]["security"] = access.to_openapi();
+        }
+        paths.insert(path, item);
     }
     paths
+}
+
+/// Gives the operations that are described by hand the access that their routes declare.
+fn set_security(text: &mut String) {
+    let document: Value = serde_json::from_str(text).unwrap();
+    for DeclaredPath { path, methods, .. } in families().into_iter().flat_map(|family| family.paths) {
+        let Some(item) = document["paths"].get(&path) else { continue };
+        let location =
+            reference_pointer(item).map_or(vec!["paths", &path], |pointer| pointer[1..].split('/').collect());
+        for (method, access) in methods {
+            let method = method.to_ascii_lowercase();
+            let security = access.to_openapi();
+            if resolve(&document, item)[&method]["security"] != security {
+                set_entries(text, &[&location[..], &[&method]].concat(), [("security", security)]);
+            }
+        }
+    }
 }
 
 /// Returns the JSON pointers of the components that the `pending` values refer to, directly or through others.

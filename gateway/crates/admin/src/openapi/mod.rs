@@ -1,7 +1,8 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
 //! A test generates the paths of `/tidegate/v1` and their schemas from the routes and their types. The other APIs are
-//! described by hand, because their handlers stream their input and respond with stored text.
+//! described by hand, because their handlers stream their input and respond with stored text. Only their `security` is
+//! generated.
 
 #[cfg(test)]
 mod document_text;
@@ -62,7 +63,6 @@ mod tests {
 
     use super::generator::resolve;
     use super::*;
-    use crate::console;
     use crate::routes::families;
 
     #[tokio::test]
@@ -97,10 +97,9 @@ mod tests {
         let routed: BTreeMap<_, _> = families()
             .into_iter()
             .flat_map(|family| family.paths)
-            .map(|(path, allowed, _)| (path, allowed))
-            .filter(|(path, _)| !console::PATHS.contains(&path.as_str()))
-            .chain([(websocket::PATH.to_owned(), "GET".to_owned())])
-            .map(|(path, allowed)| (path.replace("{*", "{"), allowed.split(", ").map(str::to_owned).collect()))
+            .filter(|route| !route.path.starts_with("/console") && route.path != "/")
+            .map(|route| (route.path, route.methods.into_iter().map(|(name, _)| name.to_owned()).collect()))
+            .chain([(websocket::PATH.to_owned(), ["GET".to_owned()].into())])
             .collect();
         assert_eq!(documented, routed);
     }

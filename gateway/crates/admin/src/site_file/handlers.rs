@@ -14,11 +14,12 @@ use tidegate_base::json::{JsonFields, for_each_field};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_plugin::World;
-use tidegate_server::access::{AuthError, Role};
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::apply::{ApplyOptions, apply};
@@ -96,21 +97,24 @@ fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
     }
 }
 
+/// Each section also needs its own role. Clients that only send data often have the role for charts and devices, so it
+/// does not open this route by itself.
+const SITE_MANAGERS: Access = Access::AnyRole(&[
+    Role::Notification2Admin,
+    Role::TidegatePluginAdmin,
+    Role::TidegateInputAdmin,
+    Role::TidegateOperator,
+    Role::TidegateStreamAdmin,
+    Role::TidegateMqttAdmin,
+    Role::TidegateRuleAdmin,
+]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(SITE_FILE_PATH).get(get, describe_get).put(put, describe_put)]
+    vec![HttpRoute::new(SITE_FILE_PATH).get(SITE_MANAGERS, get, describe_get).put(SITE_MANAGERS, put, describe_put)]
 }
 
 fn site_operation(summary: &str) -> Operation {
-    let roles = [
-        Role::TidegatePluginAdmin,
-        Role::TidegateInputAdmin,
-        Role::Notification2Admin,
-        Role::TidegateOperator,
-        Role::TidegateStreamAdmin,
-        Role::TidegateMqttAdmin,
-        Role::TidegateRuleAdmin,
-    ];
-    roles.into_iter().fold(Operation::new("Operation of the gateway", summary), Operation::role)
+    Operation::new("Operation of the gateway", summary)
 }
 
 fn describe_get() -> Operation {
@@ -125,7 +129,6 @@ fn describe_get() -> Operation {
 }
 
 async fn get(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
-    require_any_section_role(&caller)?;
     let mut document = export(&app, &caller).await?;
     if !accepts(&headers, &ACCEPT, TOML) {
         return Ok(ok(&document));
@@ -157,7 +160,6 @@ fn describe_put() -> Operation {
 }
 
 async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    require_any_section_role(&caller)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun", "prune", "fileHash"])?;
@@ -174,15 +176,6 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
         Ok(report) => Ok(ok(&report)),
         Err(error) => Ok(error.into_response_with_prefix("The site is invalid, and nothing was changed: ")),
     }
-}
-
-/// The roles that a request needs depend on its sections, and are checked later.
-fn require_any_section_role(caller: &Caller) -> Result<(), AuthError> {
-    // Clients that only send data often have the role for charts and devices, so it does not open this route by itself.
-    if ItemKind::ALL.iter().any(|kind| kind.role() != Role::InventoryAdmin && caller.principal.allows(kind.role())) {
-        return Ok(());
-    }
-    Err(AuthError::NotAllowed(Role::Notification2Admin))
 }
 
 /// The limit of a bulk request, plus the size of all plugins in Base64. Lookup tables share that allowance.

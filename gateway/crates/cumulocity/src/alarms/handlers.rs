@@ -120,7 +120,7 @@ pub(crate) async fn update(
 /// PUT: sets the status of all matching alarms. At least one filter is required, to prevent changing all alarms by
 /// accident.
 pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(API.admin_role)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, extensions, uri, .. }, body) = request.into_parts();
     let mode = API.mode(&headers, &extensions)?;
     let filter = API.parse_update_filter(&app, &query(&uri))?;
@@ -150,7 +150,7 @@ pub(crate) async fn delete_all(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(API.admin_role)?.tenant;
+    let tenant = &caller.principal.tenant;
     let mode = API.mode(&headers, &extensions)?;
     let filter = API.parse_delete_filter(&app, &query(&uri))?;
     API.audit_deletion(&app, tenant, &mode, filter.source);

@@ -44,7 +44,6 @@ const SERVER_FIELDS: [&str; 3] = ["c8y_IsBinary", "contentType", "length"];
 
 /// POST: uploads a multipart form with the parts `file` and `object`.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let upload_body = UploadBody::new(&app, &headers, body);
     upload_body.check(&headers)?;
@@ -103,7 +102,7 @@ pub(crate) async fn replace(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let upload_body = UploadBody::new(&app, &headers, body);
     upload_body.check(&headers)?;
@@ -140,7 +139,7 @@ pub(crate) async fn get(
     PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let object = load(&app, tenant, id).await?;
     let content = app.binaries.open(object.id).await?.ok_or_else(not_found)?;
     let name = object.name().map_or_else(|| object.id.to_string(), Into::into);
@@ -172,7 +171,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
     let mut store = acquire_list_connection(&app).await?;

@@ -21,7 +21,7 @@ pub(crate) async fn delete<T: ApiObject + DeletableObject>(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(T::API.admin_role)?.tenant;
+    let tenant = &caller.principal.tenant;
     let mode = T::API.mode(&headers, &extensions)?;
     T::API.audit_deletion(&app, tenant, &mode, None);
     T::delete_one(&app, tenant, mode, T::API.id(id)?).await?;
@@ -36,7 +36,7 @@ pub(crate) async fn delete_all<T: ApiObject + DeletableObject>(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let principal = caller.require(T::API.admin_role)?;
+    let principal = &caller.principal;
     let mode = T::API.mode(&headers, &extensions)?;
     let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
     T::API.audit_deletion(&app, &principal.tenant, &mode, filter.source);

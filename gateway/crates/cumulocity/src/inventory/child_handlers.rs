@@ -168,7 +168,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let parent = path.require_parent(&app, tenant)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -198,7 +198,7 @@ pub(crate) async fn get(
     path: ChildPath,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let parent = path.require_parent(&app, tenant)?;
     let child = load(&app, tenant, path.child).await?;
     require_child(&app, path.kind, parent, child.id)?;

@@ -21,7 +21,6 @@ use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::WriteResponse;
 use tidegate_core::{App, AppState};
 use tidegate_engine::writer::{Change, WriteError};
-use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{json_limits, read_body};
 
@@ -38,7 +37,6 @@ const MAX_BULK_CREATE: usize = 50;
 
 /// POST: creates one object or many.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let mode = parse_processing_options(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
@@ -61,7 +59,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// PUT: atomically updates the objects that the body identifies by id.
 pub(crate) async fn update(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let mode = parse_processing_options(&headers, &extensions)?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);

@@ -45,7 +45,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let filter = InventoryFilter::parse(&query, &app.inventory).map_err(|error| invalid_filter_error(&error))?;
     let page = PageRequest::parse(&query)?;
@@ -66,7 +66,7 @@ pub(crate) async fn list(
 
 /// GET: counts the objects that match the parameters of [`InventoryFilter`].
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let filter = InventoryFilter::parse(&query(&uri), &app.inventory).map_err(|error| invalid_filter_error(&error))?;
     let count = search::count(&app.long_reads, tenant.as_str(), &filter).await?;
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
@@ -119,7 +119,7 @@ pub(crate) async fn owner(
     PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let object = load(&app, tenant, id).await?;
     let owner = stored_text(&object.body, "owner")
         .ok_or_else(|| ApiError::not_found("inventory", "The managed object has no owner."))?;

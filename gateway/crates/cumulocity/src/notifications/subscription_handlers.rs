@@ -25,6 +25,7 @@ use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::request::PathId;
@@ -96,14 +97,13 @@ pub(crate) fn routes() -> Vec<HttpRoute<Arc<App>>> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}")
             .parameter(lookup::id_parameter)
-            .get(get_by_name, describe_get)
-            .put(update, describe_update),
+            .get(Access::Role(ROLE), get_by_name, describe_get)
+            .put(Access::Role(ROLE), update, describe_update),
     ]
 }
 
 /// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
     let base_url = &caller.base_url;
     let body = json!({
         "self": format!("{base_url}/notification2"),
@@ -117,7 +117,7 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
 
 /// POST: creates a subscription.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    NewSubscription::read(&app, &caller, request, check_name).await?.create(&app, &caller).await
+    NewSubscription::read(&app, request, check_name).await?.create(&app, &caller).await
 }
 
 /// A valid request to create a subscription.
@@ -133,8 +133,7 @@ impl NewSubscription {
     ///
     /// # Errors
     /// Fails if the caller lacks the role, or the body is invalid.
-    pub async fn read(app: &App, caller: &Caller, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
-        caller.require(ROLE)?;
+    pub async fn read(app: &App, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
         let (Parts { headers, .. }, body) = request.into_parts();
         let body = read_body(app, &headers, body, app.body_limit()).await?;
         let body = app.json_trees.admit(body).await?;
@@ -159,7 +158,6 @@ impl NewSubscription {
     /// Describes an operation that takes this request, with a name that may have hyphens and underscores.
     pub fn describe(summary: &str) -> Operation {
         Operation::new("Notifications 2.0", summary)
-            .role(ROLE)
             .body(schema::<ExtendedSubscription>())
             .response(201, "The resource was created.", component("Subscription"))
             .vendor_type("subscription")
@@ -169,7 +167,6 @@ impl NewSubscription {
 
 fn describe_get() -> Operation {
     Operation::new("Notifications 2.0", "Get a subscription by its id or name")
-        .role(ROLE)
         .response(200, "The subscription.", component("Subscription"))
         .vendor_type("subscription")
         .errors(&[404, 409])
@@ -181,7 +178,7 @@ async fn get_by_name(
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let subscription = find_by_name(&app, &caller.require(ROLE)?.tenant, &id)?;
+    let subscription = find_by_name(&app, &caller.principal.tenant, &id)?;
     Ok(read_response(&headers, "subscription", render_active(&app, &caller, &subscription).into_bytes()))
 }
 
@@ -197,7 +194,6 @@ fn describe_update() -> Operation {
              new settings, and held messages are retried. Returns 409 if the update removes a processor that has \
              state, or changes or moves a plugin that has a canary.",
         )
-        .role(ROLE)
         .parameter(discard_state)
         .body(schema::<SubscriptionUpdate>())
         .response(200, "The updated subscription.", component("Subscription"))
@@ -211,7 +207,7 @@ async fn update(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
@@ -239,7 +235,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let selector = SubscriptionQuery::parse(&query)?;
     let (name, type_filter) = (parameter(&query, "subscription"), parameter(&query, "typeFilter"));
@@ -271,7 +267,7 @@ pub(crate) async fn get(
     PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let subscription = find(&app, tenant, id)?;
     let body = render_active(&app, &caller, &subscription).into_bytes();
     Ok(read_response(&headers, "subscription", body))
@@ -279,7 +275,7 @@ pub(crate) async fn get(
 
 /// DELETE: deletes one subscription. Its topic and consumers remain.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let id = find(&app, tenant, id)?.id;
     match subscription_changes::delete(&app, tenant, |subscription| subscription.id == id).await? {
         0 => Err(not_found()),
@@ -289,7 +285,6 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): Pat
 
 /// DELETE: deletes all subscriptions of a source, or all in the tenant context.
 pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
     let mut selector = SubscriptionQuery::parse(&query(&uri))?;
     // The context defaults to `mo`.
     let context = *selector.context.get_or_insert(SubscriptionContext::Mo);

@@ -14,7 +14,7 @@ use tidegate_core::subscriptions::subscription::{check_extended_name, check_name
 use tidegate_core::{App, AppState};
 use tidegate_engine::audit;
 use tidegate_engine::backlog::TopicKey;
-use tidegate_server::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
+use tidegate_server::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError};
 use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{json_limits, parameter, query, read_body};
 
@@ -25,7 +25,7 @@ const DEFAULT_LIFETIME_MINUTES: u64 = 1440;
 
 /// POST `/notification2/token`: issues a token.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::Notification2Admin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
@@ -82,8 +82,7 @@ fn parse_request(
 }
 
 /// GET `/notification2/token?token=…`: returns the claims of a valid token. The Java client uses this.
-pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    caller.require(Role::Notification2Admin)?;
+pub(crate) async fn get(State(app): AppState, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     let token = parameter(&query, "token").ok_or_else(|| ApiError::unprocessable("token: is missing"))?;
     let claims = app.tokens.describe(token, app.clock.now_ms())?;

@@ -74,7 +74,7 @@ pub(crate) async fn delete_all(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(API.admin_role)?.tenant;
+    let tenant = &caller.principal.tenant;
     let mode = API.mode(&headers, &extensions)?;
     let query = query(&uri);
     let filter = agents::restrict_to_agent(&app, &query, API.parse_delete_filter(&app, &query)?).await?;

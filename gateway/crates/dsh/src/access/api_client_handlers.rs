@@ -19,6 +19,7 @@ use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError, CredentialsBody};
@@ -88,15 +89,17 @@ pub struct ApiKey {
 
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     vec![
-        HttpRoute::new(API_CLIENTS_PATH).get(list, describe_list).stateless(),
+        HttpRoute::new(API_CLIENTS_PATH).get(Access::Role(ROLE), list, describe_list).stateless(),
         HttpRoute::new(format!("{API_CLIENTS_PATH}/{{id}}"))
             .parameter(client_id)
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
-        HttpRoute::new(format!("{API_CLIENTS_PATH}/{{id}}/key"))
-            .parameter(client_id)
-            .post(rotate_key, describe_rotate_key),
+            .get(Access::Role(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
+        HttpRoute::new(format!("{API_CLIENTS_PATH}/{{id}}/key")).parameter(client_id).post(
+            Access::Role(ROLE),
+            rotate_key,
+            describe_rotate_key,
+        ),
     ]
 }
 
@@ -111,14 +114,12 @@ fn credentials_flag() -> Parameter {
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List all API clients, sorted by ID")
-        .role(ROLE)
         .parameter(credentials_flag())
         .response(200, "The API clients.", schema::<ApiClientList>())
         .errors(&[422])
 }
 
 async fn list(State(app): DshStateExtractor, caller: Caller, uri: Uri) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let with_credentials = requests_credentials(&uri)?;
     let clients = app.access.clients.list();
     let api_clients = clients.iter().map(|client| render(&caller, client, with_credentials)).collect();
@@ -127,7 +128,6 @@ async fn list(State(app): DshStateExtractor, caller: Caller, uri: Uri) -> Result
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get an API client's permissions")
-        .role(ROLE)
         .parameter(credentials_flag())
         .response(200, "The API client.", schema::<ApiClientBody>())
         .errors(&[404, 422])
@@ -139,7 +139,6 @@ async fn get(
     PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let client = app.access.clients.get(&id).ok_or(ApiClientError::NotFound)?;
     Ok(uncacheable(&render(&caller, &client, requests_credentials(&uri)?)))
 }
@@ -147,7 +146,6 @@ async fn get(
 fn describe_put() -> Operation {
     Operation::new(TAG, "Create an API client or replace its permissions")
         .description("Existing tokens keep their permissions until they expire.")
-        .role(ROLE)
         .body(schema::<ApiClientSettings>())
         .response(200, "The resource was updated.", schema::<ApiClientBody>())
         .response(
@@ -165,7 +163,6 @@ async fn put(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
@@ -190,24 +187,17 @@ async fn put(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete an API client")
-        .role(ROLE)
         .empty_response(204, "The API client was deleted, and its tokens no longer work.")
         .errors(&[404, 507])
 }
 
-async fn delete(
-    State(app): DshStateExtractor,
-    caller: Caller,
-    PathParams(id): PathParams<String>,
-) -> Result<Response, Error> {
-    caller.require(ROLE)?;
+async fn delete(State(app): DshStateExtractor, PathParams(id): PathParams<String>) -> Result<Response, Error> {
     app.access.clients.remove(&app.writer, &id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 fn describe_rotate_key() -> Operation {
     Operation::new(TAG, "Generate a new API key for an API client")
-        .role(ROLE)
         .response(
             200,
             "The new key, which cannot be retrieved again. The previous key no longer works.",
@@ -221,7 +211,7 @@ async fn rotate_key(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?.require_password_login()?;
+    caller.principal.require_password_login()?;
     let key = app.access.clients.rotate_key(&app.writer, &id).await?;
     Ok(uncacheable(&ApiKey { apikey: key }))
 }

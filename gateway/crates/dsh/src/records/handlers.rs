@@ -22,6 +22,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body, too_large};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
 use tokio::sync::watch;
@@ -100,12 +101,12 @@ pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     vec![
         HttpRoute::new(format!("{STREAMS_PATH}/{{name}}/records"))
             .parameter(stream_name)
-            .get(list, describe_list)
-            .post(create, describe_create)
+            .get(Access::Role(ROLE), list, describe_list)
+            .post(Access::Role(ROLE), create, describe_create)
             .stateless(),
         HttpRoute::new(format!("{STREAMS_PATH}/{{name}}/latest"))
             .parameter(stream_name)
-            .get(list_latest, describe_list_latest)
+            .get(Access::Role(ROLE), list_latest, describe_list_latest)
             .stateless(),
     ]
 }
@@ -116,7 +117,6 @@ fn describe_create() -> Operation {
             "A batch (a JSON array, or JSON Lines with one record per line) is stored atomically. It is limited to \
              `limits.bulk_count` records and `limits.bulk_bytes` bytes. An error identifies the record that caused it.",
         )
-        .role(ROLE)
         .body(schema::<AppendRequest>())
         .body_as(JSON_LINES, schema::<RecordBody>())
         .response(201, "The records were appended to the log.", schema::<AppendResponse>())
@@ -130,7 +130,7 @@ async fn create(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    let principal = caller.require(ROLE)?;
+    let principal = &caller.principal;
     let (Parts { headers, .. }, body) = request.into_parts();
     // Read with the larger limit, since only the body shows whether this is a bulk request.
     let (single_limit, bulk_limit) = (app.body_limit(), app.bulk_limit());
@@ -193,7 +193,6 @@ fn describe_list() -> Operation {
                   without a record.";
     let position = json!({"type": "integer", "minimum": 0, "default": 0});
     Operation::new(TAG, "Read a stream's records, oldest first")
-        .role(ROLE)
         .parameter(Parameter::query("origin", origin))
         .parameter(
             Parameter::query("partition", "Reads only this partition, in offset order.")
@@ -223,7 +222,6 @@ async fn list(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let stream = find_permitted_stream(&app, &caller, &name)?;
     let mut selection = RecordSelection::parse(&query(&uri))?;
     if selection.is_following {
@@ -239,7 +237,6 @@ async fn list(
 fn describe_list_latest() -> Operation {
     let max = "The maximum number of values per page. Without `max` and `after`, the response contains all values.";
     Operation::new(TAG, "Get the latest values of a stream")
-        .role(ROLE)
         .parameter(
             Parameter::query("key", "Only topics that match this topic or MQTT topic filter.")
                 .schema(json!({"type": "string", "default": "#"})),
@@ -256,7 +253,6 @@ async fn list_latest(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let stream = find_permitted_stream(&app, &caller, &name)?;
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");

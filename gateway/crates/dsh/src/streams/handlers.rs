@@ -16,6 +16,7 @@ use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::settings::SettingsBody;
@@ -68,12 +69,12 @@ struct StreamList {
 
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     vec![
-        HttpRoute::new(STREAMS_PATH).get(list, describe_list).stateless(),
+        HttpRoute::new(STREAMS_PATH).get(Access::Role(ROLE), list, describe_list).stateless(),
         HttpRoute::new(format!("{STREAMS_PATH}/{{name}}"))
             .parameter(stream_name)
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
+            .get(Access::Role(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
     ]
 }
 
@@ -82,24 +83,16 @@ pub(crate) fn stream_name() -> Parameter {
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List all streams, sorted by name").role(ROLE).response(
-        200,
-        "The streams.",
-        schema::<StreamList>(),
-    )
+    Operation::new(TAG, "List all streams, sorted by name").response(200, "The streams.", schema::<StreamList>())
 }
 
 async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let streams = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
     Ok(ok(&StreamList { self_url: format!("{}{STREAMS_PATH}", caller.base_url), streams }))
 }
 
 fn describe_get() -> Operation {
-    Operation::new(TAG, "Get a stream's settings")
-        .role(ROLE)
-        .response(200, "The stream.", schema::<StreamBody>())
-        .errors(&[404])
+    Operation::new(TAG, "Get a stream's settings").response(200, "The stream.", schema::<StreamBody>()).errors(&[404])
 }
 
 async fn get(
@@ -107,7 +100,6 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let stream = app.stream(&name)?;
     Ok(ok(&render(&caller, &stream)))
 }
@@ -118,7 +110,6 @@ fn describe_put() -> Operation {
             "Omitted fields get their defaults in a new stream, and are unchanged in an existing one. `canRetain`, \
              `partitions` and `partitioner` cannot be changed after creation.",
         )
-        .role(ROLE)
         .body(schema::<SettingsBody>())
         .response(200, "The resource was updated.", schema::<StreamBody>())
         .response(201, "The stream was created.", schema::<StreamBody>())
@@ -132,7 +123,6 @@ async fn put(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let (stream, is_new) = store(&app, &name, |current| current.merge_json(&body, &json_limits(&app.config))).await?;
@@ -177,17 +167,11 @@ pub async fn remove_if_exists(app: &DshState, name: &str) -> Result<(), Problem>
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a stream with its records and latest values")
-        .role(ROLE)
         .empty_response(204, "The resource was deleted.")
         .errors(&[404, 507])
 }
 
-async fn delete(
-    State(app): DshStateExtractor,
-    caller: Caller,
-    PathParams(name): PathParams<String>,
-) -> Result<Response, Error> {
-    caller.require(ROLE)?;
+async fn delete(State(app): DshStateExtractor, PathParams(name): PathParams<String>) -> Result<Response, Error> {
     app.stream(&name)?;
     remove_if_exists(&app, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

@@ -23,7 +23,6 @@ use super::request::QueryRequest;
 use super::response::{self, ResponsePart, ResponseSender};
 use super::storage::UserStorage;
 use crate::error::InfluxError;
-use crate::login::authenticate;
 use crate::point::NS_PER_MS;
 use crate::state::InfluxApp;
 
@@ -36,9 +35,12 @@ const QUERY_LIMITS: StreamLimits = StreamLimits {
     advice: "This one has waited for influx.query_seconds; try again later.",
 };
 
-pub(crate) async fn query(State(app): State<Arc<InfluxApp>>, request: Request) -> Result<Response, InfluxError> {
+pub(crate) async fn query(
+    State(app): State<Arc<InfluxApp>>,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, InfluxError> {
     let (mut parts, body) = request.into_parts();
-    let caller = authenticate(&app, &mut parts).await?;
     // With compression enabled, the Python client sends this header on requests without a body too.
     if body.is_end_stream() {
         parts.headers.remove(CONTENT_ENCODING);

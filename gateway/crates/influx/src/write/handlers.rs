@@ -6,14 +6,9 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::StatusCode;
-use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
-use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
-use tidegate_server::access::{DEFAULT_TENANT, Role};
-use tidegate_server::http::caller::{Caller, client_connection};
+use tidegate_server::http::caller::Caller;
 use tidegate_server::http::compressed_body::read_text;
-use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
 
 use super::batch::{WriteTarget, write_lines};
@@ -21,7 +16,6 @@ use super::refusals::RefusedLines;
 use crate::catalog::Catalog;
 use crate::error::{InfluxError, excerpt};
 use crate::line_protocol::Precision;
-use crate::login::authenticate;
 use crate::state::InfluxApp;
 
 #[derive(Clone, Copy)]
@@ -30,26 +24,30 @@ enum ApiVersion {
     V2,
 }
 
-pub(crate) async fn write_v1(State(app): State<Arc<InfluxApp>>, request: Request) -> Result<StatusCode, InfluxError> {
-    write(&app, ApiVersion::V1, request).await
+pub(crate) async fn write_v1(
+    State(app): State<Arc<InfluxApp>>,
+    caller: Caller,
+    request: Request,
+) -> Result<StatusCode, InfluxError> {
+    write(&app, &caller, ApiVersion::V1, request).await
 }
 
-pub(crate) async fn write_v2(State(app): State<Arc<InfluxApp>>, request: Request) -> Result<StatusCode, Response> {
-    write(&app, ApiVersion::V2, request).await.map_err(InfluxError::into_v2_response)
+pub(crate) async fn write_v2(
+    State(app): State<Arc<InfluxApp>>,
+    caller: Caller,
+    request: Request,
+) -> Result<StatusCode, Response> {
+    write(&app, &caller, ApiVersion::V2, request).await.map_err(InfluxError::into_v2_response)
 }
 
-async fn write(app: &InfluxApp, version: ApiVersion, request: Request) -> Result<StatusCode, InfluxError> {
-    let (mut parts, body) = request.into_parts();
-    let caller = match authenticate(app, &mut parts).await {
-        // A wrong password is recorded as a refused login, but a missing one is not.
-        Err(error) if !parts.headers.contains_key(AUTHORIZATION) => {
-            let address = client_connection(&parts.extensions)?.address().to_string();
-            record_refusal(&DEFAULT_TENANT.into(), &address, &error, 1);
-            return Err(error);
-        }
-        result => result?,
-    };
-    let (error, count) = match write_as(app, &caller, version, parts, body).await {
+async fn write(
+    app: &InfluxApp,
+    caller: &Caller,
+    version: ApiVersion,
+    request: Request,
+) -> Result<StatusCode, InfluxError> {
+    let (parts, body) = request.into_parts();
+    let (error, count) = match write_as(app, caller, version, parts, body).await {
         Ok(RefusedLines { first: None, .. }) => return Ok(StatusCode::NO_CONTENT),
         Ok(RefusedLines { first: Some((line, reason)), count }) => {
             (InfluxError::bad_request(format!("partial write: {reason} (line {line}) dropped={count}")), count)
@@ -57,21 +55,8 @@ async fn write(app: &InfluxApp, version: ApiVersion, request: Request) -> Result
         Err(error) if error.status.is_server_error() => return Err(error),
         Err(error) => (error, 1),
     };
-    record_refusal(&caller.principal.tenant, &caller.principal.user, &error, count);
+    error.record_refused_write(&caller.principal.tenant, &caller.principal.user, count);
     Err(error)
-}
-
-/// Shows the error in the status, because the client drops the points, and nobody may be reading its log.
-fn record_refusal(tenant: &Tenant, client: &str, error: &InfluxError, count: usize) {
-    let refusal = RefusedPublication {
-        reason: RefusalReason::InfluxLine,
-        tenant: Some(tenant),
-        client,
-        topic: "",
-        payload: &[],
-        explanation: &error.message,
-    };
-    refusal.record(count as u64);
 }
 
 async fn write_as(
@@ -81,7 +66,7 @@ async fn write_as(
     mut parts: Parts,
     body: Body,
 ) -> Result<RefusedLines, InfluxError> {
-    let tenant = &caller.require(Role::MeasurementAdmin).map_err(Problem::from)?.tenant;
+    let tenant = &caller.principal.tenant;
     // A client that is still sending would get a reset connection instead of an error about its parameters.
     let (text, _reservation) = read_text(&app.core, &mut parts.headers, body, app.core.bulk_limit()).await?;
     let query = query(&parts.uri);

@@ -16,7 +16,7 @@ use tidegate_server::http::request::{PathParams, json_limits};
 use super::registry::{ContextDocument, ContextKind, ContextSource, PATH, check_terms, check_url};
 use crate::entities::query_parameters::QueryParameters;
 use crate::error::{Error, ErrorKind};
-use crate::request::{NgsiCaller, ReadAccess, WriteAccess, read_json_body};
+use crate::request::{NgsiCaller, read_json_body};
 use crate::tenants::{TENANT_HEADER, header_tenant_name};
 use crate::{NgsiApp, NgsiAppExtractor};
 
@@ -26,7 +26,7 @@ const MAX_URLS: usize = 16;
 /// POST: hosts a context under a new URL or, with `url`, stores it as a copy of the document at that URL.
 pub(crate) async fn create(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
@@ -85,11 +85,7 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
 }
 
 /// GET: lists the contexts that the tenant can use.
-pub(crate) async fn list(
-    State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
-    uri: Uri,
-) -> Result<Response, Error> {
+pub(crate) async fn list(State(app): NgsiAppExtractor, caller: NgsiCaller, uri: Uri) -> Result<Response, Error> {
     let parameters = QueryParameters::parse(&uri, &["details", "kind"])?;
     let parse_kind = ContextKind::from_name;
     let kind = match parameters.get("kind") {
@@ -124,7 +120,7 @@ pub(crate) async fn get(
     if is_plain_link && let Some(document) = app.contexts.find_hosted(&id, is_active) {
         return Ok(ok(&json!({"@context": *document.body})));
     }
-    let ReadAccess(caller) = ReadAccess::from_request_parts(&mut parts, &app).await?;
+    let NgsiCaller(caller) = NgsiCaller::from_request_parts(&mut parts, &app).await?;
     let document = find_or_404(&app, &caller, &id)?;
     if QueryParameters::parse(&parts.uri, &["details"])?.flag("details")? {
         return Ok(caller.response(ok(&describe(&caller, &document))));
@@ -135,7 +131,7 @@ pub(crate) async fn get(
 /// DELETE: deletes a context or, with `reload=true`, fetches it again.
 pub(crate) async fn delete(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {

@@ -22,7 +22,7 @@ use crate::entity_model::Entity;
 use crate::entity_model::parse::{EntityFragment, EntityParser, NullPolicy, parse_id};
 use crate::entity_model::update::{OverwriteMode, create_entity};
 use crate::error::{Error, ErrorKind};
-use crate::request::{JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_for_body, read_json_body};
+use crate::request::{JsonLdBody, NgsiCaller, context_for_body, read_json_body};
 use crate::{NgsiApp, NgsiAppExtractor};
 
 /// The operation applied to each entity of a batch.
@@ -54,7 +54,7 @@ struct BatchOutcome {
 /// POST: creates, upserts, updates, merges or deletes entities.
 pub(crate) async fn batch_operation(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -273,7 +273,7 @@ fn apply_operation(
 /// POST `query`: the same as a GET of entities, with the parameters in the body.
 pub(crate) async fn query(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();

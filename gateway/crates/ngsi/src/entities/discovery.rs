@@ -16,7 +16,7 @@ use crate::context::JsonLdContext;
 use crate::entity_model::Entity;
 use crate::error::{Error, ErrorKind};
 use crate::names::expand_name;
-use crate::request::{NgsiCaller, ReadAccess, context_from_headers, negotiate_media_type, ok_response};
+use crate::request::{NgsiCaller, context_from_headers, negotiate_media_type, ok_response};
 use crate::subscriptions::endpoint::MediaType;
 use crate::{NgsiApp, NgsiAppExtractor};
 
@@ -26,7 +26,7 @@ const MAX_PAIRS: usize = 100_000;
 /// GET `types`
 pub(crate) async fn list_types(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -56,7 +56,7 @@ pub(crate) async fn list_types(
 /// GET `types/{type}`
 pub(crate) async fn get_type(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     PathParams(raw_name): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -82,7 +82,7 @@ pub(crate) async fn get_type(
 /// GET `attributes`
 pub(crate) async fn list_attributes(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -100,7 +100,7 @@ pub(crate) async fn list_attributes(
 /// GET `attributes/{name}`
 pub(crate) async fn get_attribute(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     PathParams(raw_name): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,

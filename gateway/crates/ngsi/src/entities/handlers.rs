@@ -23,7 +23,7 @@ use crate::entity_model::{AttributeKind, Entity, RawJson};
 use crate::error::{Error, ErrorKind};
 use crate::names::{expand_name, is_uri};
 use crate::query::types::TypeSelection;
-use crate::request::{JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_from_headers};
+use crate::request::{JsonLdBody, NgsiCaller, context_from_headers};
 use crate::visibility::ACCESS_DENIED_MESSAGE;
 use crate::{NgsiApp, NgsiAppExtractor};
 
@@ -42,7 +42,7 @@ pub(crate) fn resource_location(path: &str, id: &str) -> String {
 /// POST: creates an entity.
 pub(crate) async fn create(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
@@ -62,7 +62,7 @@ pub(crate) async fn create(
 /// GET: lists the entities that match a query.
 pub(crate) async fn list(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -102,7 +102,7 @@ pub(super) async fn respond_with_page(
 /// GET: returns one entity.
 pub(crate) async fn get(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -123,7 +123,7 @@ pub(crate) async fn get(
 /// PUT: replaces an entity.
 pub(crate) async fn replace(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -141,7 +141,7 @@ pub(crate) async fn replace(
 /// PATCH: merges the body into an entity recursively.
 pub(crate) async fn merge(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -155,7 +155,7 @@ pub(crate) async fn merge(
 /// POST `attrs`: appends attributes.
 pub(crate) async fn append(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -168,7 +168,7 @@ pub(crate) async fn append(
 /// PATCH `attrs`: replaces each given attribute as a whole.
 pub(crate) async fn update(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -251,7 +251,7 @@ async fn handle_entity_write(
 /// PATCH `attrs/{name}`: updates the given fields of an attribute and keeps the others.
 pub(crate) async fn patch_attribute(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -264,7 +264,7 @@ pub(crate) async fn patch_attribute(
 /// PUT `attrs/{name}`: replaces one instance of an attribute.
 pub(crate) async fn replace_attribute(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -311,7 +311,7 @@ async fn handle_attribute_write(
 /// DELETE `attrs/{name}`: deletes one instance of an attribute, or all of them.
 pub(crate) async fn delete_attribute(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams((id, name)): PathParams<(String, String)>,
     uri: Uri,
     headers: HeaderMap,
@@ -338,7 +338,7 @@ pub(crate) async fn delete_attribute(
 /// DELETE: deletes one entity.
 pub(crate) async fn delete(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,

@@ -13,7 +13,7 @@ use crate::context::JsonLdContext;
 use crate::entity_model::Entity;
 use crate::error::Error;
 use crate::names::{expand_name, is_system_name};
-use crate::request::{WriteAccess, context_from_headers};
+use crate::request::{NgsiCaller, context_from_headers};
 
 /// The part of each entity that a purge deletes.
 enum PurgeTarget {
@@ -61,7 +61,7 @@ impl PurgeTarget {
 /// Commits after each step of the scan, so a purge is not atomic. An interrupted purge can be repeated.
 pub(crate) async fn purge(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {

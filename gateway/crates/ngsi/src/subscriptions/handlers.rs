@@ -36,9 +36,7 @@ use crate::entity_model::NULL;
 use crate::error::{Error, ErrorKind};
 use crate::names::is_uri;
 use crate::query::q_language::ValueQuery;
-use crate::request::{
-    JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_from_headers, negotiate_media_type, ok_response,
-};
+use crate::request::{JsonLdBody, NgsiCaller, context_from_headers, negotiate_media_type, ok_response};
 use crate::subscriptions::endpoint::{EndpointAddress, MediaType};
 use crate::visibility::{EntityVisibility, has_mirrored_entities};
 use crate::{NgsiApp, NgsiAppExtractor};
@@ -48,7 +46,7 @@ const PATH: &str = "/ngsi-ld/v1/subscriptions";
 /// POST: creates a subscription.
 pub(crate) async fn create(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
@@ -116,7 +114,7 @@ pub(crate) async fn create(
 /// GET: lists one page of subscriptions.
 pub(crate) async fn list(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -142,7 +140,7 @@ pub(crate) async fn list(
 /// GET: returns one subscription.
 pub(crate) async fn get(
     State(app): NgsiAppExtractor,
-    ReadAccess(caller): ReadAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -180,7 +178,7 @@ fn apply_preference(request_headers: &HeaderMap, response: &mut HeaderMap) {
 /// PATCH: replaces each given field as a whole.
 pub(crate) async fn update(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -276,7 +274,7 @@ async fn subscriber_after_change(
 /// DELETE: deletes a subscription and its undelivered notifications.
 pub(crate) async fn delete(
     State(app): NgsiAppExtractor,
-    WriteAccess(caller): WriteAccess,
+    caller: NgsiCaller,
     PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {

@@ -79,6 +79,14 @@ impl Principal {
         if self.allows(role) { Ok(()) } else { Err(AuthError::NotAllowed(role)) }
     }
 
+    /// Checks that the user holds one of `roles`.
+    ///
+    /// # Errors
+    /// [`AuthError::NotAllowed`], with the first role.
+    pub fn require_any(&self, roles: &[Role]) -> Result<(), AuthError> {
+        if roles.iter().any(|role| self.allows(*role)) { Ok(()) } else { Err(AuthError::NotAllowed(roles[0])) }
+    }
+
     /// Checks that the user may create a login that lasts: a user, a password, a session or an API key. Otherwise a
     /// leaked token could be turned into permanent access.
     ///

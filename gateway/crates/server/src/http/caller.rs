@@ -51,18 +51,13 @@ impl Caller {
         self.principal.require(role)?;
         Ok(&self.principal)
     }
-
-    /// Returns the user, if they may read the part of the site that `admin_role` manages.
-    pub fn require_read(&self, admin_role: Role) -> Result<&Principal, AuthError> {
-        self.require(Role::TidegateConfigRead).or_else(|_| self.require(admin_role))
-    }
 }
 
 impl<S: HandlerState> FromRequestParts<S> for Caller {
     type Rejection = S::Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, S::Error> {
-        // Another protocol built this request, and has already authenticated its client.
+        // The router has authenticated the user, or another protocol has built this request for its client.
         if let Some(caller) = parts.extensions.remove() {
             return Ok(caller);
         }

@@ -11,8 +11,18 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter};
 use futures_util::future::BoxFuture;
 
-/// The handlers of one path, each with the name of its method.
-pub struct Methods<S>(Vec<(&'static str, MethodFilter, BoxedHandler<S>)>);
+use super::route_access::Access;
+use super::shared_state::HandlerState;
+
+/// The handlers of one path.
+pub struct Methods<S>(Vec<Endpoint<S>>);
+
+struct Endpoint<S> {
+    name: &'static str,
+    filter: MethodFilter,
+    access: Access,
+    handler: BoxedHandler<S>,
+}
 
 /// Runs around the handler of one method.
 pub type Interceptor = Arc<dyn Fn(Request, NextHandler) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -25,74 +35,76 @@ pub trait HandlerFn<T, S>: Handler<T, S, Future = BoxFuture<'static, Response>> 
 impl<H: Handler<T, S, Future = BoxFuture<'static, Response>>, T, S> HandlerFn<T, S> for H {}
 
 /// Handles the methods in `filter`. The `Allow` header lists them as `name`.
-pub fn on<T: 'static, S: Clone + Send + Sync + 'static>(
+pub fn on<T: 'static, S: HandlerState + Clone>(
     name: &'static str,
     filter: MethodFilter,
+    access: Access,
     handler: impl HandlerFn<T, S>,
 ) -> Methods<S> {
-    Methods::none().on(name, filter, handler)
+    Methods::none().on(name, filter, access, handler)
 }
 
 /// Handles GET and HEAD.
-pub fn get<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on("GET", MethodFilter::GET, handler)
+pub fn get<T: 'static, S: HandlerState + Clone>(access: Access, handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on("GET", MethodFilter::GET, access, handler)
 }
 
 /// Handles POST.
-pub fn post<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on("POST", MethodFilter::POST, handler)
+pub fn post<T: 'static, S: HandlerState + Clone>(access: Access, handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on("POST", MethodFilter::POST, access, handler)
 }
 
 /// Handles PUT.
-pub fn put<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on("PUT", MethodFilter::PUT, handler)
+pub fn put<T: 'static, S: HandlerState + Clone>(access: Access, handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on("PUT", MethodFilter::PUT, access, handler)
 }
 
 /// Handles DELETE.
-pub fn delete<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
-    on("DELETE", MethodFilter::DELETE, handler)
+pub fn delete<T: 'static, S: HandlerState + Clone>(access: Access, handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on("DELETE", MethodFilter::DELETE, access, handler)
 }
 
-impl<S: Clone + Send + Sync + 'static> Methods<S> {
+impl<S: HandlerState + Clone> Methods<S> {
     pub(super) fn none() -> Self {
         Self(Vec::new())
     }
 
     /// Also handles GET and HEAD.
-    pub fn get<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on("GET", MethodFilter::GET, handler)
+    pub fn get<T: 'static>(self, access: Access, handler: impl HandlerFn<T, S>) -> Self {
+        self.on("GET", MethodFilter::GET, access, handler)
     }
 
     /// Also handles POST.
-    pub fn post<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on("POST", MethodFilter::POST, handler)
+    pub fn post<T: 'static>(self, access: Access, handler: impl HandlerFn<T, S>) -> Self {
+        self.on("POST", MethodFilter::POST, access, handler)
     }
 
     /// Also handles PUT.
-    pub fn put<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on("PUT", MethodFilter::PUT, handler)
+    pub fn put<T: 'static>(self, access: Access, handler: impl HandlerFn<T, S>) -> Self {
+        self.on("PUT", MethodFilter::PUT, access, handler)
     }
 
     /// Also handles PATCH.
-    pub fn patch<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on("PATCH", MethodFilter::PATCH, handler)
+    pub fn patch<T: 'static>(self, access: Access, handler: impl HandlerFn<T, S>) -> Self {
+        self.on("PATCH", MethodFilter::PATCH, access, handler)
     }
 
     /// Also handles DELETE.
-    pub fn delete<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
-        self.on("DELETE", MethodFilter::DELETE, handler)
+    pub fn delete<T: 'static>(self, access: Access, handler: impl HandlerFn<T, S>) -> Self {
+        self.on("DELETE", MethodFilter::DELETE, access, handler)
     }
 
-    pub(super) fn names(&self) -> Vec<&'static str> {
-        self.0.iter().map(|(name, ..)| *name).collect()
+    /// The name of each method, in upper case, and who may call it.
+    pub(super) fn access(&self) -> Vec<(&'static str, Access)> {
+        self.0.iter().map(|endpoint| (endpoint.name, endpoint.access)).collect()
     }
 
     pub(super) fn into_router(self) -> MethodRouter<S> {
-        self.0.into_iter().fold(MethodRouter::new(), |router, (_, filter, handler)| router.on(filter, handler))
+        self.0.into_iter().fold(MethodRouter::new(), |router, endpoint| router.on(endpoint.filter, endpoint.handler))
     }
 
     pub(super) fn intercept(&mut self, select: &dyn Fn(MethodFilter) -> Option<Interceptor>) {
-        for (_, filter, handler) in &mut self.0 {
+        for Endpoint { filter, handler, .. } in &mut self.0 {
             let Some(interceptor) = select(*filter) else { continue };
             let inner = handler.0.clone();
             handler.0 = Arc::new(move |request, state| {
@@ -102,15 +114,39 @@ impl<S: Clone + Send + Sync + 'static> Methods<S> {
         }
     }
 
-    fn on<T: 'static>(mut self, name: &'static str, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
+    fn on<T: 'static>(
+        mut self,
+        name: &'static str,
+        filter: MethodFilter,
+        access: Access,
+        handler: impl HandlerFn<T, S>,
+    ) -> Self {
         let handler = BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state)));
-        self.0.push((name, filter, handler));
+        self.0.push(Endpoint { name, filter, access, handler: handler.guarded_by(access) });
         self
     }
 }
 
 #[derive(Clone)]
 struct BoxedHandler<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl<S: HandlerState> BoxedHandler<S> {
+    fn guarded_by(self, access: Access) -> Self {
+        Self(Arc::new(move |request, state| {
+            if !access.needs_user(&state.shared().config) {
+                return (self.0)(request, state);
+            }
+            let handler = self.0.clone();
+            Box::pin(async move {
+                let (mut parts, body) = request.into_parts();
+                if let Err(refusal) = access.admit(&mut parts, &state).await {
+                    return refusal;
+                }
+                handler(Request::from_parts(parts, body), state).await
+            })
+        }))
+    }
+}
 
 impl<S: Clone + Send + Sync + 'static> Handler<(), S> for BoxedHandler<S> {
     type Future = BoxFuture<'static, Response>;

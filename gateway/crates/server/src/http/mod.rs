@@ -25,6 +25,7 @@ pub mod problem;
 pub mod refused_logins;
 pub mod request;
 pub mod response_budget;
+pub mod route_access;
 pub mod router_bypass;
 pub mod routes;
 pub mod shared_state;

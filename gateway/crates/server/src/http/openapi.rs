@@ -1,6 +1,7 @@
 //! Describes the operations of `/tidegate/v1`. A test in the admin crate writes them to `docs/openapi.json`.
 //!
-//! A description has no effect on requests: the handler itself checks roles and parameters.
+//! A description has no effect on requests: the handler itself checks the parameters. The roles come from the
+//! route's [`Access`](super::route_access::Access).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -8,8 +9,6 @@ use std::rc::Rc;
 use schemars::generate::Contract;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-
-use crate::access::Role;
 
 const JSON: &str = "application/json";
 /// The errors of every operation.
@@ -129,7 +128,6 @@ impl Message {
 pub struct Operation {
     /// `tags`, `summary` and `description`.
     fields: Value,
-    security: Vec<Value>,
     parameters: Vec<Parameter>,
     body: Message,
     responses: Vec<(u16, Message)>,
@@ -141,7 +139,6 @@ impl Operation {
     pub fn new(tag: &str, summary: &str) -> Self {
         Self {
             fields: json!({"tags": [tag], "summary": summary}),
-            security: Vec::new(),
             parameters: Vec::new(),
             body: Message { fields: json!({"required": true}), content: Vec::new() },
             responses: Vec::new(),
@@ -152,29 +149,6 @@ impl Operation {
     /// Sets the text that follows the summary.
     pub fn description(mut self, description: &str) -> Self {
         self.fields["description"] = description.into();
-        self
-    }
-
-    /// Adds a role that gives access. Each call adds an alternative.
-    pub fn role(self, role: Role) -> Self {
-        self.roles(&[role])
-    }
-
-    /// Adds the roles that `Caller::require_read` accepts.
-    pub fn read_role(self, admin_role: Role) -> Self {
-        self.role(admin_role).role(Role::TidegateConfigRead)
-    }
-
-    /// Adds one alternative that lists several roles. With none, every user has access.
-    pub fn roles(mut self, roles: &[Role]) -> Self {
-        let names: Vec<_> = roles.iter().map(|role| role.as_str()).collect();
-        self.security.push(json!({"basic": names}));
-        self
-    }
-
-    /// Adds an entry of `components.securitySchemes` as an alternative.
-    pub fn security_scheme(mut self, name: &str) -> Self {
-        self.security.push(json!({name: []}));
         self
     }
 
@@ -273,7 +247,6 @@ impl Operation {
     /// Returns the OpenAPI operation object.
     pub fn render(self, build: &mut SchemaBuilder<'_>) -> Value {
         let mut operation = self.fields;
-        operation["security"] = self.security.into();
         if !self.parameters.is_empty() {
             operation["parameters"] = self.parameters.into_iter().map(|parameter| parameter.render(build)).collect();
         }

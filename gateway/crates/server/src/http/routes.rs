@@ -12,6 +12,7 @@ use axum::routing::MethodFilter;
 use super::methods::{HandlerFn, Interceptor, Methods};
 use super::openapi::{Operation, Parameter};
 use super::problem::Problem;
+use super::route_access::Access;
 use super::shared_state::HandlerState;
 
 /// Only a test generates the OpenAPI document. A release build drops the functions that describe routes, so that they
@@ -46,15 +47,15 @@ pub fn route<S>(path: impl Into<Cow<'static, str>>, methods: Methods<S>) -> Http
     HttpRoute { path: path.into(), description, methods, is_stateless: false }
 }
 
-impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
+impl<S: HandlerState + Clone> HttpRoute<S> {
     /// A route whose part of the OpenAPI document is generated. It has no methods yet.
     pub fn new(path: impl Into<Cow<'static, str>>) -> Self {
         route(path, Methods::none())
     }
 
-    /// The methods, formatted for an `Allow` header. GET implies HEAD.
-    pub fn allowed(&self) -> String {
-        self.methods.names().join(", ")
+    /// Each method, in upper case, and who may call it. GET implies HEAD.
+    pub fn access(&self) -> Vec<(&'static str, Access)> {
+        self.methods.access()
     }
 
     /// Describes a parameter that all methods have. Each placeholder in the path needs one.
@@ -68,37 +69,41 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
     /// Handles GET and HEAD.
     pub fn get<T: 'static>(
         self,
+        access: Access,
         handler: impl HandlerFn<T, S>,
         describe: impl Fn() -> Operation + Send + Sync + 'static,
     ) -> Self {
-        Self { methods: self.methods.get(handler), ..self }.add_operation("GET", describe)
+        Self { methods: self.methods.get(access, handler), ..self }.add_operation("GET", describe)
     }
 
     /// Handles POST.
     pub fn post<T: 'static>(
         self,
+        access: Access,
         handler: impl HandlerFn<T, S>,
         describe: impl Fn() -> Operation + Send + Sync + 'static,
     ) -> Self {
-        Self { methods: self.methods.post(handler), ..self }.add_operation("POST", describe)
+        Self { methods: self.methods.post(access, handler), ..self }.add_operation("POST", describe)
     }
 
     /// Handles PUT.
     pub fn put<T: 'static>(
         self,
+        access: Access,
         handler: impl HandlerFn<T, S>,
         describe: impl Fn() -> Operation + Send + Sync + 'static,
     ) -> Self {
-        Self { methods: self.methods.put(handler), ..self }.add_operation("PUT", describe)
+        Self { methods: self.methods.put(access, handler), ..self }.add_operation("PUT", describe)
     }
 
     /// Handles DELETE.
     pub fn delete<T: 'static>(
         self,
+        access: Access,
         handler: impl HandlerFn<T, S>,
         describe: impl Fn() -> Operation + Send + Sync + 'static,
     ) -> Self {
-        Self { methods: self.methods.delete(handler), ..self }.add_operation("DELETE", describe)
+        Self { methods: self.methods.delete(access, handler), ..self }.add_operation("DELETE", describe)
     }
 
     /// Declares that the handlers neither take locks nor change in-memory state, and so need no task of their own.
@@ -125,7 +130,7 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
 pub fn router<S: HandlerState + Clone>(routes: Vec<HttpRoute<S>>, state: S) -> Router {
     let add_route = |router: Router<S>, route: HttpRoute<S>| {
         // The router is built once, and lives as long as the process.
-        let allowed: &'static str = route.allowed().leak();
+        let allowed: &'static str = Vec::from_iter(route.access().into_iter().map(|(name, _)| name)).join(", ").leak();
         let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
         router.route(&route.path, route.methods.into_router().fallback(method_not_allowed))
     };

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
+use hyper::http::request::Parts;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
@@ -24,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::body_budget::BodyBudget;
 use super::problem::Problem;
-use crate::access::{Authenticator, LoginTokens};
+use crate::access::{Authenticator, LoginTokens, Principal};
 use crate::http::refused_logins::RefusedLogins;
 
 /// The state of the running gateway that all protocol families share.
@@ -99,6 +100,16 @@ pub trait HandlerState: Send + Sync + 'static {
     fn add_middleware(router: axum::Router) -> axum::Router {
         router
     }
+
+    /// Rewrites the family's own forms of a login as an `Authorization` header, before the router authenticates a user.
+    fn translate_credentials(_request: &mut Parts) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// The response to a request that the router does not admit. `user` is present if only a role is missing.
+    fn refuse(_request: &Parts, _user: Option<&Principal>, error: Self::Error) -> Response {
+        error.into_response()
+    }
 }
 
 impl<S: HandlerState> HandlerState for Arc<S> {
@@ -110,5 +121,13 @@ impl<S: HandlerState> HandlerState for Arc<S> {
 
     fn add_middleware(router: axum::Router) -> axum::Router {
         S::add_middleware(router)
+    }
+
+    fn translate_credentials(request: &mut Parts) -> Result<(), Problem> {
+        S::translate_credentials(request)
+    }
+
+    fn refuse(request: &Parts, user: Option<&Principal>, error: Self::Error) -> Response {
+        S::refuse(request, user, error)
     }
 }

@@ -28,6 +28,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::value_deletion::{describe_remove_value, remove_value};
@@ -51,22 +52,23 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/values/{{name}}"))
             .parameter(device_address)
             .parameter(|| non_empty_segment("name", "The name of the value. Those in `settable` can be set."))
-            .put(set_value, describe_set_value)
-            .delete(remove_value, describe_remove_value),
-        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands"))
-            .parameter(device_address)
-            .get(list_commands, describe_list_commands),
+            .put(Access::Role(Role::TidegateValueSet), set_value, describe_set_value)
+            .delete(Access::Role(Role::MeasurementAdmin), remove_value, describe_remove_value),
+        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands")).parameter(device_address).get(
+            Access::AnyRole(&[Role::TidegateValueSet, Role::DeviceControlRead]),
+            list_commands,
+            describe_list_commands,
+        ),
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands/{{commandId}}"))
             .parameter(device_address)
             .parameter(|| non_empty_segment("commandId", "The ID of the command."))
-            .get(show, describe_show)
-            .delete(cancel, describe_cancel),
+            .get(Access::AnyRole(&[Role::TidegateValueSet, Role::DeviceControlRead]), show, describe_show)
+            .delete(Access::Role(Role::TidegateValueSet), cancel, describe_cancel),
     ]
 }
 
 fn describe_set_value() -> Operation {
     Operation::new(TAG, "Set a value of a device")
-        .role(Role::TidegateValueSet)
         .body(schema::<NewCommand>())
         .response(202, "The command is pending. It is stored, unless `recorded` is false.", schema::<CommandView>())
         .location_header()
@@ -79,7 +81,7 @@ async fn set_value(
     PathParams((address, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let principal = caller.require(Role::TidegateValueSet)?;
+    let principal = &caller.principal;
     let (parts, body) = request.into_parts();
     let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
@@ -93,8 +95,6 @@ async fn set_value(
 
 fn describe_list_commands() -> Operation {
     Operation::new(TAG, "List the commands of a device, newest first")
-        .role(Role::TidegateValueSet)
-        .role(Role::DeviceControlRead)
         .page("One page of results.", "CommandPage", "commands", schema::<CommandView>())
         .errors(&[404, 409])
 }
@@ -125,8 +125,6 @@ async fn list_commands(
 fn describe_show() -> Operation {
     let wait = Parameter::query("wait", "How many seconds to wait for the result of a pending command.");
     Operation::new(TAG, "Get a command")
-        .role(Role::TidegateValueSet)
-        .role(Role::DeviceControlRead)
         .parameter(wait.schema(json!({"type": "integer", "minimum": 0, "maximum": MAX_WAIT_SECONDS})))
         .response(200, "The command.", schema::<CommandView>())
         .errors(&[404, 409, 422])
@@ -152,7 +150,6 @@ async fn show(
 fn describe_cancel() -> Operation {
     Operation::new(TAG, "Cancel a pending command")
         .description("The command stays in the list.")
-        .role(Role::TidegateValueSet)
         .response(200, "The cancelled command. Nothing is sent to the device.", schema::<CommandView>())
         .errors(&[404, 409, 422])
 }
@@ -162,7 +159,6 @@ async fn cancel(
     caller: Caller,
     PathParams((address, id)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateValueSet)?;
     let device = find_device(&app, &caller, &address).await?;
     let id = parse_id(&id).ok_or_else(no_such_command)?;
     load(&app, &caller, device, id).await?;
@@ -171,11 +167,9 @@ async fn cancel(
     Ok(ok(&command))
 }
 
-/// Returns the id of a device, if the caller may read commands.
 async fn find_device(app: &AdminState, caller: &Caller, address: &str) -> Result<u64, ApiError> {
     let reads_operations = caller.principal.allows(Role::DeviceControlRead);
     let role = if reads_operations { Role::DeviceControlRead } else { Role::TidegateValueSet };
-    caller.require(role)?;
     listing::resolve(app, caller, role, address).await
 }
 

@@ -25,6 +25,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::desired_values::DesiredValues;
@@ -44,19 +45,18 @@ pub struct DeviceName {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(DEVICES_PATH).get(list, describe_list),
+        HttpRoute::new(DEVICES_PATH).get(Access::Role(Role::InventoryRead), list, describe_list),
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}"))
             .parameter(device_address)
-            .get(get, describe_get)
-            .put(rename, describe_rename)
-            .delete(delete, describe_delete),
+            .get(Access::RoleOrOwner(Role::InventoryRead), get, describe_get)
+            .put(Access::RoleOrOwner(Role::InventoryAdmin), rename, describe_rename)
+            .delete(Access::RoleOrOwner(Role::InventoryAdmin), delete, describe_delete),
     ]
 }
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List devices with their current values, sorted by name")
         .description(VALUES_NOTE)
-        .role(Role::InventoryRead)
         .parameter(Parameter::query(
             "search",
             "Only devices with this text in their name, their area or an external ID, or with this address of the form \
@@ -77,7 +77,7 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let search = parameter(&query, "search").unwrap_or_default();
@@ -114,7 +114,6 @@ fn describe_get() -> Operation {
         Parameter::query("anyObject", "Whether the address may also mean a managed object that is not a device.");
     Operation::new(TAG, "Get a device with its current values")
         .description(VALUES_NOTE)
-        .role(Role::InventoryRead)
         .parameter(any_object.schema(json!({"anyOf": [{"type": "boolean"}, {"type": "string"}], "default": false})))
         .response(200, "The device.", schema::<Device>())
         .errors(&[404, 409, 422])
@@ -140,7 +139,6 @@ fn describe_rename() -> Operation {
             "Subscriptions are notified as for an update of the managed object. If the device's settings have a name, \
              it changes too, and the owner also needs the role.",
         )
-        .role(Role::InventoryAdmin)
         .body(schema::<DeviceName>())
         .response(200, "The renamed device.", schema::<Device>())
         .errors(&[404, 409, 507])
@@ -172,7 +170,6 @@ async fn rename(
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a device")
         .description("Has the same effect as deleting the managed object without parameters. Its settings stay.")
-        .role(Role::InventoryAdmin)
         .empty_response(204, "The device was deleted. Its child devices stay.")
         .errors(&[404, 409, 413, 422, 507])
 }

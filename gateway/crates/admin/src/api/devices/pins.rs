@@ -19,6 +19,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{CHARTS_PATH, PINS_PATH, TAG};
@@ -89,37 +90,41 @@ pub struct ChartFields {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(PINS_PATH).get(list, describe_list).put(replace, describe_replace),
-        HttpRoute::new(CHARTS_PATH).get(list_charts, describe_list_charts),
+        HttpRoute::new(PINS_PATH).get(Access::Role(Role::InventoryRead), list, describe_list).put(
+            Access::Role(Role::InventoryAdmin),
+            replace,
+            describe_replace,
+        ),
+        HttpRoute::new(CHARTS_PATH).get(Access::Role(Role::InventoryRead), list_charts, describe_list_charts),
         HttpRoute::new(format!("{CHARTS_PATH}/{{name}}"))
             .parameter(|| Parameter::path("name", "The title of the chart."))
-            .put(pin_chart, describe_pin_chart)
-            .delete(unpin_chart, describe_unpin_chart),
+            .put(Access::Role(Role::InventoryAdmin), pin_chart, describe_pin_chart)
+            .delete(Access::Role(Role::InventoryAdmin), unpin_chart, describe_unpin_chart),
     ]
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List the values that are pinned to the console's first page")
-        .role(Role::InventoryRead)
-        .response(200, "The pinned values, in order.", schema::<Pins>())
+    Operation::new(TAG, "List the values that are pinned to the console's first page").response(
+        200,
+        "The pinned values, in order.",
+        schema::<Pins>(),
+    )
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(Role::InventoryRead)?;
     pins_response(&app, &caller).await
 }
 
 fn describe_replace() -> Operation {
     Operation::new(TAG, "Replace the pinned values")
         .description("All users of the tenant share the list. A repeated pin keeps its first position.")
-        .role(Role::InventoryAdmin)
         .body(schema::<Pins>())
         .response(200, "The pinned values, in order.", schema::<Pins>())
         .errors(&[404, 409, 507])
 }
 
 async fn replace(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (parts, body) = request.into_parts();
     let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
     let mut pinned = Vec::new();
@@ -175,7 +180,7 @@ async fn pins_response(app: &AdminState, caller: &Caller) -> Result<Response, Ap
 }
 
 fn describe_list_charts() -> Operation {
-    Operation::new(TAG, "List the charts on the console's first page").role(Role::InventoryRead).response(
+    Operation::new(TAG, "List the charts on the console's first page").response(
         200,
         "The charts, sorted by name.",
         schema::<ChartList>(),
@@ -183,7 +188,7 @@ fn describe_list_charts() -> Operation {
 }
 
 async fn list_charts(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let stored = pinned_charts::load(&app, tenant).await?;
     let charts = stored.into_iter().map(|(name, fields)| PinnedChart { name, fields }).collect();
     Ok(ok(&ChartList { charts }))
@@ -191,7 +196,6 @@ async fn list_charts(State(app): AdminStateExtractor, caller: Caller) -> Result<
 
 fn describe_pin_chart() -> Operation {
     Operation::new(TAG, "Pin a chart, or replace it")
-        .role(Role::InventoryAdmin)
         .body(component("NewChart"))
         .response(200, "The chart.", schema::<PinnedChart>())
         .errors(&[507])
@@ -203,7 +207,7 @@ async fn pin_chart(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     pinned_charts::check_name(&name)?;
     let chart = ChartSpec::parse(&read_object(&app, request, &["name"]).await?)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
@@ -217,10 +221,7 @@ async fn pin_chart(
 }
 
 fn describe_unpin_chart() -> Operation {
-    Operation::new(TAG, "Unpin a chart")
-        .role(Role::InventoryAdmin)
-        .empty_response(204, "The chart is removed.")
-        .errors(&[404])
+    Operation::new(TAG, "Unpin a chart").empty_response(204, "The chart is removed.").errors(&[404])
 }
 
 async fn unpin_chart(
@@ -228,7 +229,7 @@ async fn unpin_chart(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     if !pinned_charts::load(&app, tenant).await?.contains_key(&name) {
         return Err(ApiError::not_found("chart", "There is no such chart. `tidegate chart list` lists the charts."));

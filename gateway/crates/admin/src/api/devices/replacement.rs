@@ -22,6 +22,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{DEVICES_PATH, TAG, device_address};
@@ -52,7 +53,11 @@ pub struct ReplacedDevice {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/replacement")).parameter(device_address).post(replace, describe)]
+    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/replacement")).parameter(device_address).post(
+        Access::AllRoles(&[Role::InventoryAdmin, Role::IdentityAdmin]),
+        replace,
+        describe,
+    )]
 }
 
 fn describe() -> Operation {
@@ -60,7 +65,6 @@ fn describe() -> Operation {
         .description(
             "If rules use either device, it also needs `ROLE_TIDEGATE_RULE_ADMIN` and the rights for those rules.",
         )
-        .roles(&[Role::InventoryAdmin, Role::IdentityAdmin])
         .body(schema::<NewHardware>())
         .response(200, "The device was replaced.", schema::<ReplacedDevice>())
         .errors(&[404, 409, 507])
@@ -72,8 +76,7 @@ async fn replace(
     PathParams(address): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
-    caller.require(Role::IdentityAdmin)?;
+    let tenant = &caller.principal.tenant;
     let new_address = parse(&read_object(&app, request, &[]).await?, &json_limits(&app.config))?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let old = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?.id;

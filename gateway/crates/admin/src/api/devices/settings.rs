@@ -17,6 +17,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, component, schema};
 use tidegate_server::http::request::{PathParams, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::settings_checks::{rule_conflicts, unreported_values};
@@ -62,17 +63,17 @@ impl StoredDeviceSettings {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(DEVICE_SETTINGS_PATH).get(list, describe_list),
+        HttpRoute::new(DEVICE_SETTINGS_PATH).get(Access::Role(Role::InventoryRead), list, describe_list),
         HttpRoute::new(format!("{DEVICE_SETTINGS_PATH}/{{id}}"))
             .parameter(device_address)
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
+            .get(Access::Role(Role::InventoryRead), get, describe_get)
+            .put(Access::Role(Role::InventoryAdmin), put, describe_put)
+            .delete(Access::Role(Role::InventoryAdmin), delete, describe_delete),
     ]
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List the settings of devices, sorted by address").role(Role::InventoryRead).page(
+    Operation::new(TAG, "List the settings of devices, sorted by address").page(
         "One page of results.",
         "DeviceSettingsPage",
         "settings",
@@ -81,7 +82,7 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let all = app.device_settings.list(tenant);
@@ -96,7 +97,6 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get the settings of a device")
-        .role(Role::InventoryRead)
         .response(200, "The settings.", schema::<StoredDeviceSettings>())
         .errors(&[404, 409, 422])
 }
@@ -106,7 +106,7 @@ async fn get(
     caller: Caller,
     PathParams(address): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let tenant = &caller.principal.tenant;
     let address = stored_address(&app, tenant, address).await?;
     let settings = app.device_settings.get(tenant, &address).ok_or_else(no_settings)?;
     Ok(ok(&StoredDeviceSettings::new(&app, tenant, address, &settings).await?))
@@ -115,7 +115,6 @@ async fn get(
 fn describe_put() -> Operation {
     Operation::new(TAG, "Create or replace the settings of a device")
         .description("The device need not exist yet, unless the address has the form `id:42`.")
-        .role(Role::InventoryAdmin)
         .body(component("NewDeviceSettings"))
         .response(200, "The settings.", schema::<StoredDeviceSettings>())
         .errors(&[404, 409, 507])
@@ -127,7 +126,7 @@ async fn put(
     PathParams(address): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let settings = DeviceSettings::parse(&read_object(&app, request, &RESPONSE_FIELDS).await?)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
@@ -145,7 +144,6 @@ async fn put(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete the settings of a device")
-        .role(Role::InventoryAdmin)
         .empty_response(204, "The settings were deleted. The device keeps its current name.")
         .errors(&[404, 409, 422])
 }
@@ -155,7 +153,7 @@ async fn delete(
     caller: Caller,
     PathParams(address): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
     app.device_settings.get(tenant, &address).ok_or_else(no_settings)?;

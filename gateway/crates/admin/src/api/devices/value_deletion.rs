@@ -34,6 +34,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -86,14 +87,13 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/values/{{name}}/readings"))
             .parameter(device_address)
             .parameter(|| non_empty_segment("name", "The name of the value."))
-            .delete(delete_readings, describe_delete_readings),
+            .delete(Access::Role(Role::MeasurementAdmin), delete_readings, describe_delete_readings),
     ]
 }
 
 fn describe(summary: &str, description: &str) -> Operation {
     Operation::new(TAG, summary)
         .description(description)
-        .role(Role::MeasurementAdmin)
         .parameter(Parameter::query("fragment", "The fragment, if `name` is only the series."))
         .parameter(Parameter::flag("dryRun", "Reports what would be deleted, and changes nothing."))
         .empty_response(
@@ -123,7 +123,7 @@ async fn delete_readings(
     PathParams((address, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::MeasurementAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     check_parameters(&query, &[&FILTERS[..], &OPTIONS].concat())?;
     let device = listing::resolve(&app, &caller, Role::MeasurementAdmin, &address).await?;
@@ -146,7 +146,7 @@ pub(super) async fn remove_value(
     PathParams((address, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::MeasurementAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     check_parameters(&query, &OPTIONS)?;
     let device = listing::resolve(&app, &caller, Role::MeasurementAdmin, &address).await?;

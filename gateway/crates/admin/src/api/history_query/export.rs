@@ -26,6 +26,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 use tidegate_store::Snapshot;
@@ -50,7 +51,7 @@ const PART_BYTES: usize = 128 << 10;
 const PART_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(HISTORY_PATH).get(get, describe_get).stateless()]
+    vec![HttpRoute::new(HISTORY_PATH).get(Access::Role(Role::MeasurementRead), get, describe_get).stateless()]
 }
 
 fn describe_get() -> Operation {
@@ -61,7 +62,6 @@ fn describe_get() -> Operation {
         Parameter::query(name, &description).schema(schema::<Vec<String>>())
     };
     Operation::new(TAG, "Read the history of values")
-        .role(Role::MeasurementRead)
         .parameter(Parameter::query("value", "`DEVICE/VALUE`, split at the last slash.").schema(values).required())
         .parameter(Parameter::query(
             "from",
@@ -93,9 +93,7 @@ fn describe_get() -> Operation {
 async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     // Without a device, ownership cannot stand in for the role.
-    if parameter(&query, "value").is_none() {
-        caller.require(Role::MeasurementRead)?;
-    }
+    if parameter(&query, "value").is_none() {}
     let now_ms = app.clock.now_ms();
     let zone = site::time_zone(&app, &caller.principal.tenant).await?;
     let request = HistoryRequest::parse(&query, &zone, now_ms)?;

@@ -17,6 +17,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{BodyLimit, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::{DatabaseSize, kept_copy_bytes};
 
@@ -63,19 +64,22 @@ pub struct ImportSpace {
 }
 
 pub(super) fn route() -> AdminRoute {
-    HttpRoute::new(POINTS_PATH).get(get, describe_get).post(create, describe_create)
+    HttpRoute::new(POINTS_PATH).get(Access::Role(Role::MeasurementRead), get, describe_get).post(
+        Access::Role(Role::MeasurementAdmin),
+        create,
+        describe_create,
+    )
 }
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get the limits for importing InfluxDB points")
-        .role(Role::MeasurementRead)
         .parameter(Parameter::query("db", "The database whose field types to list."))
         .response(200, "The limits.", schema::<PointImportLimits>())
         .errors(&[422])
 }
 
 async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let principal = caller.require(Role::MeasurementRead)?;
+    let principal = &caller.principal;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["db"])?;
     let retention = app.retention.get();
@@ -116,14 +120,12 @@ fn describe_create() -> Operation {
              part may be stored. A new series needs `ROLE_INVENTORY_CREATE`, and `copyTo` needs \
              `ROLE_INVENTORY_ADMIN`. Also needs `ROLE_MEASUREMENT_READ`.",
         )
-        .role(Role::MeasurementAdmin)
         .body(schema::<PointImport>())
         .response(200, "The numbers of new and refused values.", schema::<PointImportResult>())
         .errors(&[404, 409, 507])
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    caller.require(Role::MeasurementAdmin)?;
     let (parts, body) = request.into_parts();
     reject_unknown_parameters(&query(&parts.uri), &[])?;
     let body = read_body(&app, &parts.headers, body, request_limit(&app)).await?;

@@ -24,6 +24,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{json_limits, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use self::document::{ImportRequest, ImportResponse, MAX_ITEMS};
@@ -34,7 +35,11 @@ use crate::{AdminRoute, AdminStateExtractor};
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create), readings::route(), influx::route()]
+    vec![
+        HttpRoute::new(IMPORT_PATH).post(Access::Role(ROLE), create, describe_create),
+        readings::route(),
+        influx::route(),
+    ]
 }
 
 fn describe_create() -> Operation {
@@ -44,7 +49,6 @@ fn describe_create() -> Operation {
              Users also need `ROLE_USER_MANAGEMENT_ADMIN` and a login with a password. Guests, and allowing a bridge's \
              private address, need `ROLE_TIDEGATE_OPERATOR`.",
         )
-        .role(ROLE)
         .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
         .body(schema::<ImportRequest>())
         .response(200, "A result for each item, in the order of the request.", schema::<ImportResponse>())
@@ -52,7 +56,7 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun"])?;

@@ -39,6 +39,7 @@ use tidegate_server::http::json_response::{ok, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{json_limits, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::Snapshot;
 
@@ -94,7 +95,7 @@ struct PendingValue {
 }
 
 pub(super) fn route() -> AdminRoute {
-    HttpRoute::new(READINGS_PATH).post(create, describe_create)
+    HttpRoute::new(READINGS_PATH).post(Access::Role(Role::MeasurementAdmin), create, describe_create)
 }
 
 fn describe_create() -> Operation {
@@ -103,7 +104,6 @@ fn describe_create() -> Operation {
             "Stores up to 5,000 readings as measurements of the type `import`, except those at whose time the value \
              has one. Rules do not see them. Also needs `ROLE_MEASUREMENT_READ`.",
         )
-        .role(Role::MeasurementAdmin)
         .parameter(Parameter::flag("dryRun", "Counts the new readings without storing them."))
         .parameter(Parameter::flag("skipOutputs", "Sends the readings to no output and no consumer."))
         .parameter(Parameter::flag(
@@ -116,7 +116,7 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::MeasurementAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun", "skipOutputs", "createDevice"])?;

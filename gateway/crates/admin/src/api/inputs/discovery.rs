@@ -18,9 +18,10 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name};
+use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name};
 use crate::api::support::pagination::{page_response, paginate};
 use crate::{AdminRoute, AdminStateExtractor};
 
@@ -140,22 +141,30 @@ pub struct InputApproval {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(DISCOVERY_PATH).get(overview, describe_overview),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/entities")
-            .parameter(input_name)
-            .get(list_entities, describe_list_entities),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/approve").parameter(input_name).post(approve, describe_approve),
+        HttpRoute::new(DISCOVERY_PATH).get(Access::ConfigReader(ROLE), overview, describe_overview),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/entities").parameter(input_name).get(
+            Access::ConfigReader(ROLE),
+            list_entities,
+            describe_list_entities,
+        ),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/approve").parameter(input_name).post(
+            Access::AllRoles(&[ROLE, Role::TidegateMqttAdmin]),
+            approve,
+            describe_approve,
+        ),
     ]
 }
 
 fn describe_overview() -> Operation {
-    Operation::new(TAG, "List the inputs with discovery, and the announced formats that have none")
-        .read_role(ROLE)
-        .response(200, "The result.", schema::<DiscoveryOverview>())
+    Operation::new(TAG, "List the inputs with discovery, and the announced formats that have none").response(
+        200,
+        "The result.",
+        schema::<DiscoveryOverview>(),
+    )
 }
 
 async fn overview(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let tenant = &caller.require_read(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let mut unread_formats = DiscoveryFormat::ALL.to_vec();
     let mut inputs = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
@@ -177,7 +186,6 @@ async fn overview(State(app): AdminStateExtractor, caller: Caller) -> Result<Res
 fn describe_list_entities() -> Operation {
     let state = Parameter::query("state", "Lists only the entities in this state.").schema(schema::<EntityState>());
     Operation::new(TAG, "List the entities that devices have announced to an input")
-        .read_role(ROLE)
         .parameter(state)
         .page("The result.", "AnnouncedEntityPage", "entities", schema::<EntityJson<'static>>())
         .errors(&[404])
@@ -190,7 +198,7 @@ async fn list_entities(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let input = find_readable_input(&app, &caller, &name)?;
+    let input = find_input(&app, &caller, &name)?;
     let discovery = discovery_of(&input)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -215,7 +223,6 @@ async fn list_entities(
 
 fn describe_approve() -> Operation {
     Operation::new(TAG, "Approve all waiting entities of an input")
-        .roles(&[ROLE, Role::TidegateMqttAdmin])
         .response(200, "The result.", schema::<InputApproval>())
         .errors(&[404, 422, 507])
 }
@@ -226,7 +233,6 @@ async fn approve(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateMqttAdmin)?;
     let input = find_input(&app, &caller, &name)?;
     discovery_of(&input)?;
     let approved = input.approve_announcements().await?;

@@ -19,9 +19,10 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::{ROLE, TAG, find_input, find_readable_input, input_name};
+use super::{ROLE, TAG, find_input, input_name};
 use crate::api::support::request_body::read_object;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -44,20 +45,24 @@ struct PeerApproval {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new("/tidegate/v1/inputs/{name}/frames")
-            .parameter(input_name)
-            .get(list_frames, describe_list_frames),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/frames").parameter(input_name).get(
+            Access::Role(ROLE),
+            list_frames,
+            describe_list_frames,
+        ),
         HttpRoute::new("/tidegate/v1/inputs/{name}/query")
             .parameter(input_name)
-            .post(query, describe_query)
+            .post(Access::AllRoles(&[ROLE, Role::TidegateOperator]), query, describe_query)
             .stateless(),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/certificate")
-            .parameter(input_name)
-            .get(get_certificate, describe_get_certificate),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/certificate").parameter(input_name).get(
+            Access::ConfigReader(ROLE),
+            get_certificate,
+            describe_get_certificate,
+        ),
         HttpRoute::new("/tidegate/v1/inputs/{name}/trust")
             .parameter(input_name)
-            .put(approve_peer, describe_approve_peer)
-            .delete(withdraw_approval, describe_withdraw_approval),
+            .put(Access::AllRoles(&[ROLE, Role::TidegateOperator]), approve_peer, describe_approve_peer)
+            .delete(Access::AllRoles(&[ROLE, Role::TidegateOperator]), withdraw_approval, describe_withdraw_approval),
     ]
 }
 
@@ -68,7 +73,6 @@ fn describe_query() -> Operation {
              `count`. The response is 409 if the input is not connected or the driver does not answer, and 422 if the \
              driver reports an error.",
         )
-        .roles(&[ROLE, Role::TidegateOperator])
         .body(json!({"type": "object"}))
         .response(200, "The driver's answer.", json!({"description": "Any JSON value."}))
         .errors(&[404, 409, 429])
@@ -81,8 +85,6 @@ async fn query(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?;
-    caller.require(ROLE)?;
     let body = read_object(&app, request, &[]).await?;
     let input = find_driver_input(&app, &caller, &name)?;
     input.check_enabled().map_err(|reason| ApiError::new(StatusCode::CONFLICT, "input/Conflict", reason))?;
@@ -93,7 +95,6 @@ async fn query(
 fn describe_list_frames() -> Operation {
     Operation::new(TAG, "List the last frames of an input's driver")
         .description("They are kept in memory only. An input without a driver responds with 422.")
-        .role(ROLE)
         .response(200, "The frames, oldest first.", schema::<DriverFrames>())
         .errors(&[404, 422])
 }
@@ -111,7 +112,6 @@ async fn list_frames(
 fn describe_get_certificate() -> Operation {
     Operation::new(TAG, "Download the certificate that an input presents to its equipment")
         .description("The response is 422 unless the input has a driver that uses certificates.")
-        .read_role(ROLE)
         .empty_response(200, "The certificate in DER.")
         .content(CERTIFICATE_TYPE, json!({}))
         .errors(&[404, 422, 507])
@@ -122,14 +122,13 @@ async fn get_certificate(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let key = find_readable_input(&app, &caller, &name)?.driver_key().await?;
+    let key = find_input(&app, &caller, &name)?.driver_key().await?;
     Ok(([(CONTENT_TYPE, CERTIFICATE_TYPE)], key.certificate.der.clone()).into_response())
 }
 
 fn describe_approve_peer() -> Operation {
     Operation::new(TAG, "Approve the certificate of an input's equipment")
         .description("It replaces an earlier approval. `status.driver.peer` shows what the equipment has presented.")
-        .roles(&[ROLE, Role::TidegateOperator])
         .body(schema::<PeerApproval>())
         .empty_response(204, "The approval is stored, and the input reconnects.")
         .errors(&[404, 507])
@@ -141,8 +140,6 @@ async fn approve_peer(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<StatusCode, ApiError> {
-    caller.require(Role::TidegateOperator)?;
-    caller.require(ROLE)?;
     let PeerApproval { fingerprint } = spec::parse(&read_object(&app, request, &[]).await?)?;
     let fingerprint = Fingerprint::parse(&fingerprint).map_err(|reason| InvalidInput::new("fingerprint", reason))?;
     find_input(&app, &caller, &name)?.approve_peer(Some(fingerprint)).await?;
@@ -152,7 +149,6 @@ async fn approve_peer(
 fn describe_withdraw_approval() -> Operation {
     Operation::new(TAG, "Withdraw the approval of the certificate of an input's equipment")
         .description("Fingerprints in the driver's settings stay trusted.")
-        .roles(&[ROLE, Role::TidegateOperator])
         .empty_response(204, "No certificate is approved, and the input reconnects.")
         .errors(&[404, 422, 507])
 }
@@ -162,7 +158,6 @@ async fn withdraw_approval(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    caller.require(Role::TidegateOperator)?;
     find_input(&app, &caller, &name)?.approve_peer(None).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -19,12 +19,13 @@ use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::input_json::InputResponse;
 use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
-use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name, no_such_input};
+use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name, no_such_input};
 use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -54,32 +55,37 @@ pub struct InputRelease {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(INPUTS_PATH).get(list, describe_list),
+        HttpRoute::new(INPUTS_PATH).get(Access::ConfigReader(ROLE), list, describe_list),
         HttpRoute::new("/tidegate/v1/inputs/{name}")
             .parameter(input_name)
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/samples")
-            .parameter(input_name)
-            .get(list_samples, describe_list_samples),
+            .get(Access::ConfigReader(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/samples").parameter(input_name).get(
+            Access::Role(ROLE),
+            list_samples,
+            describe_list_samples,
+        ),
         HttpRoute::new("/tidegate/v1/inputs/{name}/held")
             .parameter(input_name)
-            .get(list_held, describe_list_held)
-            .delete(discard_held, describe_discard_held),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/release").parameter(input_name).post(release, describe_release),
+            .get(Access::Role(ROLE), list_held, describe_list_held)
+            .delete(Access::Role(ROLE), discard_held, describe_discard_held),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/release").parameter(input_name).post(
+            Access::Role(ROLE),
+            release,
+            describe_release,
+        ),
     ]
 }
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the inputs, sorted by name")
         .description("The list leaves out `status.lastFault.message`.")
-        .read_role(ROLE)
         .page("One page of results.", "InputPage", "inputs", schema::<InputResponse>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let inputs = app.inputs.list(Some(&caller.require_read(ROLE)?.tenant));
+    let inputs = app.inputs.list(Some(&caller.principal.tenant));
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let url = format!("{}{INPUTS_PATH}", caller.base_url);
@@ -90,7 +96,6 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get an input with its status")
-        .read_role(ROLE)
         .response(200, "The input.", schema::<InputResponse>())
         .errors(&[404])
 }
@@ -100,7 +105,7 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let input = find_readable_input(&app, &caller, &name)?;
+    let input = find_input(&app, &caller, &name)?;
     let text = InputResponse::complete(&input, &caller.base_url).into_text_for(&caller.principal);
     Ok(ok_serialized(text.into_bytes()))
 }
@@ -111,7 +116,6 @@ fn describe_put() -> Operation {
             "Waiting messages, held messages and samples stay, and a canary ends. `connect`, `host`, and raising \
              `quotaBytes` above `backlog.quota_bytes` also require `ROLE_TIDEGATE_OPERATOR`.",
         )
-        .role(ROLE)
         .body(component("NewInput"))
         .response(200, "The input was replaced.", schema::<InputResponse>())
         .response(201, "The input was created.", schema::<InputResponse>())
@@ -126,7 +130,7 @@ async fn put(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let principal = caller.require(ROLE)?;
+    let principal = &caller.principal;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
@@ -172,7 +176,6 @@ pub(crate) fn check_quota(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete an input with its messages and state")
-        .role(ROLE)
         .empty_response(204, "The input was deleted. The devices that it created stay.")
         .errors(&[404, 507])
 }
@@ -182,13 +185,12 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let existed = app.inputs.delete(&caller.require(ROLE)?.tenant, &name).await?;
+    let existed = app.inputs.delete(&caller.principal.tenant, &name).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(no_such_input()) }
 }
 
 fn describe_list_samples() -> Operation {
     Operation::new(TAG, "List the last messages of an input")
-        .role(ROLE)
         .response(200, "Up to 20 messages, oldest first.", schema::<InputMessages>())
         .errors(&[404])
 }
@@ -205,7 +207,6 @@ async fn list_samples(
 fn describe_list_held() -> Operation {
     Operation::new(TAG, "List the oldest held messages of an input")
         .description("The list ends once it holds 4 MiB, so it can have fewer messages than `limit`.")
-        .role(ROLE)
         .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages, oldest first.", schema::<InputMessages>())
         .errors(&[404, 422])
@@ -236,7 +237,6 @@ fn describe_discard_held() -> Operation {
             "Decodes the held messages again, and deletes those that fail. Messages stay held while the decoder is \
              quarantined or unavailable.",
         )
-        .role(ROLE)
         .parameter(all_parameter("Delete all held messages without decoding them."))
         .response(200, "The messages were deleted.", schema::<InputDiscard>())
         .errors(&[404, 422, 507])
@@ -255,7 +255,6 @@ async fn discard_held(
 
 fn describe_release() -> Operation {
     Operation::new(TAG, "Decode the held messages of an input again")
-        .role(ROLE)
         .response(200, "The result.", schema::<InputRelease>())
         .errors(&[404, 507])
 }

@@ -31,12 +31,7 @@ pub(crate) fn input_name() -> Parameter {
 
 /// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
 pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
-    app.inputs.get(&caller.require(ROLE)?.tenant, name).ok_or_else(no_such_input)
-}
-
-/// Like [`find_input`], for a caller who may only read.
-pub(crate) fn find_readable_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
-    app.inputs.get(&caller.require_read(ROLE)?.tenant, name).ok_or_else(no_such_input)
+    app.inputs.get(&caller.principal.tenant, name).ok_or_else(no_such_input)
 }
 
 fn no_such_input() -> ApiError {

@@ -19,6 +19,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{ROLE, TAG};
@@ -72,19 +73,21 @@ impl PortClaims {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(SERIAL_PORTS_PATH).get(list, describe_list).stateless()]
+    vec![
+        HttpRoute::new(SERIAL_PORTS_PATH)
+            .get(Access::AllRoles(&[ROLE, Role::TidegateOperator]), list, describe_list)
+            .stateless(),
+    ]
 }
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the serial ports of the gateway's machine")
         .description("No port is opened. Ports that a service sandbox or a container hides are missing.")
-        .roles(&[ROLE, Role::TidegateOperator])
         .response(200, "The ports.", schema::<SerialPorts>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?;
-    let claims = PortClaims::of(app.inputs.list(Some(&caller.require(ROLE)?.tenant)));
+    let claims = PortClaims::of(app.inputs.list(Some(&caller.principal.tenant)));
     let ports = find_ports(Path::new("/")).into_iter().map(|(device, path)| SerialPort {
         path: path.to_string_lossy().into_owned(),
         device: device.to_string_lossy().into_owned(),

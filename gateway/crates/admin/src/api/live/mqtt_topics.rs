@@ -15,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::check_name;
 
@@ -84,10 +85,10 @@ struct MqttTopicPage {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(format!("{MQTT_PATH}/topics")).get(list_topics, describe_list_topics),
+        HttpRoute::new(format!("{MQTT_PATH}/topics")).get(Access::Role(ROLE), list_topics, describe_list_topics),
         HttpRoute::new(format!("{MQTT_PATH}/messages"))
-            .get(list_messages, describe_list_messages)
-            .post(publish, describe_publish),
+            .get(Access::Role(ROLE), list_messages, describe_list_messages)
+            .post(Access::AnyUser, publish, describe_publish),
     ]
 }
 
@@ -100,7 +101,6 @@ fn describe_list_topics() -> Operation {
             "The tree has the topics that have a retained message or were used recently. A page ends once it holds 2 \
              MiB. Continue until `next` is absent.",
         )
-        .role(ROLE)
         .parameter(Parameter::query("prefix", prefix))
         .parameter(Parameter::query("search", search).schema(json!({"type": "string", "maxLength": MAX_SEARCH_BYTES})))
         .parameter(after_parameter())
@@ -110,7 +110,7 @@ fn describe_list_topics() -> Operation {
 }
 
 async fn list_topics(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["prefix", "search", "after", "limit"])?;
     let prefix = parameter(&query, "prefix").unwrap_or_default();
@@ -149,7 +149,6 @@ fn describe_list_messages() -> Operation {
         .description(
             "Covers the topics that have a retained message or were used recently. The list ends once it holds 2 MiB.",
         )
-        .role(ROLE)
         .parameter(filter_parameter())
         .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages.", schema::<MqttLastMessages>())
@@ -157,7 +156,7 @@ fn describe_list_messages() -> Operation {
 }
 
 async fn list_messages(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["filter", "limit"])?;
     let (filter, limit) = (parameter(&query, "filter").unwrap_or("#"), parse_limit(parameter(&query, "limit"))?);

@@ -29,6 +29,7 @@ use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 use tidegate_server::mqtt::topics::check_filter;
@@ -108,7 +109,7 @@ impl Line<'_> {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(LIVE_PATH).get(open, describe_open)]
+    vec![HttpRoute::new(LIVE_PATH).get(Access::AnyUser, open, describe_open)]
 }
 
 fn describe_open() -> Operation {
@@ -121,7 +122,6 @@ fn describe_open() -> Operation {
              stops, or when the login or a required role is no longer valid. A user may have 8 streams, and a tenant \
              32.",
         )
-        .roles(&[])
         .parameter(Parameter::flag("overview", "Whether to send the overview, at once and every 2 seconds."))
         .parameter(Parameter::query("mqtt", "A filter for ordinary MQTT topics. It needs `ROLE_TIDEGATE_MQTT_ADMIN`."))
         .parameter(Parameter::query(
@@ -208,7 +208,7 @@ fn authorize(user: &Principal, reads_mqtt: bool, reads_topic: bool) -> Result<()
     if reads_mqtt {
         user.require(mqtt::ROLE)?;
     }
-    if reads_topic { topic_messages::authorize(user) } else { Ok(()) }
+    if reads_topic { topic_messages::READERS.check(user) } else { Ok(()) }
 }
 
 struct LiveStream {

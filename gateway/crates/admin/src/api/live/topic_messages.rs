@@ -21,6 +21,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::support::pagination::{limit_parameter, parse_limit};
@@ -30,12 +31,15 @@ use crate::{AdminRoute, AdminStateExtractor};
 /// A longer body is truncated, and becomes a string.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
+/// Who may read the messages of subscriptions.
+pub(crate) const READERS: Access = Access::AnyRole(&[Role::TidegateNotificationRead, Role::Notification2Admin]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/topics/{persistence}/{topic}/messages")
             .parameter(|| Parameter::shared("persistence"))
             .parameter(|| Parameter::shared("topic"))
-            .get(list, describe_list),
+            .get(READERS, list, describe_list),
     ]
 }
 
@@ -47,8 +51,6 @@ fn describe_list() -> Operation {
             "The messages are in the order of the topic. Held messages and gap messages are omitted. The list ends \
              once it holds 4 MiB.",
         )
-        .role(Role::Notification2Admin)
-        .role(Role::TidegateNotificationRead)
         .parameter(Parameter::query("subscriber", subscriber))
         .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages.", schema::<BacklogMessages>())
@@ -61,7 +63,6 @@ async fn list(
     PathParams((persistence, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    authorize(&caller.principal)?;
     let key = readable_topic(&caller.principal, &persistence, &name)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["subscriber", "limit"])?;
@@ -76,10 +77,6 @@ async fn list(
     let messages = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored));
     let messages = messages.filter(|message| message.is_visible_to(&caller.principal)).collect();
     Ok(ok(&BacklogMessages { messages }))
-}
-
-pub(crate) fn authorize(user: &Principal) -> Result<(), AuthError> {
-    if user.allows(Role::Notification2Admin) { Ok(()) } else { user.require(Role::TidegateNotificationRead) }
 }
 
 /// Checking the name excludes the topics of NGSI-LD. They have other access rules, and the mirror's topic holds the

@@ -20,6 +20,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok_serialized, write_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::devices::{DEVICES_PATH, TAG, device_address};
@@ -34,12 +35,15 @@ struct ValueChange {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/changes")).parameter(device_address).get(list, describe_list)]
+    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/changes")).parameter(device_address).get(
+        Access::RoleOrOwner(Role::MeasurementRead),
+        list,
+        describe_list,
+    )]
 }
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the changes of an on/off or text value, newest first")
-        .role(Role::MeasurementRead)
         .parameter(Parameter::query("value", "The name of the value.").required())
         .parameter(Parameter::query("dateFrom", "Only changes at or after this time."))
         .parameter(Parameter::query("dateTo", "Only changes before this time."))

@@ -17,6 +17,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
 
@@ -71,28 +72,28 @@ impl Bridge {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(BRIDGES_PATH).get(list, describe_list),
+        HttpRoute::new(BRIDGES_PATH).get(Access::ConfigReader(ROLE), list, describe_list),
         HttpRoute::new(format!("{BRIDGES_PATH}/{{name}}"))
             .parameter(|| Parameter::path("name", "The name of the bridge."))
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
+            .get(Access::ConfigReader(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
     ]
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List the bridges").read_role(ROLE).response(200, "All bridges.", schema::<BridgeList>())
+    Operation::new(TAG, "List the bridges").response(200, "All bridges.", schema::<BridgeList>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let viewer = caller.require_read(ROLE)?;
+    let viewer = &caller.principal;
     let summaries = app.bridges.summaries(Some(&viewer.tenant));
     let bridges = summaries.into_iter().map(Bridge::new).collect();
     Ok(ok_serialized(visible_json(viewer, ROLE, &BridgeList { bridges }).into_bytes()))
 }
 
 fn describe_get() -> Operation {
-    Operation::new(TAG, "Get a bridge").read_role(ROLE).response(200, "The bridge.", schema::<Bridge>()).errors(&[404])
+    Operation::new(TAG, "Get a bridge").response(200, "The bridge.", schema::<Bridge>()).errors(&[404])
 }
 
 async fn get(
@@ -100,7 +101,7 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let viewer = caller.require_read(ROLE)?;
+    let viewer = &caller.principal;
     let bridge = find(&app, &viewer.tenant, &name)?;
     Ok(ok_serialized(visible_json(viewer, ROLE, &bridge).into_bytes()))
 }
@@ -108,7 +109,6 @@ async fn get(
 fn describe_put() -> Operation {
     Operation::new(TAG, "Create or replace a bridge")
         .description("An existing bridge keeps its queue, and reconnects. A secret that is sent as `***` is kept.")
-        .role(ROLE)
         .body(component("NewBridge"))
         .response(200, "The bridge was replaced.", schema::<Bridge>())
         .response(201, "The bridge was created.", schema::<Bridge>())
@@ -122,7 +122,7 @@ async fn put(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
     let fields = serde_json::from_str(&text).map_err(|error| ApiError::unprocessable(error.to_string()))?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
@@ -143,7 +143,6 @@ async fn put(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a bridge and its queue")
-        .role(ROLE)
         .empty_response(204, "The bridge was deleted.")
         .errors(&[404, 507])
 }
@@ -153,7 +152,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     remove(&app, tenant, &name).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -15,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::codec::ProtocolVersion;
 use tidegate_server::mqtt::topics::TopicFilter;
@@ -110,15 +111,19 @@ struct MqttRetainedPage {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(format!("{MQTT_PATH}/clients")).get(list_clients, describe_list_clients),
-        HttpRoute::new(format!("{MQTT_PATH}/clients/{{clientId}}"))
-            .parameter(client_id_parameter)
-            .delete(disconnect, describe_disconnect),
-        HttpRoute::new(format!("{MQTT_PATH}/sessions")).get(list_sessions, describe_list_sessions),
-        HttpRoute::new(format!("{MQTT_PATH}/sessions/{{clientId}}"))
-            .parameter(client_id_parameter)
-            .delete(delete_session, describe_delete_session),
-        HttpRoute::new(format!("{MQTT_PATH}/retained")).get(list_retained, describe_list_retained),
+        HttpRoute::new(format!("{MQTT_PATH}/clients")).get(Access::Role(ROLE), list_clients, describe_list_clients),
+        HttpRoute::new(format!("{MQTT_PATH}/clients/{{clientId}}")).parameter(client_id_parameter).delete(
+            Access::Role(ROLE),
+            disconnect,
+            describe_disconnect,
+        ),
+        HttpRoute::new(format!("{MQTT_PATH}/sessions")).get(Access::Role(ROLE), list_sessions, describe_list_sessions),
+        HttpRoute::new(format!("{MQTT_PATH}/sessions/{{clientId}}")).parameter(client_id_parameter).delete(
+            Access::Role(ROLE),
+            delete_session,
+            describe_delete_session,
+        ),
+        HttpRoute::new(format!("{MQTT_PATH}/retained")).get(Access::Role(ROLE), list_retained, describe_list_retained),
     ]
 }
 
@@ -133,12 +138,11 @@ fn user_parameter() -> Parameter {
 fn describe_list_clients() -> Operation {
     Operation::new(TAG, "List the connected MQTT clients, sorted by client id and user")
         .description("Clients that log in with a token are not listed.")
-        .role(ROLE)
         .page("One page of results.", "MqttClientPage", "clients", schema::<MqttClient>())
 }
 
 async fn list_clients(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
+    let sessions = app.broker.sessions(&caller.principal.tenant);
     let clients: Vec<_> = sessions.into_iter().filter_map(render_client).collect();
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -149,7 +153,6 @@ async fn list_clients(State(app): AdminStateExtractor, caller: Caller, uri: Uri)
 fn describe_disconnect() -> Operation {
     Operation::new(TAG, "Disconnect an MQTT client")
         .description("The client's will is published, and it can connect again.")
-        .role(ROLE)
         .parameter(user_parameter())
         .empty_response(204, "The connection is being closed.")
         .errors(&[404, 409, 422])
@@ -167,7 +170,7 @@ async fn disconnect(
 }
 
 fn describe_list_sessions() -> Operation {
-    Operation::new(TAG, "List the persistent MQTT sessions, sorted by client id and user").role(ROLE).page(
+    Operation::new(TAG, "List the persistent MQTT sessions, sorted by client id and user").page(
         "One page of results.",
         "MqttSessionPage",
         "sessions",
@@ -176,7 +179,7 @@ fn describe_list_sessions() -> Operation {
 }
 
 async fn list_sessions(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let mut sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
+    let mut sessions = app.broker.sessions(&caller.principal.tenant);
     sessions.retain(|session| session.is_persistent);
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -187,7 +190,6 @@ async fn list_sessions(State(app): AdminStateExtractor, caller: Caller, uri: Uri
 fn describe_delete_session() -> Operation {
     Operation::new(TAG, "Delete a persistent MQTT session")
         .description("Deletes the session's subscriptions and queue, and closes its connection.")
-        .role(ROLE)
         .parameter(user_parameter())
         .empty_response(204, "The session was deleted.")
         .errors(&[404, 409, 422, 507])
@@ -211,7 +213,6 @@ fn describe_list_retained() -> Operation {
             "A page ends once it holds 4 MiB, so it can have fewer messages than `limit`. It can even be empty without \
              being the last. Continue until `next` is absent.",
         )
-        .role(ROLE)
         .parameter(filter_parameter())
         .parameter(after_parameter())
         .parameter(limit_parameter("The maximum number of messages."))
@@ -220,7 +221,7 @@ fn describe_list_retained() -> Operation {
 }
 
 async fn list_retained(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["filter", "after", "limit"])?;
     let filter = TopicFilter::parse(parameter(&query, "filter").unwrap_or("#"))
@@ -242,7 +243,7 @@ fn find_session(
     client_id: &str,
     is_candidate: fn(&SessionSummary) -> bool,
 ) -> Result<Option<SessionId>, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(uri);
     reject_unknown_parameters(&query, &["user"])?;
     let user = parameter(&query, "user");

@@ -15,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{MQTT_PATH, ROLE, TAG};
@@ -74,17 +75,17 @@ pub struct MqttPermissionList {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(format!("{MQTT_PATH}/permissions")).get(list, describe_list),
+        HttpRoute::new(format!("{MQTT_PATH}/permissions")).get(Access::Role(ROLE), list, describe_list),
         HttpRoute::new(format!("{MQTT_PATH}/permissions/{{user}}"))
             .parameter(|| Parameter::path("user", "The user name, without the tenant."))
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
+            .get(Access::Role(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
     ]
 }
 
 fn describe_list() -> Operation {
-    Operation::new(TAG, "List the users that have topic permissions, sorted by name").role(ROLE).response(
+    Operation::new(TAG, "List the users that have topic permissions, sorted by name").response(
         200,
         "The users with their topic filters.",
         schema::<MqttPermissionList>(),
@@ -92,14 +93,13 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let users = app.broker.permissions(&caller.require(ROLE)?.tenant);
+    let users = app.broker.permissions(&caller.principal.tenant);
     let permissions = users.into_iter().map(|(user, filters)| MqttPermissions::new(&user, filters)).collect();
     Ok(ok(&MqttPermissionList { permissions }))
 }
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get a user's topic permissions")
-        .role(ROLE)
         .response(200, "The user's topic filters, which can be empty.", schema::<MqttPermissions>())
         .errors(&[404])
 }
@@ -109,7 +109,7 @@ async fn get(
     caller: Caller,
     PathParams(user): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     user_table(&app, tenant).get(&user).await?;
     let found = app.broker.permissions(tenant).into_iter().find(|(name, _)| **name == user);
     Ok(ok(&MqttPermissions::new(&user, found.map(|(_, permissions)| permissions).unwrap_or_default())))
@@ -121,7 +121,6 @@ fn describe_put() -> Operation {
             "The change also applies to open connections and queued messages. A user with `ROLE_TIDEGATE_MQTT_ADMIN` \
              can use all ordinary topics, regardless of these filters.",
         )
-        .role(ROLE)
         .body(schema::<NewMqttPermissions>())
         .response(200, "The new permissions.", schema::<MqttPermissions>())
         .errors(&[404, 507])
@@ -133,7 +132,7 @@ async fn put(
     PathParams(user): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let permissions = parse_permissions(&body, &user, &json_limits(&app.config))?;
@@ -144,7 +143,6 @@ async fn put(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Remove a user's topic permissions")
-        .role(ROLE)
         .empty_response(204, "The user has no topic filters.")
         .errors(&[404, 507])
 }
@@ -154,7 +152,7 @@ async fn delete(
     caller: Caller,
     PathParams(user): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    store_permissions(&app, &caller.require(ROLE)?.tenant, &user, TopicPermissions::default()).await?;
+    store_permissions(&app, &caller.principal.tenant, &user, TopicPermissions::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

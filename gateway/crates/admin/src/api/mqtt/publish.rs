@@ -53,7 +53,6 @@ pub struct PublishReceipt {
 pub(crate) fn describe_publish() -> Operation {
     Operation::new(TAG, "Publish a message")
         .description("The caller's topic permissions apply, with the client id `(api)`.")
-        .roles(&[])
         .body(schema::<NewMqttMessage>())
         .response(200, "The message is as safe as after its acknowledgement over MQTT.", schema::<PublishReceipt>())
         .errors(&[507])

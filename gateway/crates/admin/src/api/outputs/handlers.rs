@@ -27,6 +27,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
@@ -64,9 +65,16 @@ const REQUEST_FIELDS: [&str; 5] = ["subscription", "subscriber", "nonPersistent"
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(OUTPUTS_PATH).get(list, describe_list).post(create, describe_create),
-        output_route("").get(get, describe_get).put(update, describe_update).delete(delete, describe_delete),
-        output_route("/test").post(test, describe_test),
+        HttpRoute::new(OUTPUTS_PATH).get(Access::ConfigReader(ROLE), list, describe_list).post(
+            Access::Role(ROLE),
+            create,
+            describe_create,
+        ),
+        output_route("")
+            .get(Access::ConfigReader(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), update, describe_update)
+            .delete(Access::Role(ROLE), delete, describe_delete),
+        output_route("/test").post(Access::Role(ROLE), test, describe_test),
     ]
 }
 
@@ -81,7 +89,6 @@ fn describe_create() -> Operation {
             "The consumer exists as soon as it is created, without connecting, and receives all later messages. If a \
              disconnected consumer has the same name, the push consumer takes it over, including its backlog.",
         )
-        .role(ROLE)
         .body(schema::<NewOutput>())
         .response(201, "The resource was created.", schema::<OutputResponse>())
         .location_header()
@@ -89,7 +96,7 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
@@ -130,7 +137,7 @@ fn reject_queue_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
 
 /// Checks that the caller may send messages to `target`.
 pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &OutputTarget) -> Result<(), ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     if target.is_stream_or_kafka() {
         caller.require(Role::TidegateStreamData)?;
         if let Some(stream) = target.stream_name().and_then(|name| app.dsh.streams.get(name)) {
@@ -162,7 +169,6 @@ fn describe_update() -> Operation {
             "The consumer keeps its position in the topic, and its dead letters. Resuming needs the same roles as \
              creating.",
         )
-        .role(ROLE)
         .parameter(Parameter::query("discardState", discard_state).schema(flag_or_empty))
         .body(schema::<OutputUpdate>())
         .response(200, "The changed push consumer.", schema::<OutputResponse>())
@@ -175,7 +181,7 @@ async fn update(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
@@ -222,7 +228,6 @@ fn describe_test() -> Operation {
             "Sends one message of the type `tidegate_Test` from the device `tidegate-test`, even if the consumer is \
              paused. The message does not enter the topic.",
         )
-        .role(ROLE)
         .response(200, "The result of the attempt.", schema::<OutputAttempt>())
         .errors(&[404])
 }
@@ -238,7 +243,6 @@ async fn test(
 
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the tenant's push consumers, oldest first")
-        .read_role(ROLE)
         .page("One page of results.", "PushConsumerPage", "consumers", schema::<OutputResponse>())
         .vendor_type("consumercollection")
 }
@@ -249,7 +253,7 @@ async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require_read(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let outputs = app.outputs.list(tenant);
@@ -265,7 +269,6 @@ async fn list(
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get a push consumer")
-        .read_role(ROLE)
         .response(200, "The push consumer and its delivery status. Secrets are hidden.", schema::<OutputResponse>())
         .vendor_type("consumer")
         .errors(&[404])
@@ -277,13 +280,12 @@ async fn get(
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let output = find_in_tenant(&app, &caller.require_read(ROLE)?.tenant, &id)?;
+    let output = find_in_tenant(&app, &caller.principal.tenant, &id)?;
     Ok(read_response(&headers, "consumer", render(&app, &caller, &output)))
 }
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Unsubscribe a push consumer")
-        .role(ROLE)
         .empty_response(204, "The push consumer and its backlog were deleted.")
         .errors(&[404, 507])
 }
@@ -294,14 +296,14 @@ async fn delete(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let _setup_guard = app.setup_locks.lock(caller.require(ROLE)?.tenant.clone()).await;
+    let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let output = find(&app, &caller, &id)?;
     changes::delete(&app, &output.topic, &output.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(crate) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<Output>, ApiError> {
-    let output = find_in_tenant(app, &caller.require(ROLE)?.tenant, id)?;
+    let output = find_in_tenant(app, &caller.principal.tenant, id)?;
     check_output_access(app, &caller.principal, output.id)?;
     Ok(output)
 }

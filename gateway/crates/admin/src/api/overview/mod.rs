@@ -25,6 +25,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::Problem;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -57,8 +58,12 @@ pub struct OverviewState {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new("/tidegate/v1/overview").get(get_overview, describe_get_overview),
-        HttpRoute::new("/tidegate/v1/overview/history").get(get_history, describe_get_history),
+        HttpRoute::new("/tidegate/v1/overview").get(Access::AnyUser, get_overview, describe_get_overview),
+        HttpRoute::new("/tidegate/v1/overview/history").get(
+            status::STATISTICS_READERS,
+            get_history,
+            describe_get_history,
+        ),
     ]
 }
 
@@ -104,7 +109,6 @@ async fn with_history<T: Send + 'static>(
 fn describe_get_overview() -> Operation {
     Operation::new(TAG, "Get the state of the tenant's site")
         .description("Any user may ask. The response has only the parts that the user's roles allow.")
-        .roles(&[])
         .response(200, "The overview.", schema::<Overview>())
         .without_errors(&[403])
 }
@@ -114,16 +118,14 @@ async fn get_overview(State(app): AdminStateExtractor, caller: Caller) -> Result
 }
 
 fn describe_get_history() -> Operation {
-    status::with_statistics_roles(Operation::new(TAG, "Get the tenant's traffic of the last hour"))
+    Operation::new(TAG, "Get the tenant's traffic of the last hour")
         .description("The history is kept in memory, and begins when the gateway starts.")
         .response(200, "The history.", schema::<OverviewHistory>())
 }
 
 async fn get_history(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let user = &caller.principal;
-    if !status::sees_all_tenants(user) {
-        user.require(Role::TenantStatisticsRead)?;
-    }
+
     let reader = user.clone();
     let (samples, elapsed) = with_history(&app, move |app, traffic| {
         let counters = Readings::visible_to(app, &reader).counters();

@@ -32,6 +32,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -47,15 +48,19 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary")
             .parameter(lookup::id_parameter)
-            .get(get, describe_get)
-            .put(update, describe_update)
-            .delete(delete, describe_delete),
-        HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary/promote")
-            .parameter(lookup::id_parameter)
-            .post(promote, describe_promote),
-        HttpRoute::new("/tidegate/v1/subscriptions/{id}/rollback")
-            .parameter(lookup::id_parameter)
-            .post(undo_promotion, describe_undo_promotion),
+            .get(Access::Role(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), update, describe_update)
+            .delete(Access::Role(ROLE), delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary/promote").parameter(lookup::id_parameter).post(
+            Access::Role(ROLE),
+            promote,
+            describe_promote,
+        ),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/rollback").parameter(lookup::id_parameter).post(
+            Access::Role(ROLE),
+            undo_promotion,
+            describe_undo_promotion,
+        ),
     ]
 }
 
@@ -64,7 +69,6 @@ fn describe_get() -> Operation {
         .description(
             "Returns 404 if the subscription has no canary, unless the gateway rolled the last one back automatically.",
         )
-        .role(ROLE)
         .response(200, "The canary and its comparison, or the outcome of the last canary.", schema::<Canary>())
         .errors(&[404, 409])
 }
@@ -87,7 +91,6 @@ fn describe_update() -> Operation {
             "Replaces any existing canary of the subscription. The active version also processes the canary's \
              messages, so that the results can be compared.",
         )
-        .role(ROLE)
         .body(schema::<NewCanary>())
         .response(200, "The new canary. `replaced` describes the previous canary.", schema::<Canary>())
         .errors(&[404, 409, 507])
@@ -99,7 +102,7 @@ async fn update(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let old_route = find_route(&app, &caller, &id)?;
@@ -126,7 +129,6 @@ async fn update(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Roll back a subscription's canary")
-        .role(ROLE)
         .empty_response(204, "All sources use the active version again.")
         .errors(&[404, 409, 507])
 }
@@ -151,7 +153,6 @@ fn describe_promote() -> Operation {
             "The switch happens between two messages. Messages on which the subscription's plugins failed earlier are \
              processed again.",
         )
-        .role(ROLE)
         .empty_response(204, "The subscription now uses the new version.")
         .errors(&[404, 409, 507])
 }
@@ -176,7 +177,6 @@ fn describe_undo_promotion() -> Operation {
              processed again. Returns 404 if there is nothing to undo, and 409 if a canary is running, the gateway has \
              rolled back a later canary, or the earlier version has been deleted.",
         )
-        .role(ROLE)
         .response(200, "The restored plugin and the one that it replaced.", schema::<PluginRollback>())
         .errors(&[404, 409, 507])
 }
@@ -279,7 +279,7 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
 
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let route = lookup::find_route(app, tenant, id)?;
     check_output_access(app, &caller.principal, route.id)?;
     Ok(route)

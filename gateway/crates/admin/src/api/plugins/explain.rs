@@ -34,6 +34,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::explain_formats::{FormatLoss, format_losses};
@@ -146,7 +147,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/explain")
             .parameter(lookup::id_parameter)
-            .post(explain, describe_explain)
+            .post(Access::Role(Role::Notification2Admin), explain, describe_explain)
             .stateless(),
     ]
 }
@@ -157,7 +158,6 @@ fn describe_explain() -> Operation {
             "Reports what would happen to the message, without sending it. Plugins run in fresh instances that have \
              processed no other messages.",
         )
-        .role(Role::Notification2Admin)
         .parameter(with_state())
         .body(schema::<MessageSample>())
         .response(200, "The trace of the message.", schema::<Explanation>())
@@ -170,7 +170,7 @@ async fn explain(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::Notification2Admin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let route = lookup::find_route(&app, tenant, &id)?;

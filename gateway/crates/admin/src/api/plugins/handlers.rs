@@ -22,12 +22,13 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::plugin_json::{
     NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
 };
-use super::{PLUGINS_PATH, TAG, require_plugin_admin_or};
+use super::{PLUGINS_PATH, TAG};
 use crate::api::rules::rights::check_rights;
 use crate::api::support::pagination::{page_body, paginate};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -35,16 +36,43 @@ use crate::{AdminRoute, AdminState, AdminStateExtractor};
 /// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
 
+/// A plugin's code can contain secrets. The administrators of what uses plugins may read it.
+const CODE_READERS: Access = Access::AnyRole(&[
+    Role::TidegatePluginAdmin,
+    Role::Notification2Admin,
+    Role::TidegateInputAdmin,
+    Role::TidegateRuleAdmin,
+]);
+pub(super) const READERS: Access = Access::AnyRole(&[
+    Role::TidegatePluginAdmin,
+    Role::Notification2Admin,
+    Role::TidegateInputAdmin,
+    Role::TidegateRuleAdmin,
+    Role::TidegateConfigRead,
+]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     let plugin = |suffix: &str| AdminRoute::new(format!("{PLUGINS_PATH}/{{name}}{suffix}")).parameter(plugin_name);
     let version = |suffix: &str| plugin(&format!("/versions/{{version}}{suffix}")).parameter(plugin_version);
     vec![
-        HttpRoute::new(PLUGINS_PATH).get(list, describe_list).post(upload, describe_upload),
-        plugin("").get(get, describe_get).delete(delete, describe_delete),
-        plugin("/release").post(release, describe_release),
-        version("").get(get_version, describe_get_version).delete(delete_version, describe_delete_version),
-        version("/wasm").get(download, describe_download),
-        version("/release").post(release_version, describe_release_version),
+        HttpRoute::new(PLUGINS_PATH).get(READERS, list, describe_list).post(
+            Access::Role(Role::TidegatePluginAdmin),
+            upload,
+            describe_upload,
+        ),
+        plugin("").get(READERS, get, describe_get).delete(
+            Access::Role(Role::TidegatePluginAdmin),
+            delete,
+            describe_delete,
+        ),
+        plugin("/release").post(Access::Role(Role::TidegatePluginAdmin), release, describe_release),
+        version("").get(READERS, get_version, describe_get_version).delete(
+            Access::Role(Role::TidegatePluginAdmin),
+            delete_version,
+            describe_delete_version,
+        ),
+        version("/wasm").get(CODE_READERS, download, describe_download),
+        version("/release").post(Access::Role(Role::TidegatePluginAdmin), release_version, describe_release_version),
     ]
 }
 
@@ -55,18 +83,6 @@ pub(super) fn plugin_name() -> Parameter {
 fn plugin_version() -> Parameter {
     Parameter::path("version", "A version number, or `latest` for the newest version.")
         .schema(json!({"type": "string", "minLength": 1}))
-}
-
-/// An operation with the roles of [`require_source_access`].
-fn source_operation(summary: &str) -> Operation {
-    Operation::new(TAG, summary)
-        .roles(&[Role::TidegatePluginAdmin, Role::Notification2Admin, Role::TidegateInputAdmin])
-        .role(Role::TidegateRuleAdmin)
-}
-
-/// An operation with the roles of [`require_read_access`].
-pub(super) fn read_operation(summary: &str) -> Operation {
-    source_operation(summary).role(Role::TidegateConfigRead)
 }
 
 fn describe_upload() -> Operation {
@@ -86,7 +102,6 @@ fn describe_upload() -> Operation {
              Versions are immutable, and the number of a deleted version is never reused. The gateway compiles, links \
              and configures the plugin before storing it. Problems that the plugin's author must fix return 422.",
         )
-        .role(Role::TidegatePluginAdmin)
         .parameter(Parameter::query("name", name).required().schema(json!({"type": "string", "pattern": NAME_PATTERN})))
         .parameter(Parameter::query("world", world).schema(json!({"enum": worlds})))
         .parameter(Parameter::query("settings", settings).schema(json!({"type": "string", "minLength": 1})))
@@ -98,7 +113,7 @@ fn describe_upload() -> Operation {
 }
 
 async fn upload(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let principal = caller.require(Role::TidegatePluginAdmin)?;
+    let principal = &caller.principal;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let language = language_from_headers(&headers)?;
     let query = query(&uri);
@@ -119,7 +134,7 @@ async fn upload(State(app): AdminStateExtractor, caller: Caller, request: Reques
 }
 
 fn describe_list() -> Operation {
-    read_operation("List the tenant's plugins and the built-in plugins, sorted by name")
+    Operation::new(TAG, "List the tenant's plugins and the built-in plugins, sorted by name")
         .page("A page of plugins.", "PluginPage", "plugins", schema::<PluginSummary>())
         .vendor_type("plugincollection")
 }
@@ -130,7 +145,7 @@ async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = require_read_access(&caller)?;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let uploaded = app.registry.list(tenant).await?;
@@ -146,7 +161,7 @@ async fn list(
 }
 
 fn describe_get() -> Operation {
-    read_operation("Get a plugin with its versions")
+    Operation::new(TAG, "Get a plugin with its versions")
         .response(200, "The plugin.", schema::<PluginSummary>())
         .vendor_type("plugin")
         .errors(&[404])
@@ -158,7 +173,7 @@ async fn get(
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = require_read_access(&caller)?;
+    let tenant = &caller.principal.tenant;
     let versions = app.registry.versions_of(tenant, &name).await?;
     let plugin = PluginSummary::uploaded(&app, &caller, &versions).or_else(|| {
         let (name, world) = built_ins().find(|(built_in_name, _)| *built_in_name == name)?;
@@ -169,7 +184,7 @@ async fn get(
 }
 
 fn describe_get_version() -> Operation {
-    read_operation("Get a plugin version")
+    Operation::new(TAG, "Get a plugin version")
         .response(200, "The version.", schema::<VersionSummary>())
         .vendor_type("pluginversion")
         .errors(&[404])
@@ -181,12 +196,12 @@ async fn get_version(
     PathParams(names): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let version = find_version(&app, require_read_access(&caller)?, names).await?;
+    let version = find_version(&app, &caller.principal.tenant, names).await?;
     Ok(read_response(&headers, "pluginversion", to_json(&VersionSummary::new(&app, &caller, &version))))
 }
 
 fn describe_download() -> Operation {
-    source_operation("Download a plugin version")
+    Operation::new(TAG, "Download a plugin version")
         .description("Returns the uploaded file, byte for byte.")
         .empty_response(200, "The WebAssembly component or the script.")
         .content("application/wasm", json!({}))
@@ -199,7 +214,7 @@ async fn download(
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_source_access(&caller)?;
+    let tenant = &caller.principal.tenant;
     let version = find_version(&app, tenant, names).await?;
     let body = app.registry.body(tenant, &version).await?;
     Ok(([(CONTENT_TYPE, version.language.media_type())], body).into_response())
@@ -207,7 +222,6 @@ async fn download(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a plugin")
-        .role(Role::TidegatePluginAdmin)
         .empty_response(204, "The plugin and all its versions were deleted.")
         .errors(&[404, 409, 507])
 }
@@ -217,7 +231,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _subscription_guard = app.subscription_lock.lock().await;
     let versions = app.registry.versions_of(tenant, &name).await?;
     if versions.is_empty() {
@@ -229,7 +243,6 @@ async fn delete(
 
 fn describe_delete_version() -> Operation {
     Operation::new(TAG, "Delete a plugin version")
-        .role(Role::TidegatePluginAdmin)
         .empty_response(204, "The version was deleted. Its number is never reused.")
         .errors(&[404, 409, 507])
 }
@@ -239,7 +252,7 @@ async fn delete_version(
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let _subscription_guard = app.subscription_lock.lock().await;
     let version = find_version(&app, tenant, names).await?;
     delete_versions(&app, tenant, &[version]).await?;
@@ -254,7 +267,6 @@ fn describe_release() -> Operation {
              every held message has been processed or the remaining ones have failed again. Releasing the plugin of a \
              rule needs the rights for that rule.",
         )
-        .role(Role::TidegatePluginAdmin)
         .response(200, "The outcome for the held messages.", schema::<PluginRelease>())
         .errors(&[404, 507])
 }
@@ -264,7 +276,7 @@ async fn release(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let mut plugins: Vec<_> = app.registry.versions_of(tenant, &name).await?.iter().map(|row| row.id(tenant)).collect();
     if plugins.is_empty() {
         plugins.extend(
@@ -280,7 +292,6 @@ async fn release(
 fn describe_release_version() -> Operation {
     Operation::new(TAG, "Release a plugin version from quarantine")
         .description("Works like releasing the whole plugin, but for one version.")
-        .role(Role::TidegatePluginAdmin)
         .response(200, "The outcome for the held messages.", schema::<PluginRelease>())
         .errors(&[404, 507])
 }
@@ -290,7 +301,7 @@ async fn release_version(
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let version = find_version(&app, tenant, names).await?;
     lift_quarantine(&app, &caller.principal, &[version.id(tenant)]).await
 }
@@ -350,16 +361,6 @@ fn last_fault<'a>(instances: impl IntoIterator<Item = &'a PluginInstance>) -> Op
         .into_iter()
         .filter_map(|instance| Some((instance.plugin().id().clone(), instance.subscription_usage().last_fault?)));
     faults.max_by_key(|(_, fault)| fault.time_ms)
-}
-
-/// Returns the caller's tenant if the caller may list plugins.
-pub(super) fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
-    require_source_access(caller).or_else(|_| require_plugin_admin_or(caller, &[Role::TidegateConfigRead]))
-}
-
-/// A plugin's code can contain secrets. The administrators of what uses plugins may read it.
-fn require_source_access(caller: &Caller) -> Result<&Tenant, ApiError> {
-    require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin])
 }
 
 pub(crate) fn parse_world(name: &str) -> Result<World, InvalidInput> {

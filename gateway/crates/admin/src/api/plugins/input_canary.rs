@@ -20,6 +20,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::{Canary, CanaryView, NewCanary, PluginRollback};
@@ -31,15 +32,19 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/inputs/{name}/canary")
             .parameter(input_name)
-            .get(get, describe_get)
-            .put(update, describe_update)
-            .delete(delete, describe_delete),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/canary/promote")
-            .parameter(input_name)
-            .post(promote, describe_promote),
-        HttpRoute::new("/tidegate/v1/inputs/{name}/rollback")
-            .parameter(input_name)
-            .post(undo_promotion, describe_undo_promotion),
+            .get(Access::Role(Role::TidegateInputAdmin), get, describe_get)
+            .put(Access::Role(Role::TidegateInputAdmin), update, describe_update)
+            .delete(Access::Role(Role::TidegateInputAdmin), delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/canary/promote").parameter(input_name).post(
+            Access::Role(Role::TidegateInputAdmin),
+            promote,
+            describe_promote,
+        ),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/rollback").parameter(input_name).post(
+            Access::Role(Role::TidegateInputAdmin),
+            undo_promotion,
+            describe_undo_promotion,
+        ),
     ]
 }
 
@@ -48,7 +53,6 @@ fn describe_get() -> Operation {
         .description(
             "Returns 404 if the input has no canary, unless the gateway rolled the last one back automatically.",
         )
-        .role(Role::TidegateInputAdmin)
         .response(200, "The canary and its comparison, or the outcome of the last canary.", schema::<Canary>())
         .errors(&[404])
 }
@@ -71,7 +75,6 @@ fn describe_update() -> Operation {
             "Replaces any existing canary of the input. The active version also processes the canary's \
              messages, so that the results can be compared.",
         )
-        .role(Role::TidegateInputAdmin)
         .body(schema::<NewCanary>())
         .response(200, "The new canary. `replaced` describes the previous canary.", schema::<Canary>())
         .errors(&[404, 409, 507])
@@ -83,7 +86,7 @@ async fn update(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegateInputAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let input = find_input(&app, &caller, &name)?;
@@ -108,7 +111,6 @@ async fn update(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Roll back an input's canary")
-        .role(Role::TidegateInputAdmin)
         .empty_response(204, "All sources use the active version again.")
         .errors(&[404, 409, 507])
 }
@@ -130,7 +132,6 @@ async fn delete(
 fn describe_promote() -> Operation {
     Operation::new(TAG, "Promote the canary to the active version for all sources")
         .description("The switch happens between two messages. Held messages are decoded again.")
-        .role(Role::TidegateInputAdmin)
         .empty_response(204, "The input now uses the new version.")
         .errors(&[404, 409, 507])
 }
@@ -155,7 +156,6 @@ fn describe_undo_promotion() -> Operation {
              the same roles as saving the input. Returns 404 if there is nothing to undo, and 409 if a canary is \
              running, the gateway has rolled back a later canary, or the earlier version has been deleted.",
         )
-        .role(Role::TidegateInputAdmin)
         .response(200, "The restored plugin and the one that it replaced.", schema::<PluginRollback>())
         .errors(&[404, 409, 507])
 }
@@ -165,7 +165,7 @@ async fn undo_promotion(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let principal = caller.require(Role::TidegateInputAdmin)?;
+    let principal = &caller.principal;
     let input = find_input(&app, &caller, &name)?;
     let before = input.active();
     let state = RolloutState {

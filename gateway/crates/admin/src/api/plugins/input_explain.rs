@@ -25,6 +25,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::fresh_instance::{ExplainedStep, FreshInstance, starts_with_state, with_state};
@@ -113,7 +114,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/inputs/{name}/explain")
             .parameter(input_name)
-            .post(explain, describe_explain)
+            .post(Access::Role(Role::TidegateInputAdmin), explain, describe_explain)
             .stateless(),
     ]
 }
@@ -124,7 +125,6 @@ fn describe_explain() -> Operation {
             "Reports what the input would make of the message, without storing anything. An empty object selects the \
              input's newest sample.",
         )
-        .role(Role::TidegateInputAdmin)
         .parameter(with_state())
         .body(schema::<InputExplanationRequest>())
         .response(200, "The trace of the message.", schema::<InputExplanation>())
@@ -137,7 +137,7 @@ async fn explain(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegateInputAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let input = find_input(&app, &caller, &name)?;

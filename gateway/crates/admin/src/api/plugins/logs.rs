@@ -21,8 +21,9 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
+use super::TAG;
 use super::data_access::{check_message_access, may_read_all_messages};
-use super::handlers::{plugin_name, read_operation, require_read_access};
+use super::handlers::{READERS, plugin_name};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The recent lines of all versions of a plugin.
@@ -90,12 +91,12 @@ impl LogOrigin {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new("/tidegate/v1/plugins/{name}/logs").parameter(plugin_name).get(get, describe_get)]
+    vec![HttpRoute::new("/tidegate/v1/plugins/{name}/logs").parameter(plugin_name).get(READERS, get, describe_get)]
 }
 
 fn describe_get() -> Operation {
     let after = Parameter::query("after", "Only the lines with a higher number.");
-    read_operation("Get the recent log lines and faults of a plugin")
+    Operation::new(TAG, "Get the recent log lines and faults of a plugin")
         .description(
             "The lines are only in memory. They can quote messages, so the caller gets only the lines of the \
              subscriptions, outputs, inputs and rules whose data the caller may read.",
@@ -111,7 +112,7 @@ async fn get(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let tenant = require_read_access(&caller)?;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["after"])?;
     let after = parameter(&query, "after").map_or(Ok(0), str::parse::<u64>);

@@ -24,10 +24,6 @@ pub mod trial_outcome;
 pub mod usage;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use tidegate_base::message::Tenant;
-use tidegate_core::error::ApiError;
-use tidegate_server::access::Role;
-use tidegate_server::http::caller::Caller;
 
 /// The path of the list of plugins.
 pub const PLUGINS_PATH: &str = "/tidegate/v1/plugins";
@@ -36,12 +32,4 @@ pub(super) const TAG: &str = "Plugins";
 /// The schema of a flattened field as a reference. Otherwise each use would repeat all fields of `T`.
 fn all_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({"allOf": [generator.subschema_for::<T>()]})
-}
-
-pub(super) fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
-    let principal = &caller.principal;
-    if !roles.iter().any(|role| principal.allows(*role)) {
-        principal.require(Role::TidegatePluginAdmin)?;
-    }
-    Ok(&principal.tenant)
 }

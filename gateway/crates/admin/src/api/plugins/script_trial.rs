@@ -16,6 +16,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
@@ -67,7 +68,11 @@ struct StartError {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new("/tidegate/v1/script-trials").post(try_script, describe_try_script).stateless()]
+    vec![
+        HttpRoute::new("/tidegate/v1/script-trials")
+            .post(Access::Role(Role::TidegatePluginAdmin), try_script, describe_try_script)
+            .stateless(),
+    ]
 }
 
 fn describe_try_script() -> Operation {
@@ -77,14 +82,13 @@ fn describe_try_script() -> Operation {
              Nothing is stored or cached, and the script's log lines are only in the response. A script that cannot \
              start, for example because of a syntax error, gives 200 with `error`.",
         )
-        .role(Role::TidegatePluginAdmin)
         .body(schema::<NewScriptTrial>())
         .response(200, "The outcome for each message, or why the script cannot start.", schema::<ScriptTrialResult>())
         .errors(&[404])
 }
 
 async fn try_script(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;

@@ -26,6 +26,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
@@ -45,12 +46,12 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new("/tidegate/v1/subscriptions/{id}/state")
             .parameter(subscription_parameter)
-            .get(get, describe_get)
-            .delete(reset, describe_reset),
+            .get(Access::Role(ROLE), get, describe_get)
+            .delete(Access::Role(ROLE), reset, describe_reset),
         HttpRoute::new("/tidegate/v1/inputs/{name}/state")
             .parameter(input_name)
-            .get(get_of_input, describe_get_of_input)
-            .delete(reset_of_input, describe_reset_of_input),
+            .get(Access::Role(Role::TidegateInputAdmin), get_of_input, describe_get_of_input)
+            .delete(Access::Role(Role::TidegateInputAdmin), reset_of_input, describe_reset_of_input),
     ]
 }
 
@@ -155,7 +156,7 @@ fn select_plugins<'a>(route: &'a SubscriptionRoute, place: Option<&str>) -> Resu
 }
 
 fn find_route(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let ngsi = app.ngsi.subscriptions.list(tenant).into_iter().find(|subscription| &*subscription.id == name);
     let route = lookup::find_route(app, tenant, ngsi.as_ref().map_or(name, |ngsi| &ngsi.topic.name))?;
     check_message_access(app, &caller.principal, &route)?;
@@ -237,7 +238,6 @@ fn subscription_operation(summary: &str) -> Operation {
             "An output of the audit log also needs `ROLE_TIDEGATE_AUDIT_READ`. An NGSI-LD subscription also needs the \
              roles that read all entities, and for a deletion `ROLE_INVENTORY_ADMIN`.",
         )
-        .role(ROLE)
         .parameter(text_parameter("device", "Only this device: its external id, or the id of a source."))
         .parameter(text_parameter("key", "Only this key."))
         .parameter(text_parameter("place", "Only the plugin at this position, such as `filters[0]`, and its canary."))
@@ -295,7 +295,6 @@ async fn reset(
 
 fn input_operation(summary: &str) -> Operation {
     Operation::new(TAG, summary)
-        .role(Role::TidegateInputAdmin)
         .parameter(text_parameter("device", "Only the source with this source key, which is usually its topic."))
         .parameter(text_parameter("key", "Only this key."))
         .errors(&[404, 422])

@@ -31,6 +31,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::handlers::{parse_version, plugin_name};
@@ -62,7 +63,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
             .parameter(|| {
                 Parameter::path("version", "A version number, or `latest` for the newest version or a built-in plugin.")
             })
-            .post(try_plugin, describe_try_plugin)
+            .post(Access::Role(Role::TidegatePluginAdmin), try_plugin, describe_try_plugin)
             .stateless(),
     ]
 }
@@ -216,7 +217,6 @@ fn describe_try_plugin() -> Operation {
              an `input`, which also requires ROLE_TIDEGATE_INPUT_ADMIN. A processor's timers run once after the last \
              message. The test stops after 10 seconds or 16 MiB of results, and `truncated` then gives the reason.",
         )
-        .role(Role::TidegatePluginAdmin)
         .body(schema::<NewTrial>())
         .response(200, "The outcome for each message.", schema::<TrialReport>())
         .errors(&[404, 409])
@@ -228,7 +228,7 @@ async fn try_plugin(
     PathParams((name, version)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;

@@ -17,10 +17,11 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::PLACE_PATTERN;
-use super::{TAG, all_of, require_plugin_admin_or};
+use super::{TAG, all_of};
 use crate::api::support::read_only::visible_plugin_error;
 use crate::{AdminRoute, AdminStateExtractor};
 
@@ -150,16 +151,21 @@ struct CanaryUsage {
     place: String,
 }
 
+const READERS: Access =
+    Access::AnyRole(&[Role::TidegatePluginAdmin, Role::Notification2Admin, Role::TidegateConfigRead]);
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new("/tidegate/v1/subscriptions/{id}/usage").parameter(lookup::id_parameter).get(get, describe_get)]
+    vec![HttpRoute::new("/tidegate/v1/subscriptions/{id}/usage").parameter(lookup::id_parameter).get(
+        READERS,
+        get,
+        describe_get,
+    )]
 }
 
 fn describe_get() -> Operation {
     let description = "Statistics since the gateway started or the subscription was created. For a plugin version \
                        that was added later, they start at that time.";
     Operation::new(TAG, "Get usage statistics for a subscription's plugins")
-        .roles(&[Role::TidegatePluginAdmin, Role::Notification2Admin])
-        .role(Role::TidegateConfigRead)
         .response(200, description, schema::<SubscriptionUsage>())
         .errors(&[404, 409])
 }
@@ -169,7 +175,7 @@ async fn get(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin, Role::TidegateConfigRead])?;
+    let tenant = &caller.principal.tenant;
     let route = lookup::find_route(&app, tenant, &id)?;
     let type_filter = route.filters[..route.implicit_filters].first();
     let usage_of = |instance: &PluginInstance| {

@@ -16,6 +16,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 
 use super::period::plan;
 use crate::api::outputs::ROLE;
@@ -73,8 +74,13 @@ pub(crate) fn fillable_gap(app: &AdminState, receiver: &ReplayReceiver) -> Optio
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    let add_methods =
-        |route: AdminRoute| route.get(get, describe_get).post(start, describe_start).delete(delete, describe_delete);
+    let add_methods = |route: AdminRoute| {
+        route.get(Access::Role(ROLE), get, describe_get).post(Access::Role(ROLE), start, describe_start).delete(
+            Access::Role(ROLE),
+            delete,
+            describe_delete,
+        )
+    };
     vec![add_methods(output_route("/replay")), add_methods(consumer_route("/replay"))]
 }
 
@@ -96,7 +102,6 @@ fn audit_kind(receiver: &Receiver) -> &'static str {
 
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get the progress of the replay, and the period of missed messages")
-        .role(ROLE)
         .response(200, "The replay and the gap.", schema::<ReceiverReplay>())
         .errors(&[404, 422])
 }
@@ -120,7 +125,6 @@ fn describe_start() -> Operation {
             "The replay goes on in the background, also after a restart. The user also needs `ROLE_MEASUREMENT_READ` or \
              `ROLE_EVENT_READ` for what the receiver's subscriptions select.",
         )
-        .role(ROLE)
         .body(schema::<ReplayRequest>())
         .response(200, "The replay has started, or this was a dry run.", schema::<ReplayStatus>())
         .errors(&[404, 409, 422, 429, 507])
@@ -132,7 +136,6 @@ async fn start(
     PathParams(path): PathParams<ReceiverPath>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
     let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
     let found = Receiver::find(&app, &caller, &path)?;
     if let Receiver::Output(output) = &found {
@@ -152,7 +155,6 @@ async fn start(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Cancel the replay, or forget one that has ended")
-        .role(ROLE)
         .empty_response(204, "The replay was deleted.")
         .errors(&[404, 422, 507])
 }

@@ -34,7 +34,7 @@ use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 
 use super::period::plan;
-use crate::api::live::topic_messages::{authorize, readable_topic};
+use crate::api::live::topic_messages::{READERS, readable_topic};
 use crate::api::topics::TOPICS_PATH;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -60,7 +60,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
         HttpRoute::new(format!("{TOPICS_PATH}/{{persistence}}/{{topic}}/replay"))
             .parameter(|| Parameter::shared("persistence"))
             .parameter(|| Parameter::shared("topic"))
-            .get(get, describe_get)
+            .get(READERS, get, describe_get)
             .stateless(),
     ]
 }
@@ -74,8 +74,6 @@ fn describe_get() -> Operation {
              complete only if the last one has the state `finished`. The user also needs `ROLE_MEASUREMENT_READ` or \
              `ROLE_EVENT_READ` for what the subscriptions select.",
         )
-        .role(Role::Notification2Admin)
-        .role(Role::TidegateNotificationRead)
         .parameter(Parameter::query("from", from).required())
         .parameter(Parameter::query("to", "The end, which is not included. The default is `now`."))
         .empty_response(200, "The messages, oldest first.")
@@ -89,7 +87,6 @@ async fn get(
     PathParams((persistence, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    authorize(&caller.principal)?;
     let topic = readable_topic(&caller.principal, &persistence, &name)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["from", "to"])?;

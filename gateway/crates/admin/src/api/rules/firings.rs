@@ -14,6 +14,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{ROLE, TAG};
@@ -41,13 +42,12 @@ struct Firing {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new("/tidegate/v1/firings").get(list, describe_list)]
+    vec![HttpRoute::new("/tidegate/v1/firings").get(Access::ConfigReader(ROLE), list, describe_list)]
 }
 
 fn describe_list() -> Operation {
     let value = Parameter::query("value", &format!("`DEVICE/VALUE`, as the rules write it. Up to {MAX_VALUES}."));
     Operation::new(TAG, "List when the rules that read or set some values have fired")
-        .read_role(ROLE)
         .parameter(value.schema(schema::<Vec<String>>()).required())
         .parameter(Parameter::query("from", "The start, in ISO 8601."))
         .parameter(Parameter::query("to", "The end, which is not included."))
@@ -56,7 +56,7 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require_read(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["value", "from", "to"])?;
     let values: Vec<&str> = query.iter().filter(|(name, _)| name == "value").map(|(_, value)| &**value).collect();

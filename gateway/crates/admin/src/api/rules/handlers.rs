@@ -22,6 +22,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::range_checks::ValueRanges;
@@ -94,15 +95,17 @@ impl RuleResponse {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(RULES_PATH).get(list, describe_list),
+        HttpRoute::new(RULES_PATH).get(Access::ConfigReader(ROLE), list, describe_list),
         HttpRoute::new(format!("{RULES_PATH}/{{name}}"))
             .parameter(rule_name)
-            .get(get, describe_get)
-            .put(put, describe_put)
-            .delete(delete, describe_delete),
-        HttpRoute::new(SITE_SETTINGS_PATH)
-            .get(get_settings, describe_get_settings)
-            .put(put_settings, describe_put_settings),
+            .get(Access::ConfigReader(ROLE), get, describe_get)
+            .put(Access::Role(ROLE), put, describe_put)
+            .delete(Access::Role(ROLE), delete, describe_delete),
+        HttpRoute::new(SITE_SETTINGS_PATH).get(Access::ConfigReader(ROLE), get_settings, describe_get_settings).put(
+            Access::Role(ROLE),
+            put_settings,
+            describe_put_settings,
+        ),
     ]
 }
 
@@ -118,14 +121,13 @@ fn to_text(caller: &Caller, value: &impl Serialize) -> String {
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the rules, sorted by name")
         .description("The list leaves out `status.instances` and `status.firings`.")
-        .read_role(ROLE)
         .parameter(Parameter::query("search", "Text in the name or definition, in any case."))
         .parameter(Parameter::flag("problems", "Lists only the rules that have a problem."))
         .page("One page of results.", "RulePage", "rules", schema::<RuleResponse>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require_read(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let mut rules = app.rules.list(tenant);
@@ -149,7 +151,6 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
 fn describe_get() -> Operation {
     Operation::new(TAG, "Get a rule with its state and last firings")
         .description("Instances and firings also need `ROLE_MEASUREMENT_READ`.")
-        .read_role(ROLE)
         .response(200, "The rule.", schema::<RuleResponse>())
         .errors(&[404])
 }
@@ -159,7 +160,6 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    caller.require_read(ROLE)?;
     let rule = find(&app, &caller, &name).await?;
     Ok(ok_serialized(to_text(&caller, &rule).into_bytes()))
 }
@@ -180,7 +180,6 @@ async fn find(app: &AdminState, caller: &Caller, name: &str) -> Result<RuleRespo
 fn describe_put() -> Operation {
     with_field_errors(Operation::new(TAG, "Create or replace a rule"))
         .description("Also needs the rights to read the rule's values and to do its actions.")
-        .role(ROLE)
         .parameter(Parameter::flag("dryRun", "Only checks the rule, and returns its warnings and safe state."))
         .body(component("NewRule"))
         .response(200, "The rule was replaced, or only checked.", schema::<PutRuleResponse>())
@@ -195,7 +194,7 @@ async fn put(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, DocumentError> {
-    let principal = caller.require(ROLE)?;
+    let principal = &caller.principal;
     let query = query(request.uri());
     reject_unknown_parameters(&query, &["dryRun"])?;
     let dry_run = parse_flag(&query, "dryRun")?;
@@ -244,7 +243,6 @@ async fn validate(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a rule with its state and timers")
-        .role(ROLE)
         .empty_response(204, "The rule was deleted.")
         .errors(&[404, 507])
 }
@@ -254,7 +252,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
-    let principal = caller.require(ROLE)?;
+    let principal = &caller.principal;
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
     app.rules.get(&principal.tenant, &name).ok_or_else(no_such_rule)?;
     app.rules.apply(principal, Vec::new(), vec![name]).await?;
@@ -262,28 +260,23 @@ async fn delete(
 }
 
 fn describe_get_settings() -> Operation {
-    Operation::new(TAG, "Get the site's settings").read_role(ROLE).response(
-        200,
-        "The settings.",
-        component("SiteSettings"),
-    )
+    Operation::new(TAG, "Get the site's settings").response(200, "The settings.", component("SiteSettings"))
 }
 
 async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let settings = app.rules.site_settings(&caller.require_read(ROLE)?.tenant);
+    let settings = app.rules.site_settings(&caller.principal.tenant);
     Ok(ok(&settings))
 }
 
 fn describe_put_settings() -> Operation {
     Operation::new(TAG, "Replace the site's settings")
-        .role(ROLE)
         .body(component("SiteSettings"))
         .response(200, "The settings.", component("SiteSettings"))
         .errors(&[507])
 }
 
 async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;

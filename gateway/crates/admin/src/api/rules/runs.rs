@@ -17,6 +17,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::device_checks::{DeviceChecks, Finding, PlannedCommands};
@@ -44,14 +45,18 @@ struct Scene {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(format!("{RULES_PATH}/{{name}}/run")).parameter(rule_name).post(run, describe_run),
-        HttpRoute::new("/tidegate/v1/scenes").get(list, describe_list),
+        HttpRoute::new(format!("{RULES_PATH}/{{name}}/run")).parameter(rule_name).post(
+            Access::AnyUser,
+            run,
+            describe_run,
+        ),
+        HttpRoute::new("/tidegate/v1/scenes").get(Access::AnyUser, list, describe_list),
     ]
 }
 
 fn describe_list() -> Operation {
     let description = format!("The first {MAX_SCENES}, by name.");
-    Operation::new(TAG, "List the pinned rules that the caller can run").roles(&[]).response(
+    Operation::new(TAG, "List the pinned rules that the caller can run").response(
         200,
         &description,
         schema::<SceneList>(),
@@ -69,7 +74,6 @@ async fn list(State(app): AdminStateExtractor, caller: Caller) -> Response {
 fn describe_run() -> Operation {
     Operation::new(TAG, "Run a rule once")
         .description("Needs the rights to read the rule's values and to do its actions. After a 422, nothing was done.")
-        .roles(&[])
         .response(202, "The rule has fired.", schema::<RuleRun>())
         .errors(&[403, 404, 422, 507])
 }
@@ -83,7 +87,11 @@ async fn run(
     let not_found = || ApiError::not_found("rule", "There is no such rule that you may run.");
     let rule = app.rules.get_compiled(&principal.tenant, &name).ok_or_else(not_found)?;
     if let Err(denial) = check_rights(&app, principal, &rule) {
-        return Err(if caller.require_read(ROLE).is_ok() { denial.into() } else { not_found() });
+        return Err(if Access::ConfigReader(ROLE).check(&caller.principal).is_ok() {
+            denial.into()
+        } else {
+            not_found()
+        });
     }
     check_new_devices(&app, principal, &rule).await?;
     let run = app.rules.run(principal, &rule).await?;

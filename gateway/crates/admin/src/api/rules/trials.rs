@@ -32,6 +32,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{BodyLimit, json_limits, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -100,13 +101,12 @@ enum TrialLine {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(TRIALS_PATH).post(create, describe_create).stateless()]
+    vec![HttpRoute::new(TRIALS_PATH).post(Access::Role(ROLE), create, describe_create).stateless()]
 }
 
 fn describe_create() -> Operation {
     with_field_errors(Operation::new(TAG, "Try a rule on stored history or a CSV file"))
         .description("Nothing is sent or stored. Stored history also needs `ROLE_MEASUREMENT_READ`.")
-        .role(ROLE)
         .parameter(Parameter::flag(
             "progress",
             "Responds with lines of JSON: some with `percent`, then the result or a `message`.",
@@ -118,7 +118,6 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, DocumentError> {
-    caller.require(ROLE)?;
     let wants_progress = parse_flag(&query(request.uri()), "progress")?;
     let mut trial = RunningTrial::start(app, caller.principal, request);
     // A trial that is refused ends without any progress, and its error needs a status.

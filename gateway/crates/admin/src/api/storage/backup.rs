@@ -15,6 +15,7 @@ use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
@@ -26,7 +27,7 @@ pub const BACKUP_PATH: &str = "/tidegate/v1/backup";
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(BACKUP_PATH).post(create, describe_create)]
+    vec![HttpRoute::new(BACKUP_PATH).post(Access::Role(Role::TidegateOperator), create, describe_create)]
 }
 
 fn describe_create() -> Operation {
@@ -37,15 +38,13 @@ fn describe_create() -> Operation {
              is aborted if the write-ahead log exceeds `store.wal_bytes` while it runs. See \
              `docs/reference/storage.md` for how to restore a backup.",
         )
-        .role(Role::TidegateOperator)
         .empty_response(200, "The copy of the database.")
         .content("application/vnd.sqlite3", json!({}))
         .errors(&[507])
 }
 
 /// The copy is complete before the response starts, so a slow client does not block the database.
-async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?;
+async fn create(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     let copy = tidegate_store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
     let bytes = copy.metadata().map_err(tidegate_store::BackupError::from)?.len();
     let chunks = stream::try_unfold(copy, |copy| async {

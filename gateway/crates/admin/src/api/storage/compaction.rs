@@ -10,6 +10,7 @@ use tidegate_core::history::sealing::compaction::CompactionProgress;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
@@ -19,7 +20,7 @@ use crate::{AdminRoute, AdminStateExtractor};
 pub const COMPACT_PATH: &str = "/tidegate/v1/compact";
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(COMPACT_PATH).post(compact, describe_compact)]
+    vec![HttpRoute::new(COMPACT_PATH).post(Access::Role(Role::TidegateOperator), compact, describe_compact)]
 }
 
 fn describe_compact() -> Operation {
@@ -29,7 +30,6 @@ fn describe_compact() -> Operation {
              the file system. The compaction continues if the client disconnects. Requests that arrive during a \
              compaction share the next one.",
         )
-        .role(Role::TidegateOperator)
         .empty_response(
             200,
             "One line of JSON per second. The final line has the `phase` `done` or `failed`. It is missing if the \
@@ -38,8 +38,7 @@ fn describe_compact() -> Operation {
         .content("application/x-ndjson", schema::<CompactionProgress>())
 }
 
-async fn compact(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(Role::TidegateOperator)?;
+async fn compact(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     let reports = app.compactions.request().take_until(app.stopping.clone().cancelled_owned());
     let lines = reports.map(|progress| serde_json::to_string(&progress).map(|json| json + "\n"));
     let headers = [(CACHE_CONTROL, "no-store"), (CONTENT_TYPE, "application/x-ndjson")];

@@ -19,6 +19,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::query;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
@@ -122,19 +123,22 @@ fn max_days() -> u64 {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(RETENTION_PATH).get(get, describe_get).put(put, describe_put)]
+    vec![HttpRoute::new(RETENTION_PATH).get(Access::Role(ROLE), get, describe_get).put(
+        Access::Role(ROLE),
+        put,
+        describe_put,
+    )]
 }
 
 fn describe_get() -> Operation {
-    Operation::new(TAG, "Get how long history is kept, and what it takes").role(ROLE).response(
+    Operation::new(TAG, "Get how long history is kept, and what it takes").response(
         200,
         "The time, and the size of the history.",
         schema::<Retention>(),
     )
 }
 
-async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
+async fn get(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
     let usage = StoreUsage::read(&app).await;
     let mut body = render(&app, usage.map(|usage| usage.history).unwrap_or_default());
     body.database_used_bytes = Some(usage.map(|usage| usage.used));
@@ -144,7 +148,6 @@ async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response
 fn describe_put() -> Operation {
     Operation::new(TAG, "Set how long history is kept")
         .description("Applies to all tenants, and overrides the configuration. Older history is deleted at once.")
-        .role(ROLE)
         .parameter(Parameter::flag("dryRun", "Reports what would be deleted, and changes nothing."))
         .body(schema::<RetentionSettings>())
         .response(200, "The resulting time, without the size of the history.", schema::<Retention>())
@@ -152,7 +155,7 @@ fn describe_put() -> Operation {
 }
 
 async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let uri = request.uri().clone();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun"])?;

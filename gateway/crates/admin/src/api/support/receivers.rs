@@ -44,7 +44,7 @@ impl Receiver {
 
 /// Checking the name excludes the queues of outputs and of NGSI-LD, which have other access rules.
 pub(crate) fn find_consumer(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<ConsumerList, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.principal.tenant;
     let key = TopicKey { tenant: tenant.clone(), name: path.topic.as_str().into(), non_persistent: false };
     if key.owning_output().is_some() || app.outputs.of_consumer(&key, &path.consumer).is_some() {
         let message = "This is an output; use `tidegate output`, or the routes below /tidegate/v1/consumers.";

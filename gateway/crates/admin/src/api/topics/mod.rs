@@ -27,6 +27,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use self::responses::BacklogDefaults;
@@ -34,7 +35,7 @@ pub(crate) use self::responses::render_with_consumers;
 pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, TopicFigures, TopicWithConsumers};
 use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
-use crate::monitoring::status::with_statistics_roles;
+use crate::monitoring::status::{STATISTICS_READERS, sees_all_tenants};
 use crate::site_file::queue_policy::site_file_defaults;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -46,19 +47,19 @@ const MAX_PROCESSING_MS: u64 = 5_000;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        HttpRoute::new(TOPICS_PATH).get(list, describe_list),
+        HttpRoute::new(TOPICS_PATH).get(STATISTICS_READERS, list, describe_list),
         HttpRoute::new(format!("{TOPICS_PATH}/{{persistence}}/{{topic}}"))
             .parameter(|| Parameter::shared("persistence"))
             .parameter(|| Parameter::shared("topic"))
             .parameter(tenant_parameter)
-            .get(get, describe_get)
-            .put(update, describe_update)
-            .delete(delete, describe_delete),
+            .get(STATISTICS_READERS, get, describe_get)
+            .put(Access::Role(Role::TidegateOperator), update, describe_update)
+            .delete(Access::Role(Role::TidegateOperator), delete, describe_delete),
         HttpRoute::new("/tidegate/v1/tenants/{tenant}/backlog")
             .parameter(|| Parameter::shared("managedTenant"))
-            .get(get_defaults, describe_get_defaults)
-            .put(update_defaults, describe_update_defaults)
-            .delete(delete_defaults, describe_delete_defaults),
+            .get(STATISTICS_READERS, get_defaults, describe_get_defaults)
+            .put(Access::Role(Role::TidegateOperator), update_defaults, describe_update_defaults)
+            .delete(Access::Role(Role::TidegateOperator), delete_defaults, describe_delete_defaults),
     ]
 }
 
@@ -68,14 +69,12 @@ fn tenant_parameter() -> Parameter {
     Parameter::query("tenant", description)
 }
 
-/// An operation whose handler calls [`authorize_read`].
 fn read_operation(summary: &str) -> Operation {
-    with_statistics_roles(Operation::new(TAG, summary)).errors(&[404])
+    Operation::new(TAG, summary).errors(&[404])
 }
 
-/// An operation whose handler calls [`authorize_write`].
 fn write_operation(summary: &str) -> Operation {
-    Operation::new(TAG, summary).role(Role::TidegateOperator).errors(&[404, 422, 507])
+    Operation::new(TAG, summary).errors(&[404, 422, 507])
 }
 
 fn describe_list() -> Operation {
@@ -140,7 +139,7 @@ async fn update(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["tenant"])?;
-    let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
+    let tenant = resolve_tenant(&app, &caller, parameter(&query, "tenant")).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let has_reserved_name = key.is_subscription_owned() || key.owning_output().is_some();
@@ -211,7 +210,7 @@ async fn delete(
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
     reject_unknown_parameters(&query, &["tenant"])?;
-    let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
+    let tenant = resolve_tenant(&app, &caller, parameter(&query, "tenant")).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let _guard = app.account_locks.lock(tenant).await;
     let settings = complete_for_output(&app, &key, TopicSettings::default())?;
@@ -247,7 +246,7 @@ async fn update_defaults(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
+    let tenant = resolve_tenant(&app, &caller, Some(&tenant)).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
@@ -266,7 +265,7 @@ async fn delete_defaults(
     caller: Caller,
     PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
+    let tenant = resolve_tenant(&app, &caller, Some(&tenant)).await?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     audit_change("tenant", tenant.as_str(), app.topics.tenant_settings(&tenant), TopicSettings::default());
     app.writer.set_tenant_settings(tenant, TopicSettings::default()).await?;
@@ -281,19 +280,10 @@ pub(crate) async fn authorize_read(
     requested: Option<&str>,
 ) -> Result<Tenant, ApiError> {
     let principal = &caller.principal;
-    if !principal.allows(Role::TidegateOperator) && !principal.allows(Role::TidegateMetricsRead) {
-        principal.require(Role::TenantStatisticsRead)?;
-        if requested.is_some_and(|requested| requested != principal.tenant.as_str()) {
-            return Err(AuthError::NotAllowed(Role::TidegateOperator).into());
-        }
+    if !sees_all_tenants(principal) && requested.is_some_and(|requested| requested != principal.tenant.as_str()) {
+        return Err(AuthError::NotAllowed(Role::TidegateOperator).into());
     }
     app.writer.flush_acknowledgements().await;
-    resolve_tenant(app, caller, requested).await
-}
-
-/// Checks for the operator role and returns the tenant whose topics to change.
-async fn authorize_write(app: &AdminState, caller: &Caller, requested: Option<&str>) -> Result<Tenant, ApiError> {
-    caller.require(Role::TidegateOperator)?;
     resolve_tenant(app, caller, requested).await
 }
 

@@ -15,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::Problem;
+use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::refresh_damaged_chunks;
 
@@ -108,26 +109,23 @@ impl StatusPart {
     }
 }
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(STATUS_PATH).get(get, describe_get).stateless()]
-}
+/// Who may read the status and the queues. The first role covers only the user's own tenant.
+pub(crate) const STATISTICS_READERS: Access =
+    Access::AnyRole(&[Role::TenantStatisticsRead, Role::TidegateMetricsRead, Role::TidegateOperator]);
 
-/// Adds the roles that may read statistics.
-pub(crate) fn with_statistics_roles(operation: Operation) -> Operation {
-    operation.role(Role::TenantStatisticsRead).role(Role::TidegateMetricsRead).role(Role::TidegateOperator)
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(STATUS_PATH).get(STATISTICS_READERS, get, describe_get).stateless()]
 }
 
 fn describe_get() -> Operation {
-    with_statistics_roles(Operation::new("Operation of the gateway", "Get the gateway's health and a list of problems"))
+    Operation::new("Operation of the gateway", "Get the gateway's health and a list of problems")
         .description("Users who can read the metrics see the whole gateway. Other users see only their own tenant.")
         .response(200, "The health status.", schema::<Status>())
 }
 
 async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let sees_all_tenants = sees_all_tenants(&caller.principal);
-    if !sees_all_tenants {
-        caller.require(Role::TenantStatisticsRead)?;
-    }
+
     refresh_damaged_chunks(&app.store).await;
     let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
     let values = check_values(&app, &caller.principal).await;
