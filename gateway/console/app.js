@@ -3,7 +3,7 @@
 import { ApiError, hooks, renewLogin, renewLoginIfDue, send } from "./lib/api.js";
 import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
-import { askForPassword, followOtherTabs, showLoginPage } from "./lib/login.js";
+import { askForPassword, confirmWithPassword, followOtherTabs, showLoginPage } from "./lib/login.js";
 import { PageLoadError, loadPage, preloadFirstPage } from "./lib/page-loader.js";
 import { missingRoleError } from "./lib/resources.js";
 import { SECTIONS } from "./lib/sections.js";
@@ -111,6 +111,7 @@ function probe() {
 }
 
 hooks.onExpiredLogin = askForPassword;
+hooks.onPasswordRequired = confirmWithPassword;
 hooks.onLogout = () => currentPage.abort();
 hooks.onRefusedRefresh = (error) => {
   shell.setRefusal(error);

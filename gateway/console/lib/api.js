@@ -36,6 +36,11 @@ export const hooks = {
    * @type {() => Promise<void>}
    */
   onExpiredLogin: async () => {},
+  /**
+   * Asks for the password, and repeats a request with it. Fails with `refusal` if the user cancels.
+   * @type {(refusal: ApiError, repeat: (password: string) => Promise<Response>) => Promise<Response>}
+   */
+  onPasswordRequired: (refusal) => Promise.reject(refusal),
 };
 
 /**
@@ -143,7 +148,12 @@ export async function send(method, target, options = {}) {
     const token = currentLogin()?.token;
     const response = await fetchOnce(method, target, options);
     if (response.ok) return response;
-    if (response.status !== 401 || !canLogInAgain) throw await toApiError(response);
+    if (response.status !== 401 || !canLogInAgain) {
+      const error = await toApiError(response);
+      if (error.body?.error !== "security/PasswordRequired") throw error;
+      return hooks.onPasswordRequired(error, (password) => withPassword(password, (login) =>
+        send(method, target, { ...options, headers: { ...options.headers, ...login } })));
+    }
     if (isFirst && token === currentLogin()?.token) await resumeSession();
     if (token === currentLogin()?.token) await hooks.onExpiredLogin();
   }
@@ -209,8 +219,16 @@ function passwordHeader(user, password) {
  * @param {unknown} [json]
  */
 export function requestWithPassword(password, method, target, json) {
-  const headers = passwordHeader(`${currentLogin()?.tenant}/${currentLogin()?.user}`, password);
-  return request(method, target, { json, headers }).catch((error) => {
+  return withPassword(password, (headers) => request(method, target, { json, headers }));
+}
+
+/**
+ * @template T
+ * @param {string} password Of the user who is logged in.
+ * @param {(headers: Record<string, string>) => Promise<T>} call
+ */
+function withPassword(password, call) {
+  return call(passwordHeader(`${currentLogin()?.tenant}/${currentLogin()?.user}`, password)).catch((error) => {
     throw error.status === 401 ? new Error("Your own password is wrong.") : error;
   });
 }

@@ -1,8 +1,8 @@
-// The login page, the dialog that asks for the password again, and what a tab does when another one logs in or out.
+// The login page, the dialogs that ask for the password again, and what a tab does when another one logs in or out.
 
-import { hooks, logIn, startSession } from "./api.js";
+import { ApiError, hooks, logIn, startSession } from "./api.js";
 import { fill, h } from "./dom.js";
-import { checkbox, field, form, input } from "./form.js";
+import { checkbox, field, form, formDialog, input, passwordInput } from "./form.js";
 import { clearDrafts, clearSession, currentLogin, watchLogin } from "./session.js";
 import { button, code, dialog, notice } from "./ui.js";
 
@@ -106,6 +106,22 @@ export function followOtherTabs() {
 
 /** @type {Promise<void> | null} */
 let pendingLogin = null;
+
+/** @type {typeof hooks.onPasswordRequired} */
+export function confirmWithPassword(refusal, repeat) {
+  return new Promise((resolve, reject) => {
+    const element = formDialog("Confirm with your password", {
+      submitText: "Confirm",
+      async submit({ password }, close) {
+        // A wrong password stays in this dialog. Any other error belongs to the page's form.
+        await repeat(password).then(resolve, (error) => (error instanceof ApiError ? reject(error) : Promise.reject(error)));
+        close();
+      },
+    }, field("Your own password", passwordInput("password", "", { required: true }),
+      "Needed because this lets another machine control your devices."));
+    element.addEventListener("close", () => reject(refusal));
+  });
+}
 
 /**
  * Asks the same user to log in again, on top of the page, so that the page keeps its state.

@@ -7,6 +7,7 @@
 //! # Exports
 //!
 //! - [`App`]: the state that handlers, inputs and rules work on. [`error`]: the errors that they return.
+//! - [`gate`]: the rights that a change of the set-up needs.
 //! - [`devices`] and [`subscriptions`]: the registry, and the selection of messages.
 //! - [`measurements`], [`events`], [`alarms`], [`operations`] and [`discrete`]: the kinds of device data.
 //!   [`mixed_batch`] stores several kinds in one commit.
@@ -58,6 +59,7 @@ pub mod discrete;
 pub mod error;
 pub mod events;
 pub mod fields;
+pub mod gate;
 pub mod history;
 pub mod history_query;
 pub mod measurements;

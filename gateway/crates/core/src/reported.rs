@@ -16,6 +16,7 @@ pub use super::device_data::object::{Arrival, Timing};
 use super::discrete::cache::DiscreteReport;
 use super::error::ApiError;
 use super::parsed_object::ParsedObject;
+use crate::gate::Power;
 
 /// Values of one device and time, in the form in which they are stored.
 #[derive(Clone, Copy)]
@@ -210,6 +211,10 @@ pub trait ValueObserver: Send + Sync {
 
     /// Whether a rule reads or sets a value of the device with this external id. A rule with `*` uses every address.
     fn uses_address(&self, tenant: &Tenant, address: &str) -> bool;
+
+    /// What it takes to change the rules that use a selected value. `selects` gets the address and the value's name as a
+    /// rule has them, and the result describes the change as `action`.
+    fn powers_of_rules(&self, tenant: &Tenant, action: &str, selects: &dyn Fn(&str, &str) -> bool) -> Vec<Power>;
 
     /// Called between the commit and the sending of a command from a user or an uplink.
     fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue);

@@ -11,6 +11,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_broker::DurableSubscriber;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_engine::audit;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
@@ -168,7 +169,8 @@ impl Inputs {
         Box::pin(async move {
             InputSpec::check_name(name)?;
             let (app, tenant) = (&self.context.app, &principal.tenant);
-            spec.check_operator_role(principal)?;
+            // Checking the source and loading a driver would already tell a user without the right about the equipment.
+            gate::check_use(app, principal, &spec.powers(name, &[]))?;
             spec.source.check_allowed(app)?;
             let source_position = spec.source.start_position(&self.context, principal)?;
             let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
@@ -183,11 +185,11 @@ impl Inputs {
                 Some(input) => input.queue.id,
                 None => app.ids.allocate(1, &app.writer).await?,
             };
-            let before = existing.as_ref().map(|input| input.active());
-            let before = before.as_ref().map(|before| &before.spec);
+            let running = existing.as_ref().map(|input| input.active());
+            let before = running.as_ref().map(|running| &running.spec);
             let mut active = ActiveInput::load_new(self.loader(tenant, LoadMode::Strict), id, spec, before).await?;
             active.check_discovery(before)?;
-            active.authorize_commands(app, principal, before)?;
+            active.authorize(app, principal, name, running.as_deref())?;
             if let Some(before) = before {
                 active.remember_previous_decoder(before);
             }
@@ -217,9 +219,11 @@ impl Inputs {
         })
     }
 
-    /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`.
+    /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`. `user` is `None` for an
+    /// automatic rollback.
     pub fn change_canary<'a>(
         &'a self,
+        user: Option<&'a Principal>,
         input: &'a Input,
         expected: &'a Arc<ActiveInput>,
         changed: ActiveInput,
@@ -230,6 +234,10 @@ impl Inputs {
                 return Err(ApiError::unprocessable(
                     "An input with discovery cannot have a canary. Update its decoder.",
                 ));
+            }
+            if let Some(user) = user {
+                let name = &input.queue.name;
+                gate::check_change(&self.context.app, user, &expected.powers(name), &changed.powers(name))?;
             }
             let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
             self.replace(input, Some(expected), changed, None).await
@@ -248,9 +256,7 @@ impl Inputs {
         Box::pin(async move {
             let before = &expected.spec;
             let queue = &input.queue;
-            if before.source.has_driver() {
-                before.check_operator_role(principal)?;
-            }
+
             let loader = self.loader(&queue.tenant, LoadMode::for_rollback(&decoder));
             let mut spec = before.clone();
             spec.decoder = decoder;
@@ -259,7 +265,7 @@ impl Inputs {
             spec.secrets.clear();
             let mut active = ActiveInput::load_new(loader, queue.id, spec, Some(before)).await?;
             active.check_discovery(Some(before))?;
-            active.authorize_commands(&self.context.app, principal, Some(before))?;
+            active.authorize(&self.context.app, principal, &queue.name, Some(expected))?;
             let _change_guard = self.change_locks.lock((queue.tenant.clone(), queue.name.clone())).await;
             self.replace(input, Some(expected), active, None).await
         })
@@ -353,9 +359,11 @@ impl Inputs {
     }
 
     /// Deletes an input with its messages and state. Returns `false` if it does not exist.
-    pub async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, ApiError> {
+    pub async fn delete(&self, user: &Principal, name: &str) -> Result<bool, ApiError> {
+        let tenant = &user.tenant;
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
+        gate::check_change(&self.context.app, user, &input.active().powers(name), &[])?;
         let _worker = input.lock_idle_worker().await;
         let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
         audit::change("input", name, || (Some(input.active().spec.audit_view()), None));

@@ -45,7 +45,10 @@ pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
         route("/ngsi-ld/v1/subscriptions", get(READERS, subscriptions::list).post(WRITERS, subscriptions::create)),
         route("/ngsi-ld/v1/subscriptions/{id}", subscription),
         route("/ngsi-ld/v1/jsonldContexts", get(READERS, contexts::list).post(WRITERS, contexts::create)),
-        route("/ngsi-ld/v1/jsonldContexts/{*id}", get(READERS, contexts::get).delete(WRITERS, contexts::delete)),
+        route(
+            "/ngsi-ld/v1/jsonldContexts/{*id}",
+            get(Access::RoleUnlessPublic(Role::InventoryRead), contexts::get).delete(WRITERS, contexts::delete),
+        ),
         route("/ngsi-ld/v1/info/sourceIdentity", get(READERS, super::source_identity::get)),
     ]
     .into_iter()

@@ -157,13 +157,12 @@ fn describe_set_limits() -> Operation {
 
 async fn set_limits(
     State(app): AdminStateExtractor,
-    caller: Caller,
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let patch = spec::parse(&read_object(&app, request, &[]).await?)?;
     app.sites.set_limits(&name, patch).await?;
-    get(State(app), caller, PathParams(name)).await
+    get(State(app), PathParams(name)).await
 }
 
 fn describe_revoke() -> Operation {

@@ -8,7 +8,6 @@ use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;

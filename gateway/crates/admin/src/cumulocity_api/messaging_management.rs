@@ -141,7 +141,7 @@ pub(crate) async fn unsubscribe(
         return Err(ApiError::unprocessable(message));
     }
     let _setup_guard = app.setup_locks.lock(tenant).await;
-    if changes::delete(&app, &key, &name).await? {
+    if changes::delete(&app, principal, &key, &name).await? {
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {
         Err(ApiError::not_found(

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::extract::{FromRequestParts as _, Request, State};
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
@@ -16,8 +16,7 @@ use tidegate_core::error::ApiError;
 use tidegate_dsh::kafka::{ConnectionState, KafkaStatus};
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use tidegate_plugin::{PluginFault, Plugins};
-use tidegate_server::access::{DEFAULT_TENANT, Role};
-use tidegate_server::http::caller::Caller;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::{damaged_chunks, refresh_damaged_chunks};
 

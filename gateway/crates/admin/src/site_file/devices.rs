@@ -51,7 +51,7 @@ pub(super) async fn plan_and_prune(
             plan.add(planner, item).await?;
             consume_budget().await;
         }
-        plan.prune(planner);
+        plan.prune(planner).await;
         plan.check_kept_rules(planner, rules).await?;
     }
     let remaining = plan.remaining.iter().map(|(address, settings)| (address.as_str(), &**settings));
@@ -75,6 +75,7 @@ impl DevicePlan {
         let Some(mut change) = planner.compare(KIND, &target.address, current.as_ref(), &render(&settings)) else {
             return Ok(());
         };
+        target.check_rights(app, &caller.principal, &settings).await?;
         if target.device.is_none() {
             change.add_note("the device has not appeared yet");
         }
@@ -109,13 +110,17 @@ impl DevicePlan {
         Ok(None)
     }
 
-    fn prune(&mut self, planner: &mut Planner<'_>) {
-        let (app, tenant) = (planner.app, planner.tenant);
-        self.remaining.retain(|address, _| {
-            let Some(change) = planner.prune(KIND, address, false) else { return true };
-            planner.add_step(change, changes::remove(app, tenant, address.clone()));
-            false
-        });
+    async fn prune(&mut self, planner: &mut Planner<'_>) {
+        let app = planner.app;
+        let user = &planner.caller.principal;
+        for (address, settings) in std::mem::take(&mut self.remaining) {
+            let must_stay = planner.prune && changes::check_removal(app, user, &address).await.is_err();
+            if let Some(change) = planner.prune(KIND, &address, must_stay) {
+                planner.add_step(change, changes::remove(app, user, address));
+            } else {
+                self.remaining.insert(address, settings);
+            }
+        }
     }
 
     /// Checks the rules that stay without being in the site file. The others are checked when they are planned.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_input::sources::{GeneratedSecret, SpecOrigin};
 use tidegate_input::{Input, InputSpec, replace_secrets};
 use tidegate_plugin::World;
@@ -62,9 +63,7 @@ pub(super) async fn plan(
                 // The driver's error is reported, and its secrets are unknown.
                 secret_names.extend(secrets.keys().cloned());
             }
-        } else if let Some(active) = existing.as_ref().map(|input| input.active())
-            && spec.as_ref().is_some_and(|spec| spec.reads_elsewhere(&active.spec))
-        {
+        } else if let Some(active) = existing.as_ref().map(|input| input.active()) {
             command_topics = active.decoder.command_topics().to_vec();
         }
         let Some(mut spec) = spec else { continue };
@@ -86,9 +85,9 @@ pub(super) async fn plan(
         if let Some(Err(error)) = previous.as_ref().map(|previous| spec.check_replaces(previous)) {
             planner.errors.add_invalid(&path, error);
         }
-        match spec.check_command_topics(&command_topics) {
-            Ok(()) => spec.check_commands(app, &caller.principal, &command_topics)?,
-            Err(error) => planner.errors.add_invalid(&path, error),
+        if let Err(error) = spec.check_command_topics(&command_topics) {
+            planner.errors.add_invalid(&path, error);
+            command_topics.clear();
         }
         if let Some(stream) = spec.source.stream_name() {
             planner.used.insert((ItemKind::Stream, stream.to_owned()));
@@ -101,7 +100,8 @@ pub(super) async fn plan(
             planner.errors.add_invalid(&path, error);
         }
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
-        spec.check_operator_role(&caller.principal)?;
+        let before = existing.as_ref().map(|input| input.active().powers(&name)).unwrap_or_default();
+        gate::check_change(app, &caller.principal, &before, &spec.powers(&name, &command_topics))?;
         if let Some(stream) = spec.source.stream_name() {
             streams.check_use(planner, &path.join(spec.source.kind().name), stream)?;
         }
@@ -197,12 +197,14 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         if planner.described_ids.contains(&input.queue.id) {
             continue;
         }
-        let Some(mut change) = planner.prune(KIND, &input.queue.name, false) else { continue };
+        let user = &planner.caller.principal;
+        let must_stay = gate::check_change(app, user, &input.active().powers(&input.queue.name), &[]).is_err();
+        let Some(mut change) = planner.prune(KIND, &input.queue.name, must_stay) else { continue };
         let statistics = input.queue.statistics();
         change.note_deletion(statistics.waiting_messages as u64, "waiting message");
         change.note_deletion(statistics.held_messages as u64, "held message");
         planner.changing_ids.insert(input.queue.id);
-        planner.add_step(change, async move { app.inputs.delete(tenant, &input.queue.name).await.map(drop) });
+        planner.add_step(change, async move { app.inputs.delete(user, &input.queue.name).await.map(drop) });
     }
 }
 

@@ -24,7 +24,7 @@ use crate::api::outputs::queues::spec::OutputQueueSpec;
 
 /// A queue whose plugins may not be stored yet.
 pub(super) struct PlannedQueue {
-    spec: OutputQueueSpec,
+    pub(super) spec: OutputQueueSpec,
     settings: TopicSettings,
     plugins: PluginLists,
 }
@@ -77,7 +77,6 @@ impl PlannedQueue {
         current: Option<&Output>,
         change: &mut SiteFileChange,
     ) -> Result<(), ApiError> {
-        self.spec.check_access(planner.app, &planner.caller.principal, current)?;
         let (subscription, _) = self.spec.to_subscription(0, queue);
         let [_, transforms] = &self.plugins;
         check_built_in_plugins(planner, path, &subscription, transforms).await?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey};
 use tidegate_engine::output::Output;
@@ -20,7 +21,7 @@ use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::secrets::SecretPath;
 use super::streams::SiteFileStreams;
 use crate::AdminState;
-use crate::api::outputs::handlers::check_access;
+use crate::api::outputs::powers::{active_powers, powers};
 use crate::api::outputs::queues::changes;
 use crate::api::outputs::queues::changes::OutputDefinition;
 use crate::api::outputs::queues::spec::{
@@ -38,6 +39,7 @@ pub(super) async fn plan(
     topic_items: &[SiteFileItem],
 ) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
+    let user = &planner.caller.principal;
     let existing: BTreeMap<_, _> = app
         .outputs
         .list(tenant)
@@ -95,6 +97,9 @@ pub(super) async fn plan(
         desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, tenant)));
         let label = if repeated.contains(&name) { label_with_topic(&name, &topic) } else { name.clone() };
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
+        let before = current.as_ref().map(|output| active_powers(app, output)).unwrap_or_default();
+        let after = powers(app, tenant, &name, &target, queue.as_ref().map(|queue| &queue.spec));
+        gate::check_change(app, user, &before, &after)?;
         let only_pauses = paused && current.is_some() && change.fields == ["paused"];
         if !only_pauses {
             check_target(planner, &path, &target, streams)?;
@@ -115,8 +120,8 @@ pub(super) async fn plan(
                 definition.own_queue = Some(queue.resolve(app, tenant).await?);
             }
             match current {
-                Some(output) => changes::update(app, &output, definition, orphaned_state).await,
-                None => changes::create(app, topic, &name, definition).await.map(drop),
+                Some(output) => changes::update(app, user, &output, definition, orphaned_state).await,
+                None => changes::create(app, user, topic, &name, definition).await.map(drop),
             }
         });
     }
@@ -155,7 +160,6 @@ fn check_target(
     if let Some(stream) = target.stream_name() {
         return streams.check_use(planner, &path.join("uri"), stream);
     }
-    check_access(planner.app, planner.caller, target)?;
     if let Err(mut error) = planner.app.outputs.check_target(planner.tenant, target) {
         error.field = error.field.strip_prefix("push").unwrap_or(&error.field).to_owned();
         planner.add_connection_error(path, error);
@@ -182,12 +186,15 @@ fn check_takeover(
 
 pub(super) fn prune(planner: &mut Planner<'_>) {
     let app = planner.app;
+    let user = &planner.caller.principal;
     for output in sorted(app, planner.tenant) {
         if planner.described_ids.contains(&output.id) {
             continue;
         }
+        let must_stay = gate::check_change(app, user, &active_powers(app, &output), &[]).is_err();
         // The site file may have an output of the same name for another topic.
-        let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), false) else {
+        let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), must_stay)
+        else {
             continue;
         };
         let waiting =
@@ -197,7 +204,7 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         change.note_deletion(output.dead_letters.totals().count, "dead letter");
         planner.changing_ids.insert(output.id);
         planner.add_step(change, async move {
-            changes::delete(app, &output.topic, &output.consumer).await?;
+            changes::delete(app, user, &output.topic, &output.consumer).await?;
             Ok(())
         });
     }

@@ -131,8 +131,8 @@ impl<'a> Planner<'a> {
         Some(SiteFileChange { fields, ..SiteFileChange::new(ChangeAction::Update, kind, name) })
     }
 
-    /// Returns the deletion of an item that the site file does not describe, or records that the item stays. Items that the
-    /// caller may not manage are ignored.
+    /// Returns the deletion of an item that the site file does not describe, or records that the item stays. Items of a
+    /// kind that the caller may not manage are ignored.
     pub(super) fn prune(&mut self, kind: ItemKind, name: &str, must_stay: bool) -> Option<SiteFileChange> {
         if !self.caller.principal.allows(kind.role()) {
             return None;

@@ -56,7 +56,7 @@ pub(super) async fn plan_and_prune(
     let kept: Vec<&Rule> =
         running.iter().map(Arc::as_ref).filter(|rule| plan.remaining.contains_key(&rule.name)).collect();
     let has_rules = !plan.candidates.is_empty() || !plan.remaining.is_empty();
-    if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules) {
+    if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules)? {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
         validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;
@@ -92,6 +92,9 @@ impl RulePlan {
         let current = stored.map(|stored| render(&stored, stored_plugin));
         let desired = render(&spec, plugin.as_ref().map(PlannedPluginRef::canonical));
         let change = planner.compare(KIND, &item.name, current.as_ref(), &desired);
+        if change.is_some() {
+            planner.app.rules.check_rights(&planner.caller.principal, &item.name, Some(&rule))?;
+        }
         let is_changed = change.as_ref().is_some_and(|change| spec.enabled || change.fields != ["enabled"]);
         self.candidates.push(Candidate { path: item.path, rule, is_changed });
         if let Some(change) = change {
@@ -103,7 +106,8 @@ impl RulePlan {
 
     fn prune(&mut self, planner: &mut Planner<'_>) {
         for (name, spec) in std::mem::take(&mut self.remaining) {
-            if let Some(change) = planner.prune(KIND, &name, false) {
+            let must_stay = planner.app.rules.check_rights(&planner.caller.principal, &name, None).is_err();
+            if let Some(change) = planner.prune(KIND, &name, must_stay) {
                 self.changes.push(change);
                 self.deletions.push(name.to_string());
                 continue;

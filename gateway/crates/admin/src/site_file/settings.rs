@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_rules::spec::Rule;
 
@@ -20,19 +21,23 @@ pub(super) fn plan_and_prune(
     item: Option<SiteFileItem>,
     kept_rules: &[&Rule],
     has_rules: bool,
-) -> Option<Calendar> {
+) -> Result<Option<Calendar>, ApiError> {
+    let user = &planner.caller.principal;
     let (app, tenant) = (planner.app, planner.tenant);
     let current = current_fields(app, tenant);
     let Some(SiteFileItem { path, fields, .. }) = item else {
         if !current.is_empty()
             && let Some(change) = planner.prune(KIND, SETTINGS_NAME, has_rules)
         {
-            planner.add_step(change, app.rules.set_site_settings(tenant, SiteSettings::default()));
+            planner.add_step(change, app.rules.set_site_settings(user, SiteSettings::default()));
         }
-        return Some(app.rules.calendar(tenant));
+        return Ok(Some(app.rules.calendar(tenant)));
     };
     let parsed = parse_settings(&to_text(&fields));
-    let (settings, calendar) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)).ok()?;
+    let Ok((settings, calendar)) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)) else {
+        return Ok(None);
+    };
+    app.rules.check_calendar_rights(user, &calendar)?;
     let stored = app.rules.site_settings(tenant);
     if let Some((old, new)) = stored.name.as_ref().zip(settings.name.as_ref()).filter(|(old, new)| old != new) {
         let warning = format!("renames this gateway from '{old}' to '{new}'; check that the variables are its own");
@@ -43,9 +48,9 @@ pub(super) fn plan_and_prune(
         planner.errors.add_invalid(&path, error);
     }
     if let Some(change) = planner.compare(KIND, SETTINGS_NAME, Some(&current), &into_fields(json!(settings))) {
-        planner.add_step(change, app.rules.set_site_settings(tenant, settings));
+        planner.add_step(change, app.rules.set_site_settings(user, settings));
     }
-    Some(calendar)
+    Ok(Some(calendar))
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 
-use super::external_id;
 use super::external_id::ExternalId;
 use super::kept_addresses::ContestedAddresses;
 use super::update::apply_name_setting;
+use super::{external_id, rule_use};
 use crate::App;
 use crate::error::ApiError;
 
@@ -70,9 +71,11 @@ pub fn not_found() -> ApiError {
 }
 
 /// Unbinds an external id but keeps the object.
-pub async fn unbind(app: &App, tenant: &Tenant, id: &ExternalId) -> Result<(), ApiError> {
+pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), ApiError> {
+    let tenant = &user.tenant;
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
     external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
+    rule_use::check_unbinding(app, user, &id.value)?;
     let statement = Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
         values: id.key_values(tenant),

@@ -13,9 +13,9 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
 
 use super::hierarchy::TraversalLimitExceeded;
-use super::managed_object;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::storage::{build_message, load, submit};
+use super::{managed_object, rule_use};
 use crate::error::ApiError;
 use crate::fields::deletion_body;
 use crate::processing_mode::ProcessingOptions;
@@ -52,6 +52,7 @@ pub async fn delete_with_descendants(
         // Links only change under the locks of both ends, so the hierarchy is stable once all its objects are locked.
         if to_delete.is_subset(&locked) {
             ownership::require(app, caller, Role::InventoryAdmin, to_delete.iter().copied()).await?;
+            rule_use::check_deletion(app, &caller.principal, &to_delete).await?;
             delete_objects(app, tenant, mode, id, &to_delete).await?;
             return Ok(());
         }

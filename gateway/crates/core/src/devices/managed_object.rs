@@ -191,7 +191,15 @@ impl ManagedObject {
 
     /// The fields that belong to the set-up. The others are data, and may have secrets.
     pub(crate) fn audit_view(&self) -> View {
-        View::public(serde_json::json!({"id": self.id, "name": self.name(), "owner": stored_text(&self.body, "owner")}))
+        let view = View::public(
+            serde_json::json!({"id": self.id, "name": self.name(), "owner": stored_text(&self.body, "owner")}),
+        );
+        // Maintenance silences the device's alarms.
+        let body = object::with_braces(&self.body);
+        let required =
+            std::str::from_utf8(&body).ok().and_then(|body| raw_field(body, availability::REQUIRED_AVAILABILITY));
+        let interval_ms = required.and_then(|raw| availability::parse_interval_ms(raw).ok()?);
+        view.with_public("maintenance", interval_ms.is_some_and(|interval_ms| interval_ms <= 0).then_some(true))
     }
 
     /// Replaces the name, or appends it.

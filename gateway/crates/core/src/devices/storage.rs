@@ -128,7 +128,7 @@ pub async fn submit(
     }
 }
 
-/// Describes a new name or owner for the audit log.
+/// Describes a new name or owner, or the start or end of maintenance, for the audit log.
 pub fn audit_update(app: &App, before: &ManagedObject, after: &ManagedObject) {
     audit::change("device", &app.inventory.audit_name(after.id), || {
         (Some(before.audit_view()), Some(after.audit_view()))

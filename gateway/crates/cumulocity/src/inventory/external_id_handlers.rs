@@ -108,7 +108,7 @@ pub(crate) async fn get(
 /// DELETE: unbinds an external id but keeps the object.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalIdPath) -> Result<Response, ApiError> {
     let id = parse_path(path)?;
-    unbind(&app, &caller.principal.tenant, &id).await?;
+    unbind(&app, &caller.principal, &id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

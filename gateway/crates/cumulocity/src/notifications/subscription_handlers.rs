@@ -132,7 +132,7 @@ impl NewSubscription {
     /// Checks the caller's role, and parses the request.
     ///
     /// # Errors
-    /// Fails if the caller lacks the role, or the body is invalid.
+    /// Fails if the body is invalid.
     pub async fn read(app: &App, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
         let (Parts { headers, .. }, body) = request.into_parts();
         let body = read_body(app, &headers, body, app.body_limit()).await?;

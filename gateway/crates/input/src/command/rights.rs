@@ -12,29 +12,40 @@ use tidegate_base::message::Tenant;
 use tidegate_broker::is_reserved;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate::{self, Power, Right};
 use tidegate_server::access::{Principal, Role};
-use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::mqtt::topics::check_filter;
 
 use crate::spec::{ActiveInput, InputSpec};
 
 impl ActiveInput {
+    /// What the input and its canary can do.
+    pub fn powers(&self, name: &str) -> Vec<Power> {
+        let mut powers = self.spec.powers(name, self.decoder.command_topics());
+        if let Some(canary) = &self.canary {
+            powers.extend(self.spec.powers(name, canary.instance.command_topics()));
+        }
+        powers
+    }
+
     /// Checks and records the rights of the user who replaces `previous` with this definition.
-    pub(crate) fn authorize_commands(
+    pub(crate) fn authorize(
         &mut self,
         app: &App,
-        principal: &Principal,
-        previous: Option<&InputSpec>,
+        user: &Principal,
+        name: &str,
+        previous: Option<&Self>,
     ) -> Result<(), ApiError> {
+        self.spec.check_command_topics(self.decoder.command_topics())?;
+        let before = previous.map(|previous| previous.powers(name)).unwrap_or_default();
+        gate::check_change(app, user, &before, &self.powers(name))?;
         let spec = &mut self.spec;
-        let unchanged = previous.filter(|previous| previous.decoder == spec.decoder && !spec.reads_elsewhere(previous));
-        if unchanged.is_none() {
-            spec.check_commands(app, principal, self.decoder.command_topics())?;
-        }
-        if spec.discovery.is_some() && !principal.allows(Role::TidegateMqttAdmin) {
-            spec.restricted_author = match unchanged {
-                Some(previous) => previous.restricted_author.clone(),
-                None => Some(principal.user.to_string()),
+        if spec.discovery.is_some() && !user.allows(Role::TidegateMqttAdmin) {
+            let is_unchanged =
+                |previous: &&Self| previous.spec.decoder == spec.decoder && !spec.reads_elsewhere(&previous.spec);
+            spec.restricted_author = match previous.filter(is_unchanged) {
+                Some(previous) => previous.spec.restricted_author.clone(),
+                None => Some(user.user.to_string()),
             };
         }
         Ok(())
@@ -42,17 +53,20 @@ impl ActiveInput {
 }
 
 impl InputSpec {
-    /// Checks that the user may store an input with this source.
-    pub fn check_operator_role(&self, principal: &Principal) -> Result<(), ApiError> {
-        if !self.source.needs_operator() || principal.allows(Role::TidegateOperator) {
-            return Ok(());
+    /// What the input can do with a decoder that sends commands to `command_topics`.
+    pub fn powers(&self, name: &str, command_topics: &[String]) -> Vec<Power> {
+        let mut powers = Vec::new();
+        if self.source.needs_operator() {
+            let effect = format!("'{}' of the input '{name}'", self.source.kind().name);
+            powers.push(Power::of_role(effect, Role::TidegateOperator));
         }
-        let message = format!(
-            "Access is denied. Creating or changing an input with '{}' needs the role {}.",
-            self.source.kind().name,
-            Role::TidegateOperator
-        );
-        Err(Problem::new(ProblemKind::Forbidden, message).into())
+        for filter in command_topics {
+            powers.push(Power {
+                effect: format!("the commands of the input '{name}'"),
+                right: Right::Publish(filter.clone()),
+            });
+        }
+        powers
     }
 
     /// Checks that the input's author may publish to a topic that a device has announced.
@@ -65,19 +79,7 @@ impl InputSpec {
         checked.map_err(|reason| format!("the input sends commands with the rights of '{author}', and {reason}"))
     }
 
-    /// Checks that the user may run a decoder in this input that publishes to `filters`.
-    pub fn check_commands(&self, app: &App, principal: &Principal, filters: &[String]) -> Result<(), ApiError> {
-        self.check_command_topics(filters)?;
-        for filter in filters {
-            if let Err(reason) = app.broker.check_publish_right(principal, filter) {
-                let message = format!("Access is denied. The decoder sends commands, but {reason}");
-                return Err(Problem::new(ProblemKind::Forbidden, message).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// The part of [`InputSpec::check_commands`] that does not depend on the user.
+    /// Checks that this input can run a decoder that publishes to `filters`.
     pub fn check_command_topics(&self, filters: &[String]) -> Result<(), InvalidInput> {
         let can_send = self.source.reads_own_broker() || self.source.remote_broker().is_some();
         if !filters.is_empty() && !can_send {

@@ -10,6 +10,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_base::time::timestamps;
+use tidegate_server::access::Role;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, json_limits};
 
@@ -120,7 +121,10 @@ pub(crate) async fn get(
     if is_plain_link && let Some(document) = app.contexts.find_hosted(&id, is_active) {
         return Ok(ok(&json!({"@context": *document.body})));
     }
-    let NgsiCaller(caller) = NgsiCaller::from_request_parts(&mut parts, &app).await?;
+    let caller = NgsiCaller::from_request_parts(&mut parts, &app).await?;
+    if let Some(user) = &caller.principal {
+        user.require(Role::InventoryRead)?;
+    }
     let document = find_or_404(&app, &caller, &id)?;
     if QueryParameters::parse(&parts.uri, &["details"])?.flag("details")? {
         return Ok(caller.response(ok(&describe(&caller, &document))));

@@ -6,6 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate::Power;
 use tidegate_core::reported::{ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
@@ -127,6 +128,12 @@ impl ValueObserver for Rules {
         let uses =
             |watched: &WatchedValues| watched.of_every_device.is_some() || watched.by_external_id.contains_key(address);
         self.watched(tenant).as_deref().is_some_and(uses)
+    }
+
+    fn powers_of_rules(&self, tenant: &Tenant, action: &str, selects: &dyn Fn(&str, &str) -> bool) -> Vec<Power> {
+        let mut rules = self.all_compiled(tenant);
+        rules.retain(|rule| rule.used_values().iter().any(|used| selects(&used.device, &used.value)));
+        rules.iter().flat_map(|rule| rule.powers_of_influence(action)).collect()
     }
 
     fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue) {

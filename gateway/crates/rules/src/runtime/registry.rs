@@ -10,6 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::writer::WriteError;
@@ -172,6 +173,11 @@ impl Rules {
         self.committed(tenant).active().cloned().collect()
     }
 
+    /// Like [`Rules::compiled`], with the disabled rules.
+    pub fn all_compiled(&self, tenant: &Tenant) -> Vec<Arc<Rule>> {
+        self.committed(tenant).definitions.values().filter_map(|definition| definition.rule.clone().ok()).collect()
+    }
+
     /// The committed definition of one rule.
     pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<RuleSpec>> {
         Some(self.committed(tenant).definitions.get(name)?.spec.clone())
@@ -210,7 +216,25 @@ impl Rules {
         names.into_iter().collect()
     }
 
-    /// Writes and deletes rules in one commit. The caller has checked the principal's rights, and for loops.
+    /// Checks that the user may give a rule this definition, or delete it.
+    pub fn check_rights(&self, user: &Principal, name: &str, after: Option<&Rule>) -> Result<(), ApiError> {
+        let before = self.get_compiled(&user.tenant, name).map(|rule| rule.powers()).unwrap_or_default();
+        gate::check_change(&self.context.app, user, &before, &after.map(Rule::powers).unwrap_or_default())
+    }
+
+    /// Checks that the user may change the time zone and location, which moves the times of some rules.
+    pub fn check_calendar_rights(&self, user: &Principal, calendar: &Calendar) -> Result<(), ApiError> {
+        if *calendar == self.calendar(&user.tenant) {
+            return Ok(());
+        }
+        for rule in self.all_compiled(&user.tenant).iter().filter(|rule| rule.uses_local_time()) {
+            let powers = rule.powers_of_influence("changing the time zone or location");
+            gate::check_use(&self.context.app, user, &powers)?;
+        }
+        Ok(())
+    }
+
+    /// Writes and deletes rules in one commit. The caller has checked for loops.
     pub fn apply<'a>(
         &'a self,
         principal: &'a Principal,
@@ -221,6 +245,14 @@ impl Rules {
             if puts.is_empty() && deletes.is_empty() {
                 return Ok(());
             }
+            for (name, spec) in &puts {
+                if self.get(&principal.tenant, name).as_deref() != Some(spec) {
+                    self.check_rights(principal, name, Some(&Rule::new(name, spec)?))?;
+                }
+            }
+            for name in &deletes {
+                self.check_rights(principal, name, None)?;
+            }
             self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
         })
     }
@@ -228,10 +260,13 @@ impl Rules {
     /// Validates and stores the time zone and location, which the tenant's rules then use.
     pub fn set_site_settings<'a>(
         &'a self,
-        tenant: &'a Tenant,
+        user: &'a Principal,
         settings: SiteSettings,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(async move { self.for_edit(tenant).await?.edit_settings(settings).await })
+        Box::pin(async move {
+            self.check_calendar_rights(user, &Calendar::new(&settings)?)?;
+            self.for_edit(&user.tenant).await?.edit_settings(settings).await
+        })
     }
 }
 

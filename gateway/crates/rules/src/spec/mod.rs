@@ -8,6 +8,7 @@ mod action;
 mod conflicts;
 mod fields;
 mod loops;
+mod powers;
 mod rule;
 mod safety;
 mod scene;

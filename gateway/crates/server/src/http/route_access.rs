@@ -1,6 +1,6 @@
 //! Who may call a route. The router enforces this before the handler runs, and the OpenAPI document is derived from it.
 //!
-//! It only admits a request. The rights for the effects of a change are checked by `access/gate.rs`.
+//! It only admits a request. The rights for the effects of a change are checked by the gate, in the crate `core`.
 
 use axum::extract::FromRequestParts as _;
 use axum::response::Response;
@@ -36,6 +36,8 @@ pub enum Access {
     AnyRoleUnless(fn(&Config) -> bool, &'static [Role]),
     /// A user with this role, or the owner of the devices. Only the handler knows the devices, so it must check this.
     RoleOrOwner(Role),
+    /// Some resources at this path are public. For the others, the handler must check this role.
+    RoleUnlessPublic(Role),
 }
 
 impl Access {
@@ -45,7 +47,7 @@ impl Access {
             Self::Public | Self::Credentials(_) | Self::UserOrCredentials(_) | Self::AnyUser | Self::RoleOrOwner(_) => {
                 Ok(())
             }
-            Self::Role(role) => user.require(role),
+            Self::Role(role) | Self::RoleUnlessPublic(role) => user.require(role),
             Self::ConfigReader(role) => user.require_any(&[role, Role::TidegateConfigRead]),
             Self::AnyRole(roles) | Self::AnyRoleUnless(_, roles) => user.require_any(roles),
             Self::AllRoles(roles) => roles.iter().try_for_each(|role| user.require(*role)),
@@ -61,7 +63,7 @@ impl Access {
             Self::Credentials(names) => schemes(names).collect(),
             Self::UserOrCredentials(names) => [user(&[])].into_iter().chain(schemes(names)).collect(),
             Self::AnyUser => json!([user(&[])]),
-            Self::Role(role) | Self::RoleOrOwner(role) => json!([user(&[role])]),
+            Self::Role(role) | Self::RoleOrOwner(role) | Self::RoleUnlessPublic(role) => json!([user(&[role])]),
             Self::ConfigReader(role) => json!([user(&[role]), user(&[Role::TidegateConfigRead])]),
             Self::AnyRole(roles) | Self::AnyRoleUnless(_, roles) => roles.iter().map(|role| user(&[*role])).collect(),
             Self::AllRoles(roles) => json!([user(roles)]),
@@ -71,7 +73,7 @@ impl Access {
     /// Whether the router must authenticate a user.
     pub(super) fn needs_user(self, config: &Config) -> bool {
         match self {
-            Self::Public | Self::Credentials(_) | Self::UserOrCredentials(_) => false,
+            Self::Public | Self::Credentials(_) | Self::UserOrCredentials(_) | Self::RoleUnlessPublic(_) => false,
             Self::AnyRoleUnless(is_open, _) => !is_open(config),
             _ => true,
         }

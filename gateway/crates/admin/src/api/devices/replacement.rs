@@ -15,18 +15,17 @@ use tidegate_core::devices::settings::changes;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_address;
-use tidegate_rules::spec::{ValueRef, Write};
+use tidegate_core::gate;
+use tidegate_rules::spec::ValueRef;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
-use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{DEVICES_PATH, TAG, device_address};
-use crate::api::rules::rights::check_rights;
 use crate::api::support::request_body::read_object;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -100,7 +99,7 @@ async fn replace(
     app.rules.replace_device(&caller, &replacement).await?;
     // A device has one set of settings. Errors are ignored, because those under its usual address take precedence.
     for address in displaced {
-        let _ = changes::remove(&app, tenant, address).await;
+        let _ = changes::remove(&app, &caller.principal, address).await;
     }
     Ok(ok(&ReplacedDevice {
         device: address_of(&app, tenant, old).await?,
@@ -141,24 +140,13 @@ fn check_rules(
             || replacement.new_addresses.iter().any(|address| **address == *value.device)
     };
     let mut names = Vec::new();
-    for (name, _) in app.rules.list(&principal.tenant) {
-        let Some(rule) = app.rules.get_compiled(&principal.tenant, &name) else { continue };
-        let mut values: Vec<_> = rule.reads().map(|(_, value)| value).collect();
-        values.extend(rule.writes().into_iter().filter_map(|(_, write)| match write {
-            Write::Set(target, _) | Write::Store(target) => Some(target),
-            _ => None,
-        }));
+    for rule in app.rules.all_compiled(&principal.tenant) {
+        let name = &rule.name;
+        let values = rule.used_values();
         if !values.iter().any(|value| is_affected(value)) {
             continue;
         }
-        if !principal.allows(Role::TidegateRuleAdmin) {
-            let message = format!(
-                "Access is denied. Rules use this device, so replacing it needs the role {}.",
-                Role::TidegateRuleAdmin
-            );
-            return Err(Problem::new(ProblemKind::Forbidden, message).into());
-        }
-        check_rights(app, principal, &rule)?;
+        gate::check_use(app, principal, &rule.powers_of_influence("replacing the device"))?;
         if values.iter().any(|value| names_new_device(value)) {
             return Err(ApiError::unprocessable(format!(
                 "The rule '{name}' names the new device. Change the rule to name the old one, or delete it, and then \

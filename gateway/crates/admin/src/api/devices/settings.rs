@@ -114,7 +114,10 @@ async fn get(
 
 fn describe_put() -> Operation {
     Operation::new(TAG, "Create or replace the settings of a device")
-        .description("The device need not exist yet, unless the address has the form `id:42`.")
+        .description(
+            "The device need not exist yet, unless the address has the form `id:42`. Changing `min`, `max` or \
+             `fromInflux` also needs the rights for the rules that use the value.",
+        )
         .body(component("NewDeviceSettings"))
         .response(200, "The settings.", schema::<StoredDeviceSettings>())
         .errors(&[404, 409, 507])
@@ -160,9 +163,9 @@ async fn delete(
     let target = SettingsTarget::find(&app, tenant, &address).await.ok();
     // Otherwise, settings under another address of the device would take over.
     for other in target.into_iter().flat_map(|target| target.replaced) {
-        changes::remove(&app, tenant, other).await?;
+        changes::remove(&app, &caller.principal, other).await?;
     }
-    changes::remove(&app, tenant, address).await?;
+    changes::remove(&app, &caller.principal, address).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -51,7 +51,7 @@ const PART_BYTES: usize = 128 << 10;
 const PART_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(HISTORY_PATH).get(Access::Role(Role::MeasurementRead), get, describe_get).stateless()]
+    vec![HttpRoute::new(HISTORY_PATH).get(Access::RoleOrOwner(Role::MeasurementRead), get, describe_get).stateless()]
 }
 
 fn describe_get() -> Operation {
@@ -93,7 +93,9 @@ fn describe_get() -> Operation {
 async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     // Without a device, ownership cannot stand in for the role.
-    if parameter(&query, "value").is_none() {}
+    if parameter(&query, "value").is_none() {
+        caller.require(Role::MeasurementRead)?;
+    }
     let now_ms = app.clock.now_ms();
     let zone = site::time_zone(&app, &caller.principal.tenant).await?;
     let request = HistoryRequest::parse(&query, &zone, now_ms)?;

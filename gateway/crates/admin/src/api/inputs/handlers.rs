@@ -185,7 +185,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let existed = app.inputs.delete(&caller.principal.tenant, &name).await?;
+    let existed = app.inputs.delete(&caller.principal, &name).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(no_such_input()) }
 }
 

@@ -16,7 +16,7 @@ use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
-use tidegate_server::access::{AuthError, Principal, Role};
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};

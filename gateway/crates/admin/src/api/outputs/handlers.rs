@@ -21,11 +21,9 @@ use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
-use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
@@ -42,8 +40,6 @@ use crate::site_file::queue_policy::protect_backlog;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(crate) const TAG: &str = "Notifications 2.0";
-/// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.
-const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
 /// The fields of a response that a PUT ignores, so that a client can send back what it has read.
@@ -102,10 +98,11 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let body = app.json_trees.admit(body).await?;
     let ValidatedOutput { topic, consumer, target, paused, queue } =
         ValidatedOutput::parse(&body, tenant, &json_limits(&app.config))?;
-    check_access(&app, &caller, &target)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
-    let output = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
+    let output =
+        changes::create(&app, &caller.principal, topic, &consumer, OutputDefinition { target, paused, own_queue })
+            .await?;
     let output = OutputResponse::new(&app, &caller, &output);
     let body = visible_json(&caller.principal, ROLE, &output);
     Ok((StatusCode::CREATED, [(LOCATION, output.url)], JSON, body).into_response())
@@ -118,7 +115,6 @@ fn define_queue(
     spec: OutputQueueSpec,
     target: &OutputTarget,
 ) -> Result<OwnQueue, ApiError> {
-    spec.check_access(app, &caller.principal, None)?;
     let mut settings = queue_settings(app, caller, topic, &spec)?;
     if let Some(field) = protect_backlog(app, topic, &mut settings).first() {
         let message = format!("{field}: this value would drop waiting messages; lower it after they have been sent");
@@ -135,39 +131,13 @@ fn reject_queue_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
     first_queue_field(fields).map_or(Ok(()), |name| Err(InvalidInput::new(name, NOT_WITH_SUBSCRIPTION)))
 }
 
-/// Checks that the caller may send messages to `target`.
-pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &OutputTarget) -> Result<(), ApiError> {
-    let tenant = &caller.principal.tenant;
-    if target.is_stream_or_kafka() {
-        caller.require(Role::TidegateStreamData)?;
-        if let Some(stream) = target.stream_name().and_then(|name| app.dsh.streams.get(name)) {
-            stream.check_tenant(tenant).map_err(Problem::from)?;
-        }
-    }
-    for role in target.is_uplink().then_some(UPLINK_ROLES).into_iter().flatten() {
-        caller.require(role)?;
-    }
-    for filter in
-        target.home_assistant().into_iter().flat_map(|it| it.publish_filters(app.outputs.gateway_ids(), tenant))
-    {
-        if let Err(reason) = app.broker.check_publish_right(&caller.principal, &filter) {
-            let message = format!("Access is denied. The output publishes on its own topics, but {reason}");
-            return Err(Problem::new(ProblemKind::Forbidden, message).into());
-        }
-    }
-    if target.sets_values() {
-        caller.require(Role::TidegateValueSet)?;
-    }
-    Ok(())
-}
-
 fn describe_update() -> Operation {
     let discard_state = "Delete the state of the processors that the update removes, including open windows.";
     let flag_or_empty = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
     Operation::new(TAG, "Change, pause or resume a push consumer")
         .description(
-            "The consumer keeps its position in the topic, and its dead letters. Resuming needs the same roles as \
-             creating.",
+            "The consumer keeps its position in the topic, and its dead letters. Any change needs the same roles as \
+             creating the old and the new consumer.",
         )
         .parameter(Parameter::query("discardState", discard_state).schema(flag_or_empty))
         .body(schema::<OutputUpdate>())
@@ -205,10 +175,6 @@ async fn update(
         None => settings.target.clone(),
     };
     let paused = fields.get("paused").map_or(Ok(settings.paused), |raw| json::boolean(raw, "paused"))?;
-    let is_resumed = settings.paused && !paused;
-    if is_resumed || fields.get("push").is_some() {
-        check_access(&app, &caller, &target)?;
-    }
     let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &output) {
         // Delivered messages must not count as waiting.
         app.writer.flush_acknowledgements().await;
@@ -218,7 +184,7 @@ async fn update(
         None
     };
     let definition = OutputDefinition { target, paused, own_queue };
-    changes::update(&app, &output, definition, parse_discard_state(&uri)?).await?;
+    changes::update(&app, &caller.principal, &output, definition, parse_discard_state(&uri)?).await?;
     Ok((JSON, render(&app, &caller, &output)).into_response())
 }
 
@@ -298,7 +264,7 @@ async fn delete(
 ) -> Result<Response, ApiError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let output = find(&app, &caller, &id)?;
-    changes::delete(&app, &output.topic, &output.consumer).await?;
+    changes::delete(&app, &caller.principal, &output.topic, &output.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

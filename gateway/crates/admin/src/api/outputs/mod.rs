@@ -2,6 +2,7 @@
 
 pub mod bodies;
 pub(crate) mod handlers;
+pub(crate) mod powers;
 pub mod queues;
 pub mod skips;
 

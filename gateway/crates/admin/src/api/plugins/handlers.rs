@@ -11,6 +11,7 @@ use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
@@ -29,7 +30,6 @@ use super::plugin_json::{
     NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
 };
 use super::{PLUGINS_PATH, TAG};
-use crate::api::rules::rights::check_rights;
 use crate::api::support::pagination::{page_body, paginate};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -312,7 +312,7 @@ fn check_rule_rights(app: &AdminState, caller: &Principal, plugins: &[PluginId])
     let quarantined = plugins.iter().filter(|plugin| app.plugins.quarantine().get(tenant, plugin).is_some());
     let names: BTreeSet<_> = quarantined.flat_map(|plugin| app.rules.plugin_users(tenant, plugin)).collect();
     for rule in app.rules.compiled(tenant).iter().filter(|rule| rule.enabled && names.contains(&rule.name)) {
-        check_rights(app, caller, rule)?;
+        gate::check_use(app, caller, &rule.powers())?;
     }
     Ok(())
 }

@@ -101,11 +101,14 @@ async fn update(
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let instance = loader.load_canary(input.queue.id, &mut canary).await?;
     check_shared_state(&before.decoder, &instance)?;
-    before.spec.check_commands(&app, &caller.principal, instance.command_topics())?;
+    before.spec.check_command_topics(instance.command_topics())?;
     if before.spec.decoder == canary.named {
         return Err(InvalidInput::new("version", "is already the input's version, with the same settings").into());
     }
-    let after = app.inputs.change_canary(&input, &before, before.with_canary(canary, instance)).await?;
+    let after = app
+        .inputs
+        .change_canary(Some(&caller.principal), &input, &before, before.with_canary(canary, instance))
+        .await?;
     Ok(canary_response(&app, &caller, &name, &after, before.spec.canary.as_ref()))
 }
 
@@ -125,7 +128,7 @@ async fn delete(
     if before.canary.is_none() {
         return Err(no_canary());
     }
-    app.inputs.change_canary(&input, &before, before.without_canary(None)).await?;
+    app.inputs.change_canary(Some(&caller.principal), &input, &before, before.without_canary(None)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -144,8 +147,7 @@ async fn promote(
     let input = find_input(&app, &caller, &name)?;
     let before = input.active();
     let promoted = before.with_canary_promoted().ok_or_else(no_canary)?;
-    promoted.spec.check_commands(&app, &caller.principal, promoted.decoder.command_topics())?;
-    app.inputs.change_canary(&input, &before, promoted).await?;
+    app.inputs.change_canary(Some(&caller.principal), &input, &before, promoted).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -186,7 +188,7 @@ pub(super) async fn roll_back(app: Arc<AdminState>, input: Arc<Input>, failing: 
     let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.spec.canary else { return };
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    let rollback = app.inputs.change_canary(&input, &failing, failing.without_canary(Some(rolled_back)));
+    let rollback = app.inputs.change_canary(None, &input, &failing, failing.without_canary(Some(rolled_back)));
     match app.audited(Actor::gateway(&input.queue.tenant), rollback).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);

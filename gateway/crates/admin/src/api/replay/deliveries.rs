@@ -9,6 +9,7 @@ use serde_json::json;
 use tidegate_base::spec;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays, period_to_fill};
 use tidegate_engine::audit;
 use tidegate_engine::backlog::ReplayReceiver;
@@ -20,7 +21,8 @@ use tidegate_server::http::route_access::Access;
 
 use super::period::plan;
 use crate::api::outputs::ROLE;
-use crate::api::outputs::handlers::{TAG, check_access, output_route};
+use crate::api::outputs::handlers::{TAG, output_route};
+use crate::api::outputs::powers::{active_powers, check_stream};
 use crate::api::support::receivers::{Receiver, ReceiverPath, consumer_route};
 use crate::api::support::request_body::read_object;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -139,7 +141,8 @@ async fn start(
     let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
     let found = Receiver::find(&app, &caller, &path)?;
     if let Receiver::Output(output) = &found {
-        check_access(&app, &caller, &output.settings().target)?;
+        gate::check_use(&app, &caller.principal, &active_powers(&app, output))?;
+        check_stream(&app, &caller.principal.tenant, &output.settings().target)?;
     }
     let receiver = replay_receiver(&app, &found)?;
     Replays::check_receiver(&app, &receiver)?;

@@ -24,7 +24,6 @@ use tidegate_core::replay::{
 };
 use tidegate_engine::delivery::ClaimedMessage;
 use tidegate_engine::output::plain_message::PlainMessage;
-use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::write_json;
 use tidegate_server::http::keep_alive::EndlessResponse;

@@ -10,13 +10,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_rules::runtime::RuleStatus;
-use tidegate_rules::spec::{RuleSpec, SafeState};
+use tidegate_rules::spec::{Rule, RuleSpec, SafeState};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
@@ -26,7 +27,6 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::range_checks::ValueRanges;
-use super::rights::may_run;
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
@@ -118,6 +118,11 @@ fn to_text(caller: &Caller, value: &impl Serialize) -> String {
     visible_rule_json(&caller.principal, ROLE, value)
 }
 
+/// Whether the rule can be run by hand, and by this user.
+pub(super) fn may_run(app: &AdminState, user: &Principal, rule: &Rule) -> bool {
+    rule.enabled && rule.run_obstacle().is_none() && gate::check_use(app, user, &rule.powers()).is_ok()
+}
+
 fn describe_list() -> Operation {
     Operation::new(TAG, "List the rules, sorted by name")
         .description("The list leaves out `status.instances` and `status.firings`.")
@@ -179,7 +184,7 @@ async fn find(app: &AdminState, caller: &Caller, name: &str) -> Result<RuleRespo
 
 fn describe_put() -> Operation {
     with_field_errors(Operation::new(TAG, "Create or replace a rule"))
-        .description("Also needs the rights to read the rule's values and to do its actions.")
+        .description("Also needs the rights to read the values and do the actions of both the old and the new rule.")
         .parameter(Parameter::flag("dryRun", "Only checks the rule, and returns its warnings and safe state."))
         .body(component("NewRule"))
         .response(200, "The rule was replaced, or only checked.", schema::<PutRuleResponse>())
@@ -204,6 +209,9 @@ async fn put(
     let stored = app.rules.get(&principal.tenant, &name);
     let safe = rule.safe_state();
     let candidate = Candidate { path: DocumentPath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
+    if stored.as_deref() != Some(&spec) {
+        app.rules.check_rights(principal, &name, Some(&candidate.rule))?;
+    }
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
         audit::skip();
@@ -243,6 +251,7 @@ async fn validate(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a rule with its state and timers")
+        .description("Also needs the rights to read the rule's values and to do its actions.")
         .empty_response(204, "The rule was deleted.")
         .errors(&[404, 507])
 }
@@ -281,6 +290,6 @@ async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: 
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     let settings = settings.replacing(&app.rules.site_settings(tenant));
-    app.rules.set_site_settings(tenant, settings.clone()).await?;
+    app.rules.set_site_settings(&caller.principal, settings.clone()).await?;
     Ok(ok(&settings))
 }

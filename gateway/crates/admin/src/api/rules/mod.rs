@@ -5,7 +5,6 @@ pub(crate) mod firings;
 pub(crate) mod handlers;
 mod likely_mistakes;
 pub(crate) mod range_checks;
-pub(crate) mod rights;
 pub(crate) mod runs;
 mod safety_checks;
 pub(crate) mod trials;

@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_rules::runtime::RuleRun;
 use tidegate_rules::spec::{Rule, Write};
 use tidegate_server::access::Principal;
@@ -21,8 +22,7 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::device_checks::{DeviceChecks, Finding, PlannedCommands};
-use super::handlers::rule_name;
-use super::rights::{check_rights, may_run};
+use super::handlers::{may_run, rule_name};
 use super::{ROLE, RULES_PATH, TAG};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -86,12 +86,8 @@ async fn run(
     let principal = &caller.principal;
     let not_found = || ApiError::not_found("rule", "There is no such rule that you may run.");
     let rule = app.rules.get_compiled(&principal.tenant, &name).ok_or_else(not_found)?;
-    if let Err(denial) = check_rights(&app, principal, &rule) {
-        return Err(if Access::ConfigReader(ROLE).check(&caller.principal).is_ok() {
-            denial.into()
-        } else {
-            not_found()
-        });
+    if let Err(denial) = gate::check_use(&app, principal, &rule.powers()) {
+        return Err(if Access::ConfigReader(ROLE).check(&caller.principal).is_ok() { denial } else { not_found() });
     }
     check_new_devices(&app, principal, &rule).await?;
     let run = app.rules.run(principal, &rule).await?;

@@ -18,7 +18,6 @@ pub(crate) use super::device_checks::PlannedCommands;
 use super::device_checks::{DeviceChecks, Finding};
 use super::likely_mistakes::{comparison_with_text, likely_mistakes};
 use super::range_checks::ValueRanges;
-use super::rights::check_rights;
 use super::safety_checks::{check_repetition, missing_safe_state};
 use crate::AdminState;
 use crate::site_file::field_errors::{DocumentPath, FieldErrors};
@@ -74,7 +73,7 @@ pub(crate) struct RuleValidator<'a> {
 }
 
 impl RuleValidator<'_> {
-    /// Runs all checks. `kept` are the other rules that will run. Fails if the user lacks a right.
+    /// Runs all checks. `kept` are the other rules that will run.
     pub(crate) async fn check_for_storing(
         &mut self,
         candidates: &[Candidate],
@@ -82,9 +81,6 @@ impl RuleValidator<'_> {
         planned: &PlannedCommands,
         ranges: &ValueRanges,
     ) -> Result<(), ApiError> {
-        for candidate in candidates.iter().filter(|candidate| candidate.is_changed) {
-            check_rights(self.app, self.principal, &candidate.rule)?;
-        }
         self.check_for_running(candidates).await;
         self.check_loops(candidates, kept);
         let mut devices = DeviceChecks::new(self.app, self.principal, planned);

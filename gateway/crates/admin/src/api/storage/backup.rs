@@ -13,7 +13,6 @@ use serde_json::json;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
-use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Operation;
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;

@@ -8,7 +8,6 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use tidegate_core::error::ApiError;
 use tidegate_core::history::sealing::compaction::CompactionProgress;
 use tidegate_server::access::Role;
-use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;

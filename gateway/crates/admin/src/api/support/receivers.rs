@@ -13,7 +13,6 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Parameter;
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::api::outputs::ROLE;
 use crate::api::outputs::handlers::find;
 use crate::api::topics::TOPICS_PATH;
 use crate::{AdminRoute, AdminState};

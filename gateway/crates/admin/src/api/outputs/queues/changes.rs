@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_changes::SubscriptionError;
 use tidegate_engine::audit::{self, View};
@@ -16,14 +17,15 @@ use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::pipeline::OrphanedState;
-use tidegate_server::access::AuthError;
+use tidegate_server::access::{AuthError, Principal};
 
 use super::limits::check_counts;
 use super::spec::{NOT_FOR_HOME_ASSISTANT, NOT_FOR_SITE_LINK, OutputQueueSpec};
 use crate::AdminState;
+use crate::api::outputs::powers::{active_powers, check_stream, powers};
 use crate::api::topics::store_settings;
 
-/// The desired state of an output. The caller has checked the user's roles.
+/// The desired state of an output.
 pub(crate) struct OutputDefinition {
     pub(crate) target: OutputTarget,
     pub(crate) paused: bool,
@@ -39,11 +41,15 @@ pub(crate) struct OwnQueue {
 
 pub(crate) async fn create(
     app: &AdminState,
+    user: &Principal,
     topic: Arc<TopicKey>,
     name: &str,
     OutputDefinition { target, paused, own_queue }: OutputDefinition,
 ) -> Result<Arc<Output>, ApiError> {
     let tenant = &topic.tenant;
+    let spec = own_queue.as_ref().map(|queue| &queue.spec);
+    gate::check_change(app, user, &[], &powers(app, tenant, name, &target, spec))?;
+    check_stream(app, tenant, &target)?;
     app.outputs.check_target(tenant, &target)?;
     check_site_link(&target, &topic)?;
     // An output to Home Assistant reads current values, so no subscription feeds its queue.
@@ -97,11 +103,18 @@ fn check_site_link(target: &OutputTarget, topic: &TopicKey) -> Result<(), Invali
 /// Unchanged parts are not written, so that the target can still be corrected while the store is full.
 pub(crate) async fn update(
     app: &AdminState,
+    user: &Principal,
     output: &Arc<Output>,
     OutputDefinition { target, paused, own_queue }: OutputDefinition,
     orphaned_state: OrphanedState,
 ) -> Result<(), ApiError> {
-    let Output { id, topic, .. } = &**output;
+    let Output { id, topic, consumer, .. } = &**output;
+    let after = powers(app, &topic.tenant, consumer, &target, own_queue.as_ref().map(|queue| &queue.spec));
+    gate::check_change(app, user, &active_powers(app, output), &after)?;
+    // An output whose stream has been closed to the tenant can still be paused.
+    if !paused || target.stream_name() != output.settings().target.stream_name() {
+        check_stream(app, &topic.tenant, &target)?;
+    }
     check_site_link(&target, topic)?;
     if let Some(OwnQueue { spec, settings }) = own_queue {
         if target.to_stored_json() != output.settings().target.to_stored_json() {
@@ -123,12 +136,22 @@ pub(crate) async fn update(
 }
 
 /// Removes a consumer of any kind, and the queue if the consumer owns it. Returns whether the consumer existed.
-pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
+pub(crate) async fn delete(
+    app: &AdminState,
+    user: &Principal,
+    topic: &Arc<TopicKey>,
+    consumer: &str,
+) -> Result<bool, ApiError> {
     let outputs = app.outputs.list(&topic.tenant);
     if let Some(output) = outputs.iter().find(|output| output.topic == *topic && *output.consumer == *consumer) {
+        gate::check_change(app, user, &active_powers(app, output), &[])?;
         let target = output.settings().target.audit_view(output.settings().paused);
         audit::change("output", consumer, || (Some(audit_view(app, output.id, topic, target)), None));
     }
+    remove_consumer(app, topic, consumer).await
+}
+
+async fn remove_consumer(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
     let existed = app.writer.unsubscribe(topic.clone(), consumer).await?;
     if topic.owning_output() == Some(consumer) {
         fault_points::point("output-unsubscribed");
@@ -156,7 +179,7 @@ pub fn remove_leftovers(app: &AdminState) -> BoxFuture<'_, sqlx::Result<()>> {
 
 async fn remove_unfinished(app: &AdminState, topic: &Arc<TopicKey>) {
     if let Some(output) = topic.owning_output()
-        && let Err(error) = delete(app, topic, output).await
+        && let Err(error) = remove_consumer(app, topic, output).await
     {
         tracing::warn!(%error, output, "cannot remove an unfinished output; the next start tries again");
     }

@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_audit::check_output_access;
 use tidegate_base::config::allowed_range;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
 use tidegate_base::spec;
@@ -19,7 +18,6 @@ use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
 use tidegate_plugin::BuiltInPlugin;
-use tidegate_server::access::{AuthError, Principal, Role};
 
 /// The error for one of these fields in an output that reads a subscription's topic.
 pub(crate) const NOT_WITH_SUBSCRIPTION: &str =
@@ -178,16 +176,8 @@ impl OutputQueueSpec {
         Ok(self)
     }
 
-    fn sends_audit_log(&self) -> bool {
+    pub(crate) fn sends_audit_log(&self) -> bool {
         self.apis.iter().any(|api| api == AUDIT)
-    }
-
-    /// Checks that a user may create an output with these fields, or give them to `current`.
-    pub(crate) fn check_access(&self, app: &App, user: &Principal, current: Option<&Output>) -> Result<(), AuthError> {
-        if self.sends_audit_log() {
-            user.require(Role::TidegateAuditRead)?;
-        }
-        current.map_or(Ok(()), |output| check_output_access(app, user, output.id))
     }
 
     /// The subscription that feeds the queue of the output `id`.

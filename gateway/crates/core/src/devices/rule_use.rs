@@ -1,0 +1,72 @@
+//! A change of a device can blind or mislead the rules that use it, so it needs the rights for those rules.
+
+use std::collections::BTreeSet;
+
+use tidegate_base::message::Tenant;
+use tidegate_server::access::Principal;
+
+use super::external_id;
+use crate::App;
+use crate::current_values::value_names;
+use crate::error::ApiError;
+use crate::fields::parse_id_address;
+use crate::gate::{self, Power};
+
+/// The address with which a rule uses a value of every device.
+const EVERY_DEVICE: &str = "*";
+
+/// All addresses by which a rule can name one device.
+pub(super) struct DeviceAddresses {
+    id: Option<u64>,
+    external_ids: BTreeSet<Box<str>>,
+}
+
+impl DeviceAddresses {
+    /// `id` is `None` if no device has the address yet.
+    pub(super) async fn load(app: &App, id: Option<u64>, address: Option<&str>) -> sqlx::Result<Self> {
+        let mut external_ids = BTreeSet::from_iter(address.map(Box::from));
+        if let Some(id) = id {
+            let bound = external_id::list_for_object(&app.store, id).await?;
+            external_ids.extend(bound.into_iter().map(|external_id| external_id.value));
+        }
+        Ok(Self { id, external_ids })
+    }
+
+    fn contains(&self, address: &str) -> bool {
+        self.external_ids.contains(address) || parse_id_address(address).is_some_and(|id| self.id == Some(id))
+    }
+
+    /// The powers of the rules that use this value of the device.
+    pub(super) fn powers_over_value(&self, app: &App, tenant: &Tenant, action: &str, name: &str) -> Vec<Power> {
+        let selects = |address: &str, value: &str| value == name && (address == EVERY_DEVICE || self.contains(address));
+        powers_of_rules(app, tenant, action, &selects)
+    }
+}
+
+fn powers_of_rules(app: &App, tenant: &Tenant, action: &str, selects: &dyn Fn(&str, &str) -> bool) -> Vec<Power> {
+    app.observer().map(|rules| rules.powers_of_rules(tenant, action, selects)).unwrap_or_default()
+}
+
+/// Checks that the user may take an address away from the rules that name it.
+pub(super) fn check_unbinding(app: &App, user: &Principal, address: &str) -> Result<(), ApiError> {
+    let action = format!("removing the address '{address}'");
+    gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &action, &|named, _| named == address))
+}
+
+/// Checks that the user may take these devices away from the rules that use them.
+pub(super) async fn check_deletion(app: &App, user: &Principal, devices: &BTreeSet<u64>) -> Result<(), ApiError> {
+    // This saves two queries for each device.
+    if gate::check_use(app, user, &powers_of_rules(app, &user.tenant, "", &|_, _| true)).is_ok() {
+        return Ok(());
+    }
+    for id in devices {
+        let addresses = DeviceAddresses::load(app, Some(*id), None).await?;
+        let names = value_names::of_device(&app.store, *id).await?;
+        let has_value = |value: &str| names.iter().any(|(name, _)| name == value);
+        let selects =
+            |address: &str, value: &str| addresses.contains(address) || (address == EVERY_DEVICE && has_value(value));
+        let action = format!("deleting the device '{}'", app.inventory.audit_name(*id));
+        gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &action, &selects))?;
+    }
+    Ok(())
+}
