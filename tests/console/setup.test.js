@@ -243,6 +243,12 @@ test("setting up a site", async (t) => {
   await t.test("a user who may only read sees the setup, and no way to change it", async (t) => {
     await visit(page, "#/users?new=true&name=reader");
     await page.getByLabel("A device: it can use only MQTT").uncheck();
+    const checkedRoles = () => page.locator("input[name^=ROLE_]:checked").evaluateAll((boxes) =>
+      boxes.map((box) => box.name).filter((name) => !name.endsWith("_READ")));
+    await click("Collector");
+    assert.deepEqual(await checkedRoles(), ["ROLE_TIDEGATE_POINT_WRITE"]);
+    await click("Staff");
+    assert.deepEqual((await checkedRoles()).sort(), ["ROLE_ALARM_ADMIN", "ROLE_TIDEGATE_VALUE_SET"]);
     await click("Read only");
     for (const name of ["Password", "Your own password"]) await label(name).fill(PASSWORD);
     await checkPage(page, "user-person");

@@ -363,11 +363,17 @@ async fn authors_need_rights_and_outputs_have_limits() {
 
     let twin = create_output(&gateway, "twin", &push).await;
     wait_for_error(&gateway, &twin, "its own gatewayId").await;
+    gateway.delete(&twin).await.expect(204);
+    let with_id = |id: &str| json!({"format": "homeassistant", "gatewayId": id});
     let mut outputs = Vec::new();
-    for name in ["b", "c", "d", "e"] {
-        outputs.push(create_output(&gateway, name, &json!({"format": "homeassistant", "gatewayId": name})).await);
+    for name in ["b", "c"] {
+        outputs.push(create_output(&gateway, name, &with_id(name)).await);
     }
-    wait_for_error(&gateway, &outputs[3], "a tenant can have 4 outputs").await;
+    let site = json!({"outputs": {"d": with_id("d"), "e": with_id("e")}});
+    gateway.put("/tidegate/v1/site", &site).await.expect_error(422, "a tenant can have 4 outputs");
+    create_output(&gateway, "d", &with_id("d")).await;
+    let fifth = json!({"subscriber": "e", "push": with_id("e")});
+    gateway.post(OUTPUTS, &fifth).await.expect_error(422, "a tenant can have 4 outputs");
 
     let series: BTreeMap<_, _> = (0..251).map(|number| (format!("v{number}"), json!({"value": 1}))).collect();
     let source = json!({"id": gateway.device("noisy").await});

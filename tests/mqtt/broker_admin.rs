@@ -384,6 +384,7 @@ async fn upgrade_gives_only_administrators_the_new_roles() {
         "ROLE_TIDEGATE_INPUT_ADMIN",
         "ROLE_TIDEGATE_CONFIG_READ",
         "ROLE_TIDEGATE_AUDIT_READ",
+        "ROLE_TIDEGATE_POINT_WRITE",
     ];
     assert_contains(&roles(ADMIN).await.to_string(), &new_roles);
     assert_eq!(roles("reader").await, json!(["ROLE_ALARM_READ"]));

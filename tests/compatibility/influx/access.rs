@@ -3,7 +3,8 @@
 use serde_json::json;
 
 use super::{query, rows, start, write};
-use crate::harness::{Gateway, PASSWORD};
+use crate::access::audit::{entries, summaries};
+use crate::harness::{Gateway, PASSWORD, measurement};
 
 #[tokio::test]
 async fn every_login_works_and_no_password_is_logged() {
@@ -38,7 +39,7 @@ async fn writers_stay_within_their_roles_and_tenant() {
     write(&gateway, "m f=1i").await.expect(204);
     gateway.add_user("edge", "writer", "ROLE_MEASUREMENT_ADMIN").await;
     let response = write(&gateway, "m f=2i\nm,t=new f=4i").user("writer", PASSWORD).await;
-    response.expect_error(400, "needs ROLE_INVENTORY_CREATE (line 2)");
+    response.expect_error(400, "needs ROLE_TIDEGATE_POINT_WRITE or ROLE_INVENTORY_CREATE (line 2)");
 
     let foreign = gateway.tenant("plant1").await;
     write(&gateway, "m f=8i").user(&foreign, PASSWORD).await.expect_error(404, "database not found");
@@ -52,4 +53,40 @@ async fn writers_stay_within_their_roles_and_tenant() {
         let response = query(&gateway, &statements).await.expect(200).text();
         assert_eq!(response.contains("can have 200 databases"), first == 150, "{response}");
     }
+}
+
+#[tokio::test]
+async fn a_collector_only_writes_points_and_its_databases_are_recorded() {
+    let gateway = Gateway::start().await;
+    gateway.add_user("edge", "collector", "ROLE_TIDEGATE_POINT_WRITE").await;
+    let create = format!("/influx/query?u=collector&p={}&q=CREATE+DATABASE+db", PASSWORD.replace(' ', "+"));
+    for _ in 0..2 {
+        let response = gateway.call("POST", &create).anonymous().await.expect(200).json();
+        assert_eq!(response["results"], json!([{"statement_id": 0}]));
+    }
+    assert_eq!(summaries(&gateway, "kind=database").await, ["collector http create database db"]);
+    assert_eq!(entries(&gateway, "kind=database").await[0]["request"], "POST /influx/query");
+
+    write(&gateway, "m f=1i").user("collector", PASSWORD).await.expect(204);
+    let v2_write = gateway.call("POST", "/influx/api/v2/write?bucket=db").body("text/plain", "m f=2i");
+    v2_write.user("collector", PASSWORD).await.expect(204);
+
+    let binding = gateway.get("/identity/externalIds/influx_Series/db:m").await.expect(200).json();
+    let series = binding["managedObject"]["id"].as_str().unwrap();
+    let sensor = gateway.device("sensor").await;
+    let device_path = format!("/inventory/managedObjects/{series}");
+    let measurements_path = format!("/measurement/measurements?source={series}");
+    for (request, role) in [
+        (query(&gateway, "SELECT * FROM m"), "ROLE_MEASUREMENT_READ"),
+        (query(&gateway, "CREATE DATABASE db; SHOW SERIES"), "ROLE_MEASUREMENT_READ"),
+        (gateway.get(&measurements_path), "ROLE_MEASUREMENT_READ"),
+        (gateway.delete(&measurements_path), "ROLE_MEASUREMENT_ADMIN"),
+        (gateway.get(&device_path), "ROLE_INVENTORY_READ"),
+        (gateway.delete(&device_path), "ROLE_INVENTORY_ADMIN"),
+        (gateway.post("/inventory/managedObjects", &json!({})), "ROLE_INVENTORY_"),
+        (gateway.post_measurement(&measurement(&sensor, "t", 1)), "ROLE_MEASUREMENT_ADMIN"),
+    ] {
+        request.user("collector", PASSWORD).await.expect_error(403, role);
+    }
+    assert_eq!(rows(&gateway, "SELECT sum(f) FROM m").await, json!([[0, 3]]));
 }

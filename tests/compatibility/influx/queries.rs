@@ -1,6 +1,8 @@
 //! `/query`: its parameters, permissions and limits, and the gateway's own values.
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -9,6 +11,7 @@ use super::{days_ago_ns, query, rows, start, write};
 use crate::devices::inputs::{connect, create_input, json_input, publish};
 use crate::harness::{Gateway, MockEndpoint, PASSWORD, TIME, USER, alarm, event, eventually};
 use crate::storage::crash::switches::FaultSwitches;
+use crate::storage::history::query::create_device;
 use crate::storage::history::{compact, days_ago, post_all, reading, select_number};
 
 const OWN_DATABASE: &str = "influx.own_database = 'db'";
@@ -62,9 +65,9 @@ async fn readers_stay_within_their_roles_and_tenant() {
     gateway.add_user("edge", "outsider", "ROLE_EVENT_READ").await;
     query(&gateway, "SHOW DATABASES").user("outsider", PASSWORD).await.expect_error(403, "ROLE_MEASUREMENT_READ");
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ").await;
-    query(&gateway, "CREATE DATABASE x").user("reader", PASSWORD).await.expect_error(403, "ROLE_MEASUREMENT_ADMIN");
+    query(&gateway, "CREATE DATABASE x").user("reader", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_POINT_WRITE");
     for (text, role) in [
-        ("CREATE DATABASE x; SHOW DATABASES", "ROLE_MEASUREMENT_ADMIN"),
+        ("CREATE DATABASE x; SHOW DATABASES", "ROLE_TIDEGATE_POINT_WRITE"),
         ("SELECT * FROM events", "ROLE_EVENT_READ"),
         ("SELECT text FROM (SELECT * FROM alarms)", "ROLE_ALARM_READ"),
     ] {
@@ -166,6 +169,46 @@ async fn the_list_of_own_series_is_saved_and_limited() {
     assert_eq!(rows(&gateway, "SHOW MEASUREMENTS").await, json!([["a"], ["b"]]));
 }
 
+/// Checks that a query over all sites gets only the value of south, and a warning that names north.
+async fn assert_only_north_is_left_out(gateway: &Gateway) {
+    let result = query(gateway, "SELECT sum(meter) FROM meter").await.expect(200).json()["results"][0].take();
+    assert_eq!(result["series"][0]["values"], json!([[0, 5]]), "{result}");
+    assert!(result["messages"][0]["text"].as_str().unwrap().ends_with(": north"), "{result}");
+}
+
+#[tokio::test]
+async fn a_site_with_too_many_names_is_left_out_and_named() {
+    let gateway = start(Gateway::builder().config(OWN_DATABASE).config("influx.series_per_tenant = 50")).await;
+    let south = create_device(&gateway, "south:device:meter").await;
+    let north = create_device(&gateway, "north:device:meter").await;
+    let noisy = create_device(&gateway, "north:device:noisy").await;
+    let mut readings = Vec::from_iter((0..70).map(|n| reading(&noisy, &format!("v{n}"), days_ago(1), 1.0)));
+    readings.extend([reading(&north, "meter", days_ago(1), 1.0), reading(&south, "meter", days_ago(1), 5.0)]);
+    post_all(&gateway, &readings).await;
+    assert_only_north_is_left_out(&gateway).await;
+    let (_, status, _) = gateway.run(&["status"], "");
+    assert!(status.contains("too many names of values: north"), "{status}");
+
+    gateway.delete(&format!("/inventory/managedObjects/{noisy}")).await.expect(204);
+    assert_eq!(rows(&gateway, "SELECT sum(meter) FROM meter").await, json!([[0, 6]]));
+    let (_, status, _) = gateway.run(&["status"], "");
+    assert!(!status.contains("too many names"), "{status}");
+}
+
+#[tokio::test]
+async fn a_site_with_too_many_series_is_left_out_of_their_measurement() {
+    let gateway = start(Gateway::builder().config(OWN_DATABASE).config("influx.query_bytes = 65536")).await;
+    let south = create_device(&gateway, "south:device:meter").await;
+    let north = create_device(&gateway, "north:device:meter").await;
+    post_all(&gateway, &[reading(&south, "meter", days_ago(1), 5.0)]).await;
+    let with_type = |n: i32| json!({"source": {"id": north}, "type": n.to_string(), "time": TIME, "meter": {"meter": {"value": 1}}});
+    // The first types exceed the limit of a query, and the others that of a device.
+    for types in [0..200, 200..260] {
+        post_all(&gateway, &Vec::from_iter(types.map(with_type))).await;
+        assert_only_north_is_left_out(&gateway).await;
+    }
+}
+
 /// Starts a response of 30 MB, and reads only its status.
 async fn start_stalled_query(gateway: &Gateway) -> TcpStream {
     write(gateway, &format!("wide s=\"{}\" {}", "x".repeat(100_000), days_ago_ns(1))).await.expect(204);
@@ -212,6 +255,24 @@ async fn stalled_readers_delay_no_write_and_panels_queue() {
     wait_for_running_queries(&gateway, 0).await;
     drop(stalled);
     gateway.wait_for_exit().await;
+}
+
+#[tokio::test]
+async fn waiting_queries_are_limited_and_hold_no_memory_that_writes_need() {
+    let gateway = start(Gateway::builder().config("[limits]\nbulk_bytes = 524288\nbody_bytes = 524288")).await;
+    gateway.add_user("edge", "collector", "ROLE_TIDEGATE_POINT_WRITE").await;
+    let _stalled = join_all([(); 3].map(|()| start_stalled_query(&gateway))).await;
+    let long_query = |bytes: usize| {
+        let form = format!("q=SHOW{}DATABASES", "+".repeat(bytes));
+        gateway.call("POST", "/influx/query").body("application/x-www-form-urlencoded", form)
+    };
+    // Eight may wait, and their bodies are twice the memory for all bodies.
+    let mut waiting: FuturesUnordered<_> = (0..9).map(|_| long_query(250_000).into_future()).collect();
+    waiting.next().await.unwrap().expect_error(503, "too many InfluxQL queries of this user are waiting");
+    write(&gateway, &format!("m s=\"{}\"", "x".repeat(100_000))).await.expect(204);
+    rows(&gateway, "CREATE DATABASE db").await;
+    long_query(300_000).await.expect_error(400, "longer than 262144 bytes");
+    long_query(1).user("collector", PASSWORD).await.expect_error(403, "ROLE_MEASUREMENT_READ");
 }
 
 #[tokio::test]

@@ -139,13 +139,30 @@ async fn bad_requests_are_refused_whole() {
     assert_eq!(rows(&gateway, "SELECT count(f) FROM m").await, json!([[0, 2000]]));
 }
 
+#[tokio::test]
+async fn lines_that_expand_are_stored_in_bounded_memory() {
+    let gateway = start(Gateway::builder()).await;
+    let measurement = "温".repeat(255);
+    let fields = Vec::from_iter((0..1000).map(|n| format!("f{n}=t"))).join(",");
+    let time = days_ago_ns(1);
+    let line = |n: i64| format!("{measurement} {fields} {}\n", time + n);
+    write(&gateway, &line(0)).await.expect(204);
+    let peak_before_kib = gateway.peak_rss_kib();
+    // In one batch, the names of their values would take over 100 MB.
+    let response = write(&gateway, &(String::from_iter((1..100).map(line)) + "nonsense")).await;
+    response.expect_error(400, "(line 100) dropped=1");
+    let growth_kib = gateway.peak_rss_kib() - peak_before_kib;
+    assert!(growth_kib < 60 << 10, "{growth_kib} KiB");
+    assert_eq!(rows(&gateway, "SELECT count(f999) FROM /./").await, json!([[0, 100]]));
+}
+
 #[cfg(debug_assertions)]
 #[tokio::test]
 async fn a_failing_or_stalled_disk_gives_503() {
     let switches = crate::storage::crash::switches::FaultSwitches::new();
     let gateway = start(switches.gateway().config("[limits]\nbulk_bytes = 65536\nbody_bytes = 65536")).await;
     let time = days_ago_ns(1);
-    let line = |n: i64| format!("m s=\"{}\" {}", "x".repeat(20_000), time + n);
+    let line = |n: i64| format!("m s=\"{}\" {}", "x".repeat(40_000), time + n);
     write(&gateway, &line(0)).await.expect(204);
 
     switches.hold("staged");

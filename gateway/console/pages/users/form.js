@@ -17,6 +17,8 @@ const GUESTS = ["(anonymous)", "(unknown)"];
 const ROLE_PRESETS = {
   "Read only": /^(?!.*AUDIT).*_READ$/,
   "Read and switch": /^(?!.*AUDIT).*_(READ|VALUE_SET)$/,
+  Staff: /^(?!.*AUDIT).*_(READ|VALUE_SET|ALARM_ADMIN)$/,
+  Collector: /_POINT_WRITE$/,
   Administrator: /./,
 };
 

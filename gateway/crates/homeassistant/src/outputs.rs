@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::App;
+use tidegate_engine::output::kinds::home_assistant::{MAX_OUTPUTS, check_output_count};
 use tidegate_engine::output::{Output, OutputSettings};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
@@ -15,9 +16,6 @@ use crate::HomeAssistantContext;
 use crate::announcer::{Announcer, Job};
 use crate::record::{Destination, Record};
 
-/// Each output has its own copy of all announcements.
-const MAX_OUTPUTS_PER_TENANT: usize = 4;
-const MAX_OUTPUTS: usize = 16;
 /// How long to keep trying to withdraw a deleted output's topics. With more than [`MAX_OUTPUTS`] pending withdrawals,
 /// [`SHORT_WITHDRAWAL_TIMEOUT`] applies instead.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
@@ -131,13 +129,8 @@ fn check_admission<T>(admitted: &BTreeMap<Destination, T>, destination: &Destina
         return Err("another output has the same topics at this broker; give this one its own gatewayId".to_owned());
     }
     let of_tenant = admitted.keys().filter(|other| other.tenant == destination.tenant).count();
-    if of_tenant >= MAX_OUTPUTS_PER_TENANT || admitted.len() >= MAX_OUTPUTS {
-        return Err(format!(
-            "a tenant can have {MAX_OUTPUTS_PER_TENANT} outputs to Home Assistant, and the gateway {MAX_OUTPUTS}; \
-             delete one"
-        ));
-    }
-    Ok(())
+    // An earlier version has stored outputs beyond the limits.
+    check_output_count(of_tenant + 1, admitted.len() + 1)
 }
 
 async fn serve(

@@ -4,12 +4,14 @@
 //! to know nothing of this API.
 //!
 //! - [`line_protocol`]: the parser of what clients write.
+//! - `access.rs`: the roles, and who owns a new series.
 //! - `catalog/`: the databases, measurements, series and field types of each tenant.
 //! - [`import`]: past points, which go straight into chunks.
 //! - `point.rs`: the stored form of a point.
 //! - `query/`: `/query`, over written series and the gateway's own values.
 //! - `write/`: `/write`, and the merging of points with the same series and time.
 
+mod access;
 mod catalog;
 mod error;
 pub mod import;

@@ -14,6 +14,7 @@
 //! A device has at most one such measurement for each nanosecond. Within a millisecond, they can be in any order.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::ops::Range;
 
@@ -140,10 +141,11 @@ pub(crate) fn merge(older: &[u8], newer: &[u8]) -> Vec<u8> {
         return older.to_vec();
     }
     let [older, newer] = [older, newer].map(|body| ["{", &String::from_utf8_lossy(body), "}"].concat());
-    let mut added = fields_of(&newer);
+    let mut added: Vec<_> = fields_of(&newer).into_iter().map(Some).collect();
+    let indexes: HashMap<_, _> = added.iter().flatten().map(|field| field.name.clone()).zip(0_usize..).collect();
     let mut merged = Vec::with_capacity(older.len() + newer.len());
     for JsonField { name, raw } in fields_of(&older) {
-        let twin = added.iter().position(|field| field.name == name).map(|index| added.remove(index));
+        let twin = indexes.get(&name).and_then(|index| added[*index].take());
         match twin {
             Some(twin) if twin.raw.starts_with('{') => {
                 json::write_field(&name, &merge_fragments(raw, twin.raw), &mut merged);
@@ -151,10 +153,82 @@ pub(crate) fn merge(older: &[u8], newer: &[u8]) -> Vec<u8> {
             _ => json::write_field(&name, raw, &mut merged),
         }
     }
-    for JsonField { name, raw } in added {
+    for JsonField { name, raw } in added.into_iter().flatten() {
         json::write_field(&name, raw, &mut merged);
     }
     merged
+}
+
+/// Merges many results of [`encode`] as repeated calls of [`merge`] would, but parses each only once.
+#[derive(Default)]
+pub(crate) struct BodyMerger {
+    /// The type and the time.
+    head: Vec<u8>,
+    /// In the order of their first appearance.
+    fragments: Vec<MergedFragment>,
+    indexes: HashMap<String, usize>,
+    /// The length of the result.
+    bytes: usize,
+}
+
+struct MergedFragment {
+    /// The JSON before its first field.
+    start: Vec<u8>,
+    /// The JSON of each field, by its key.
+    fields: BTreeMap<String, Vec<u8>>,
+}
+
+impl BodyMerger {
+    /// Adds a body, unless the result would exceed `max_bytes`. Returns whether it has.
+    pub(crate) fn try_add(&mut self, body: &[u8], max_bytes: usize) -> bool {
+        let object = ["{", &String::from_utf8_lossy(body), "}"].concat();
+        let mut head = fields_of(&object);
+        let fragment = head.pop().expect("invariant: an encoded point ends with its fragment");
+        if self.head.is_empty() {
+            for JsonField { name, raw } in head {
+                json::write_field(&name, raw, &mut self.head);
+            }
+            self.bytes = self.head.len();
+        }
+        let mut start = vec![b','];
+        json::write_string(&fragment.name, &mut start);
+        start.extend_from_slice(b":{");
+        let index = self.indexes.get(&*fragment.name).copied();
+        let mut bytes = self.bytes + if index.is_some() { 0 } else { start.len() };
+        let mut fields = Vec::new();
+        for JsonField { name, raw } in fields_of(fragment.raw) {
+            let mut encoded = Vec::new();
+            json::write_field(&name, raw, &mut encoded);
+            // A comma or the closing brace follows each field.
+            bytes += encoded.len() + 1;
+            if let Some(replaced) = index.and_then(|index| self.fragments[index].fields.get(&*name)) {
+                bytes -= replaced.len() + 1;
+            }
+            fields.push((name.into_owned(), encoded));
+        }
+        if bytes > max_bytes {
+            return false;
+        }
+        self.bytes = bytes;
+        if let Some(index) = index {
+            self.fragments[index].fields.extend(fields);
+        } else {
+            self.indexes.insert(fragment.name.into_owned(), self.fragments.len());
+            self.fragments.push(MergedFragment { start, fields: fields.into_iter().collect() });
+        }
+        true
+    }
+
+    pub(crate) fn finish(self) -> Vec<u8> {
+        let mut body = self.head;
+        body.reserve_exact(self.bytes - body.len());
+        for MergedFragment { start, fields } in self.fragments {
+            body.extend(start);
+            body.extend(Vec::from_iter(fields.into_values()).join(&b','));
+            body.push(b'}');
+        }
+        body
+    }
 }
 
 /// The number of fields in all fragments of a body.
@@ -213,6 +287,19 @@ mod tests {
         for time in [1 - i64::MAX, -1, 0, 999_999, 1_700_000_000_000_000_000, i64::MAX - 1] {
             assert_eq!(time_ns(to_ms(time), &body(&format!("tidegate_Nanoseconds f=1 {time}"))), time);
         }
+    }
+
+    #[test]
+    fn the_merger_equals_repeated_merging_and_knows_its_size() {
+        let lines = ["m c=3,b=\"old\" 5", "é\"q z=t 5", "m a\"=1,b=\"\u{1}\" 5", "m b=\"longer\" 5", "m b=\"\" 5"];
+        let mut merger = BodyMerger::default();
+        let mut expected = body(lines[0]);
+        for line in lines {
+            expected = merge(&expected, &body(line));
+            assert!(!merger.try_add(&body(line), expected.len() - 1), "{line}");
+            assert!(merger.try_add(&body(line), expected.len()), "{line}");
+        }
+        assert_eq!(String::from_utf8(merger.finish()), String::from_utf8(expected));
     }
 
     #[test]

@@ -6,12 +6,12 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::json;
-use tidegate_server::access::Role;
 use tidegate_server::http::methods::{get, post};
 use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::{HttpRoute, route, router};
 
+use crate::access::{QUERY_ROLES, WRITE_ROLES};
 use crate::error::{InfluxError, json_response};
 use crate::query::handler;
 use crate::state::{InfluxApp, VERSION, with_version};
@@ -19,7 +19,8 @@ use crate::write;
 
 /// The path below which the gateway's HTTP listeners serve this API.
 pub const PREFIX: &str = "/influx";
-const WRITERS: Access = Access::Role(Role::MeasurementAdmin);
+const WRITERS: Access = Access::AnyRole(WRITE_ROLES);
+const QUERY_USERS: Access = Access::AnyRole(QUERY_ROLES);
 
 /// All routes, below `prefix`.
 pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
@@ -27,7 +28,7 @@ pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
         route(format!("{prefix}/write"), post(WRITERS, write::write_v1)),
         route(format!("{prefix}/api/v2/write"), post(WRITERS, write::write_v2)),
         // A disconnect must cancel a query. What it changes, it changes on its own thread.
-        route(format!("{prefix}/query"), get(Access::AnyUser, handler::query).post(Access::AnyUser, handler::query))
+        route(format!("{prefix}/query"), get(QUERY_USERS, handler::query).post(QUERY_USERS, handler::query))
             .stateless(),
         route(format!("{prefix}/ping"), get(Access::Public, ping)).stateless(),
         route(format!("{prefix}/health"), get(Access::Public, health)).stateless(),

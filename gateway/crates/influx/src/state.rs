@@ -45,6 +45,11 @@ impl InfluxApp {
         }
     }
 
+    /// The sites that InfluxQL leaves out because of their many names, as of the tenant's last query.
+    pub fn omitted_sites(&self, tenant: &Tenant) -> Vec<String> {
+        self.queries.own_indexes.omitted_sites(tenant)
+    }
+
     /// Frees the memory of a removed tenant.
     pub fn remove_tenant(&self, tenant: &Tenant) {
         self.catalogs.forget(tenant);

@@ -51,12 +51,18 @@ impl Query {
     }
 }
 
-/// Parses a query. `params` is a JSON object with the values of `$name`. An error is meant for a 400 response.
-pub fn parse(text: &str, params: Option<&str>) -> Result<Query, QueryError> {
-    let params = params.unwrap_or_default();
-    if text.len() + params.len() > MAX_QUERY_BYTES {
+/// Fails as [`parse`] does for a query that is too long, but takes no time.
+pub fn check_length(text: &str, params: Option<&str>) -> Result<(), QueryError> {
+    if text.len() + params.map_or(0, str::len) > MAX_QUERY_BYTES {
         bail!("error parsing query: it is longer than {MAX_QUERY_BYTES} bytes; split it");
     }
+    Ok(())
+}
+
+/// Parses a query. `params` is a JSON object with the values of `$name`. An error is meant for a 400 response.
+pub fn parse(text: &str, params: Option<&str>) -> Result<Query, QueryError> {
+    check_length(text, params)?;
+    let params = params.unwrap_or_default();
     let parameters = match serde_json::from_str::<Option<_>>(params) {
         Err(error) if !params.is_empty() => bail!("error parsing query parameters: {error}"),
         parameters => parameters.ok().flatten().unwrap_or_default(),
@@ -83,7 +89,7 @@ pub fn execute(
             None => executor::run(statement, options, storage, &mut writer).err(),
             Some(_) => Some(QueryError("not executed".to_owned())),
         };
-        writer.end_statement(error.as_ref())?;
+        writer.end_statement(storage.take_warning().as_deref(), error.as_ref())?;
     }
     writer.finish()
 }

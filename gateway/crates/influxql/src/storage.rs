@@ -29,6 +29,11 @@ pub trait Storage {
     /// hold little memory.
     fn scan<'a>(&'a self, request: &ScanRequest<'_>) -> Result<Box<dyn BlockCursor + 'a>, QueryError>;
 
+    /// Says what the statement that has just run could not see. It is called once after each statement.
+    fn take_warning(&self) -> Option<String> {
+        None
+    }
+
     /// Fails if the query has been cancelled or is past its deadline. It is called for each block.
     fn check(&self) -> Result<(), QueryError>;
 }

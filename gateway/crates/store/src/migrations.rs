@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 60] = files![
+const FILES: [(&str, &str); 61] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -75,6 +75,7 @@ const FILES: [(&str, &str); 60] = files![
     "0059_current_values",
     "0060_kept_addresses",
     "0061_time_corrections",
+    "0062_point_write_role",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -110,7 +111,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 60] = [
+    const RELEASED: [(i64, &str); 61] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -171,5 +172,6 @@ mod tests {
         (59, "a2e23fbe06bb"),
         (60, "5955081174f4"),
         (61, "5b508f9aa032"),
+        (62, "ddf9b99f7211"),
     ];
 }

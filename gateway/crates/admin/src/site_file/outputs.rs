@@ -49,6 +49,7 @@ pub(super) async fn plan(
     let repeated: BTreeSet<_> =
         items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
+    let mut new_home_assistant_outputs = 0;
     let (mut count, mut seen) = (existing.len(), BTreeSet::new());
     for SiteFileItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, check_extended_name("", &name));
@@ -112,6 +113,12 @@ pub(super) async fn plan(
         } else {
             planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
             check_takeover(planner, &path, &topic, &name, &mut change);
+            if target.home_assistant().is_some() {
+                new_home_assistant_outputs += 1;
+                if let Err(reason) = app.outputs.check_home_assistant_capacity(tenant, new_home_assistant_outputs) {
+                    planner.errors.add(&path, reason);
+                }
+            }
         }
         let orphaned_state = planner.orphaned_state();
         planner.add_step(change, async move {

@@ -30,7 +30,7 @@ use super::formats::TransportFactory;
 use super::formats::cumulocity::UplinkSpec;
 use super::formats::influx::points::InfluxPoints;
 use super::formats::tidegate::LinkSpec;
-use super::kinds::home_assistant::GatewayIds;
+use super::kinds::home_assistant::{GatewayIds, check_output_count};
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
@@ -182,6 +182,17 @@ impl OutputManager {
         target.destination.check(&self.0.services, tenant).map_err(|error| error.within("push"))
     }
 
+    /// Fails if the tenant cannot have `added` more outputs to Home Assistant.
+    ///
+    /// # Errors
+    /// The error names the limits.
+    pub fn check_home_assistant_capacity(&self, tenant: &Tenant, added: usize) -> Result<(), String> {
+        let mut outputs = self.all();
+        outputs.retain(|output| output.settings().target.home_assistant().is_some());
+        let of_tenant = outputs.iter().filter(|output| output.topic.tenant == *tenant).count();
+        check_output_count(of_tenant + added, outputs.len() + added)
+    }
+
     /// Creates an output. An existing consumer that is not connected is converted, and keeps its backlog.
     ///
     /// # Errors
@@ -195,6 +206,9 @@ impl OutputManager {
         paused: bool,
     ) -> Result<Arc<Output>, CreateOutputError> {
         self.check_target(&topic.tenant, &target)?;
+        if target.home_assistant().is_some() {
+            self.check_home_assistant_capacity(&topic.tenant, 1).map_err(|reason| InvalidInput::new("push", reason))?;
+        }
         if self.consumers().len() >= self.0.max_consumers {
             return Err(CreateOutputError::TooMany(self.0.max_consumers));
         }

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde_json::json;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
 use super::additions::{Additions, CatalogLimits, check_name};
 use super::model::Catalog;
 use super::storage;
+use crate::access::{WRITE_ROLES, may_create_series};
 use crate::line_protocol::Line;
 
 const MAX_DATABASES_PER_TENANT: usize = 200;
@@ -51,9 +54,10 @@ impl Catalogs {
         self.loaded.lock().remove(tenant);
     }
 
-    /// Creates a database, unless it exists.
+    /// Creates a database, unless it exists. Call it in an audit scope.
     pub(crate) async fn create_database(&self, caller: &Caller, name: &str) -> Result<(), ApiError> {
-        let tenant = &caller.require(Role::MeasurementAdmin)?.tenant;
+        caller.principal.require_any(WRITE_ROLES)?;
+        let tenant = &caller.principal.tenant;
         check_name("database", name).map_err(ApiError::unprocessable)?;
         let _lock = self.locks.lock(tenant.clone()).await;
         let mut catalog = self.get_locked(tenant).await?;
@@ -64,6 +68,7 @@ impl Catalogs {
             let message = format!("a tenant can have {MAX_DATABASES_PER_TENANT} databases; use an existing one");
             return Err(ApiError::unprocessable(message));
         }
+        audit::action("create", "database", name, || json!({}));
         self.app.writer.commit_rows(vec![storage::insert_database(tenant, name)]).await?;
         Arc::make_mut(&mut catalog).databases.entry(name.to_owned()).or_default();
         self.replace(tenant, catalog);
@@ -115,8 +120,8 @@ impl Catalogs {
 
     fn check_new_device(&self, caller: &Caller, line: &Line<'_>) -> Result<(), String> {
         let principal = &caller.principal;
-        if !principal.allows(Role::InventoryCreate) && !principal.allows(Role::InventoryAdmin) {
-            return Err(format!("a new series is a new device, which needs {}", Role::InventoryCreate.as_str()));
+        if !may_create_series(principal) {
+            return Err(format!("a new series needs {} or {}", Role::TidegatePointWrite, Role::InventoryCreate));
         }
         // The output would write each new series back as yet another one.
         let is_series =

@@ -18,6 +18,7 @@ use tidegate_store::{Statement, Value};
 
 use super::additions::Additions;
 use super::model::Catalog;
+use crate::access::SeriesCreator;
 use crate::line_protocol::series_key;
 
 /// Leaves space within the limit on external ids for a hash and a number.
@@ -82,6 +83,7 @@ pub(super) async fn commit(
         return Ok(after);
     }
 
+    let creator = SeriesCreator::new(caller);
     let mut devices = Vec::new();
     let mut addresses = BTreeSet::new();
     for (measurement, tags) in &series {
@@ -91,11 +93,7 @@ pub(super) async fn commit(
         let address = free_address(database, &series_key(measurement, tags), is_taken);
         let external_ids = [json!({"type": SERIES_ID_TYPE, "externalId": address})];
         let body = json!({"name": address, "type": SERIES_ID_TYPE, "c8y_IsDevice": {}, "externalIds": external_ids});
-        devices.push(managed_object::parse(
-            body.to_string().as_bytes(),
-            &caller.principal.user,
-            &json_limits(&app.config),
-        )?);
+        devices.push(managed_object::parse(body.to_string().as_bytes(), &creator.owner, &json_limits(&app.config))?);
         addresses.insert(address);
     }
     let with_series = |first_id: u64| {
@@ -108,7 +106,7 @@ pub(super) async fn commit(
         statements
     };
     let mode = ProcessingOptions::skipping_full_topics();
-    let (devices, _) = creation::create_objects(app, caller, mode, devices, with_series).await?;
+    let (devices, _) = creation::create_objects(app, &creator.caller, mode, devices, with_series).await?;
     for (device, (measurement, tags)) in devices.iter().zip(series) {
         after.set_series(database, measurement, SeriesKey { id: device.id, tags });
     }

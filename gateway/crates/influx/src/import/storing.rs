@@ -90,7 +90,7 @@ async fn load_mappings(app: &InfluxApp, caller: &Caller, series: &ImportedSeries
             .filter(|(_, name)| (1..=MAX_VALUE_NAME_BYTES).contains(&name.len()))
             .ok_or_else(|| ApiError::unprocessable("copyTo must be DEVICE/VALUE"))?;
         let device = listing::resolve(&app.core, caller, Role::MeasurementAdmin, device).await?;
-        mappings.insert(index, Mapping::load(&app.core, field.name.clone(), device, &name).await?);
+        mappings.insert(index, Mapping::load_all(&app.core, device, &[&name]).await?.remove(0));
     }
     Ok(mappings)
 }
@@ -162,7 +162,7 @@ impl Importer<'_> {
         batch.points.push(new);
         for (field_index, field) in point.indexes.into_iter().zip(point.fields) {
             batch.is_used[field_index] = true;
-            if let Some(Mapping { device, fragment, series, unit, .. }) = mappings.get(&field_index) {
+            if let Some(Mapping { device, fragment, series, unit }) = mappings.get(&field_index) {
                 let copy = to_measurement(point.time_ns, fragment, &[Field { key: series.into(), ..field }], unit);
                 self.batch_bytes += copy.body.len();
                 batch.copies.entry(field_index).or_default().push(PastMeasurement { source: *device, ..copy });

@@ -1,6 +1,7 @@
 //! `/query`: runs [`tidegate_influxql`] over the history.
 //!
 //! - `handler.rs`, `request.rs`, `response.rs`: HTTP, and the thread of a query.
+//! - `waiting.rs`: limits the queries that wait for a thread.
 //! - `storage.rs`: what one user sees.
 //! - `scan/`: reads a series from rows and chunks.
 //! - `own/`: the gateway's own values as series.
@@ -16,3 +17,4 @@ mod response;
 mod scan;
 pub(crate) mod shared;
 mod storage;
+mod waiting;

@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
-use tidegate_influxql::{Epoch, QueryOptions, ResponseFormat};
+use tidegate_influxql::{Epoch, QueryOptions, ResponseFormat, check_length};
 use tidegate_server::http::request::{accepts, parameter};
 
 use crate::error::InfluxError;
@@ -40,6 +40,8 @@ impl QueryRequest {
         if text.is_empty() {
             return Err(InfluxError::bad_request("missing required parameter \"q\""));
         }
+        let params = parameter(&all, "params");
+        check_length(text, params).map_err(|error| InfluxError::bad_request(error.0))?;
         let format = if ["text/csv", "application/csv"].iter().any(|name| accepts(&parts.headers, &ACCEPT, name)) {
             ResponseFormat::Csv
         } else if get("pretty") == "true" {
@@ -55,12 +57,27 @@ impl QueryRequest {
             chunk_size: (get("chunked") == "true").then(|| get("chunk_size").parse().unwrap_or(0)),
             ..QueryOptions::default()
         };
-        Ok(Self { text: text.to_owned(), params: parameter(&all, "params").map(str::to_owned), options })
+        Ok(Self { text: text.to_owned(), params: params.map(str::to_owned), options })
+    }
+
+    /// The memory of its parameters.
+    pub(super) fn bytes(&self) -> usize {
+        let params_bytes = self.params.as_ref().map_or(0, String::len);
+        self.text.len() + params_bytes + self.options.database.len() + self.options.retention_policy.len()
     }
 
     /// Whether this is a single `CREATE`. Parsing can be slow, so it has to wait for the query's thread.
     pub(super) fn only_creates(&self) -> bool {
-        let first_word = self.text.split_whitespace().next().unwrap_or_default();
-        first_word.eq_ignore_ascii_case("create") && !self.text.trim_end_matches(';').contains(';')
+        self.starts_with("create") && !self.text.trim_end_matches(';').contains(';')
+    }
+
+    /// Whether the first word shows that the query reads data.
+    pub(super) fn starts_with_read(&self) -> bool {
+        self.starts_with("select") || self.starts_with("show")
+    }
+
+    fn starts_with(&self, keyword: &str) -> bool {
+        let first_word = self.text.split(|char: char| !char.is_ascii_alphabetic()).next().unwrap_or_default();
+        first_word.eq_ignore_ascii_case(keyword)
     }
 }

@@ -7,11 +7,13 @@ use tidegate_core::history::slices::SliceFinder;
 use tidegate_server::http::stream_limits::OpenStreams;
 
 use super::own::registry::OwnIndexes;
+use super::waiting::WaitingQueries;
 
 pub(crate) struct QueryState {
     pub(super) running: Arc<OpenStreams>,
     /// Writers send `CREATE DATABASE` first, and must not queue behind dashboards.
     pub(super) creating: Arc<OpenStreams>,
+    pub(super) waiting: WaitingQueries,
     pub(super) slices: SliceFinder,
     pub(crate) own_indexes: OwnIndexes,
 }
@@ -21,6 +23,7 @@ impl QueryState {
         Self {
             running: Arc::default(),
             creating: Arc::default(),
+            waiting: WaitingQueries::default(),
             slices: SliceFinder::new(&app.long_reads),
             own_indexes: OwnIndexes::default(),
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tidegate_engine::audit::Actor;
 use tidegate_influxql::{BlockCursor, FieldKey, FieldType, QueryError, ScanRequest, SeriesKey, Storage};
 use tidegate_server::http::caller::Caller;
 use tokio::runtime::Handle;
@@ -18,6 +19,7 @@ use crate::state::InfluxApp;
 pub(super) struct UserStorage<'a> {
     app: &'a InfluxApp,
     caller: &'a Caller,
+    actor: Actor,
     catalog: RefCell<Arc<Catalog>>,
     reader: &'a QueryReader<'a>,
     own: OwnView<'a>,
@@ -29,11 +31,12 @@ impl<'a> UserStorage<'a> {
     pub(super) fn new(
         app: &'a InfluxApp,
         caller: &'a Caller,
+        actor: Actor,
         catalog: Arc<Catalog>,
         reader: &'a QueryReader<'a>,
     ) -> Self {
         let own = OwnView::new(&app.core, &app.queries.own_indexes, &caller.principal.tenant, reader);
-        Self { app, caller, catalog: RefCell::new(catalog), reader, own, last_combined: RefCell::default() }
+        Self { app, caller, actor, catalog: RefCell::new(catalog), reader, own, last_combined: RefCell::default() }
     }
 
     /// Whether a measurement can have own values. Fails if the user may not read them.
@@ -74,7 +77,8 @@ impl Storage for UserStorage<'_> {
 
     fn create_database(&self, name: &str) -> Result<(), QueryError> {
         let catalog = Handle::current().block_on(async {
-            self.app.catalogs.create_database(self.caller, name).await?;
+            let creation = self.app.catalogs.create_database(self.caller, name);
+            self.app.core.audited(self.actor.clone(), creation).await?;
             self.app.catalogs.get(&self.caller.principal.tenant).await
         });
         self.catalog.replace(catalog.map_err(|error| QueryError(error.message.to_string()))?);
@@ -116,6 +120,13 @@ impl Storage for UserStorage<'_> {
         }
         let series = self.combined_series(request.database, request.measurement)?;
         source::open(self.reader, series.get(&request.series.tags).map_or(&[], Vec::as_slice), request)
+    }
+
+    fn take_warning(&self) -> Option<String> {
+        let warning = self.own.take_warning()?;
+        // The next statement must list the series again, to get the warning too.
+        self.last_combined.take();
+        Some(warning)
     }
 
     fn check(&self) -> Result<(), QueryError> {

@@ -1,4 +1,7 @@
-//! Limits the lines that all requests process at once, because parsed lines take many times the memory of their text.
+//! Limits the memory that all writes take at once. A line can expand to thousands of times the size of its text.
+//!
+//! The size of its points is only known once a line is parsed and its mappings are found. So parsed lines and points
+//! have a budget each, and a batch takes them in that order.
 
 use std::time::Duration;
 
@@ -10,24 +13,35 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 const MAX_WAIT: Duration = Duration::from_secs(4);
 
 pub(crate) struct WriteAdmission {
-    /// One permit for each byte of text.
-    permits: Semaphore,
-    total_bytes: usize,
+    pub(super) lines: MemoryBudget,
+    pub(super) points: MemoryBudget,
 }
 
 impl WriteAdmission {
     pub(crate) fn new(config: &Config) -> Self {
-        let total_bytes = config.limits.bulk_bytes / 4;
-        Self { permits: Semaphore::new(total_bytes), total_bytes }
+        let total_bytes = 2 * config.limits.bulk_bytes;
+        Self { lines: MemoryBudget::new(total_bytes), points: MemoryBudget::new(total_bytes) }
+    }
+}
+
+pub(super) struct MemoryBudget {
+    /// One permit for each KiB, because a semaphore has fewer than 2^29 on a 32-bit system.
+    permits: Semaphore,
+    pub(super) total_bytes: usize,
+}
+
+impl MemoryBudget {
+    fn new(total_bytes: usize) -> Self {
+        Self { permits: Semaphore::new(total_bytes.div_ceil(1024)), total_bytes }
     }
 
-    /// The size at which a batch ends, so that it leaves capacity for other clients.
+    /// The size at which a batch ends. It is below half, so that two batches fit even with their last lines.
     pub(super) fn batch_bytes(&self) -> usize {
-        self.total_bytes / 2
+        (self.total_bytes / 16 * 7).max(1)
     }
 
     pub(super) async fn admit(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
-        let permits = self.permits.acquire_many(bytes.min(self.total_bytes) as u32);
+        let permits = self.permits.acquire_many(bytes.min(self.total_bytes).div_ceil(1024) as u32);
         match tokio::time::timeout(MAX_WAIT, permits).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(Problem::unavailable("too many points are waiting for the disk; send them again later")),

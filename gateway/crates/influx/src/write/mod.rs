@@ -4,14 +4,16 @@
 //! handlers ─▶ body (gzip) ─▶ batch (parse, find devices, copy mapped values) ─▶ store (merge, commit)
 //! ```
 //!
-//! A large request is committed in several batches. If one fails, the client repeats the request, and the points that
-//! are already stored change nothing.
+//! A request is committed in several batches if it expands to much memory (`admission.rs`). If one fails, the client
+//! repeats the request, and the points that are already stored change nothing.
 
 mod admission;
 mod batch;
 mod handlers;
 mod mappings;
 mod new_point;
+mod pending;
+mod point_spec;
 mod refusals;
 mod store;
 

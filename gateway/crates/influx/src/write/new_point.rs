@@ -1,5 +1,7 @@
 //! An encoded point that has not been committed yet.
 
+use std::collections::HashSet;
+
 use tidegate_base::reading::{DiscreteValue, ValueName};
 use tidegate_base::time::timestamps;
 use tidegate_core::device_data::object::{Arrival, NewObject};
@@ -8,11 +10,9 @@ use tidegate_core::measurements::measurement::series_hash;
 use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_influxql::FieldType;
 
+use super::point_spec::{MAX_TEXT_BYTES, PointSpec};
 use crate::line_protocol::Field;
 use crate::point::{self, POINT_TYPE};
-
-/// The limit of the gateway's text values. Only InfluxQL shows a longer string whole.
-const MAX_TEXT_BYTES: usize = 255;
 
 pub(super) struct NewPoint {
     pub(super) line_number: usize,
@@ -26,22 +26,20 @@ pub(super) struct NewPoint {
 }
 
 impl NewPoint {
-    pub(super) fn new(
-        line_number: usize,
-        device: u64,
-        time_ns: i64,
-        fragment: &str,
-        fields: &[Field<'_>],
-        unit: &str,
-    ) -> Self {
+    pub(super) fn new(spec: &PointSpec<'_>) -> Self {
+        let PointSpec { line_number, device, time_ns, fragment, unit, .. } = *spec;
+        let renamed = spec.new_key.map(|key| [Field { key: key.into(), ..spec.fields[0].clone() }]);
+        let fields = renamed.as_ref().map_or(spec.fields, |fields| fields.as_slice());
         let mut states = Vec::new();
         for Field { key, field_type, value } in fields {
             let name = ValueName { fragment, series: key };
             match field_type {
-                FieldType::Boolean => states.push((name.to_string(), DiscreteValue::OnOff(value == "true"))),
+                FieldType::Boolean => {
+                    states.push((name.displayed().into_owned(), DiscreteValue::OnOff(value == "true")));
+                }
                 FieldType::String => {
                     let start = &value[..value.floor_char_boundary(MAX_TEXT_BYTES)];
-                    states.push((name.to_string(), DiscreteValue::Text(start.to_owned())));
+                    states.push((name.displayed().into_owned(), DiscreteValue::Text(start.to_owned())));
                 }
                 FieldType::Float | FieldType::Integer | FieldType::Unsigned => {}
             }
@@ -63,12 +61,17 @@ impl NewPoint {
         }
     }
 
-    /// Adds the fields of an earlier line that this one lacks.
-    pub(super) fn merge_earlier(&mut self, earlier: &Self) {
-        self.merge_stored(&earlier.body);
-        let is_missing = |name: &String| self.states.iter().all(|(own, _)| own != name);
-        let missing: Vec<_> = earlier.states.iter().filter(|(name, _)| is_missing(name)).cloned().collect();
-        self.states.extend(missing);
+    /// Replaces the body with that of several lines, and adds the states of the `earlier` ones that this one lacks.
+    pub(super) fn merge_earlier(&mut self, merged_body: Vec<u8>, earlier: Vec<Self>) {
+        self.series_hash = series_hash(&merged_body);
+        self.body = merged_body;
+        let earlier_states = earlier.into_iter().rev().flat_map(|point| point.states);
+        let mut names = HashSet::new();
+        for (name, value) in std::mem::take(&mut self.states).into_iter().chain(earlier_states) {
+            if names.insert(name.clone()) {
+                self.states.push((name, value));
+            }
+        }
     }
 
     /// The measurement, and the report of the states if there are any.

@@ -5,7 +5,6 @@
 //! outputs do not see a retry either, and otherwise the merged point replaces the stored one.
 
 use std::collections::BTreeSet;
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,11 +17,12 @@ use tidegate_core::history::exact_times;
 use tidegate_core::mixed_batch::{BatchOrigin, store_objects};
 use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
-use tidegate_store::chunk::{MAX_ROW_BYTES, Position};
+use tidegate_store::chunk::Position;
 use tidegate_store::{Snapshot, StoreError};
 use tokio::sync::OwnedMutexGuard;
 
 use super::new_point::NewPoint;
+use super::pending::{PendingPoints, check_size};
 use super::refusals::RefusedLines;
 use crate::point::{self, NS_PER_MS, POINT_TYPE};
 
@@ -65,7 +65,7 @@ impl PointStore {
         points: Vec<NewPoint>,
         refused: &mut RefusedLines,
     ) -> Result<(), ApiError> {
-        let mut pending = PendingPoints::new(points, refused);
+        let mut pending = PendingPoints::new(points, refused).await;
         let devices: BTreeSet<u64> = pending.indexes.keys().map(|(device, _)| *device).collect();
         let _locks = self.device_locks.lock_all(devices.clone()).await;
         let mut late_keys = self.find_late(devices, &pending).await?;
@@ -169,50 +169,6 @@ impl PointStore {
         let now_ms = self.app.clock.now_ms();
         store_objects(&self.app, caller, objects, &mut reports, change, BatchOrigin::Posted, now_ms).await.map(drop)
     }
-}
-
-/// The distinct points of a batch, in the order of their lines.
-struct PendingPoints {
-    /// `None` once a point has been found in the store.
-    points: Vec<Option<NewPoint>>,
-    /// By [`NewPoint::key`].
-    indexes: FastHashMap<(u64, i64), usize>,
-}
-
-impl PendingPoints {
-    fn new(all: Vec<NewPoint>, refused: &mut RefusedLines) -> Self {
-        let mut points: Vec<NewPoint> = Vec::with_capacity(all.len());
-        let mut indexes: FastHashMap<_, usize> = FastHashMap::default();
-        indexes.reserve(all.len());
-        for mut point in all {
-            match indexes.entry(point.key()) {
-                Entry::Occupied(entry) => {
-                    let earlier = &mut points[*entry.get()];
-                    point.merge_earlier(earlier);
-                    if check_size(&point, refused) {
-                        *earlier = point;
-                    }
-                }
-                Entry::Vacant(entry) => {
-                    if check_size(&point, refused) {
-                        entry.insert(points.len());
-                        points.push(point);
-                    }
-                }
-            }
-        }
-        Self { points: points.into_iter().map(Some).collect(), indexes }
-    }
-}
-
-/// Returns whether a point fits into a chunk, and refuses its line otherwise.
-fn check_size(point: &NewPoint, refused: &mut RefusedLines) -> bool {
-    let fits = point.body.len() <= MAX_ROW_BYTES;
-    if !fits {
-        let describe = || format!("the merged point exceeds {} KiB; use several measurements", MAX_ROW_BYTES >> 10);
-        refused.add(point.line_number, describe);
-    }
-    fits
 }
 
 type PointKeys = Vec<(u64, i64)>;

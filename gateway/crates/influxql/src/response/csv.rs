@@ -1,4 +1,7 @@
 //! The cells of a CSV response.
+//!
+//! As in InfluxDB, a text that looks like a spreadsheet's formula stays as it is. Clients read the cells as data, and
+//! would take an added apostrophe for a part of the text.
 
 use crate::value::Value;
 

@@ -77,6 +77,17 @@ fn each_size_has_a_limit() {
 }
 
 #[test]
+fn too_many_buckets_are_refused_before_any_series_is_read() {
+    let storage = counters(10, 1);
+    for call in ["mean(f)", "median(f)"] {
+        let text = format!("SELECT {call} FROM m WHERE time > now() - 365d GROUP BY time(1s)");
+        assert_error(&storage, &text, "max-select-buckets limit exceeded");
+        assert_eq!(storage.scans.get(), 0, "{call}");
+    }
+    assert_eq!(outcome(&storage, "SELECT mean(f) FROM m WHERE time > now() + 365d GROUP BY time(1s)"), "");
+}
+
+#[test]
 fn buckets_are_counted_if_their_number_is_not_known_beforehand() {
     let mut options = options();
     options.limits.max_buckets = 20;

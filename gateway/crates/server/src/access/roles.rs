@@ -94,6 +94,8 @@ roles! {
     TidegateConfigRead = "ROLE_TIDEGATE_CONFIG_READ",
         "See inputs, rules, outputs, bridges and plugins, without their secrets.";
     TidegateAuditRead = "ROLE_TIDEGATE_AUDIT_READ", "Read the audit log, and send it to outputs.";
+    TidegatePointWrite = "ROLE_TIDEGATE_POINT_WRITE",
+        "Write points through the InfluxDB API, and create their databases and series.";
 }
 
 /// The error for an unknown role name.

@@ -30,6 +30,7 @@ use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
 use super::topic_checks::{check_consumers, check_dead_letters, check_topics};
+use super::value_checks::check_omitted_sites;
 use crate::AdminState;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::quarantined_plugins::QuarantinedPlugins;
@@ -117,6 +118,8 @@ pub(super) fn collect_status(
         Component::Plugins,
         check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names),
     ));
+    let omitted_sites = app.influx.omitted_sites(own_tenant);
+    sections.push(StatusSection::new(Component::Values, check_omitted_sites(&omitted_sites, principal)));
     if let Some(SharedChecks { usage }) = shared {
         sections.push(StatusSection::new(Component::Sites, check_sites(&app.sites.statuses())));
         let usages =

@@ -59,6 +59,20 @@ pub(super) fn check_missing_values(app: &App, viewer: &Principal, shows_names: b
     (String::new(), problems)
 }
 
+/// Reports the sites that InfluxQL leaves out.
+pub(super) fn check_omitted_sites(sites: &[String], viewer: &Principal) -> (String, Vec<StatusProblem>) {
+    if sites.is_empty() {
+        return Default::default();
+    }
+    let mut text = format!("InfluxQL leaves out {} with too many names of values", pluralize(sites.len(), "site"));
+    if sees_values(viewer) {
+        text += &format!(": {}", escape_controls(&abbreviate_list(sites)));
+    }
+    text += "; delete unused devices, or raise influx.series_per_tenant";
+    let sentence = "InfluxQL leaves out the values of a site".to_owned();
+    (String::new(), vec![StatusProblem::saying(sentence, Condition::Full, text)])
+}
+
 /// Returns `None` if no device has a wrong clock.
 pub(super) fn check_clocks(app: &App, viewer: &Principal) -> Option<StatusLine> {
     let mut errors = app.current_values.clock_errors();

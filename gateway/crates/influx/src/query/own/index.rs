@@ -21,7 +21,9 @@ pub(super) struct OwnIndex {
     /// The estimated memory.
     pub(super) bytes: usize,
     /// The part of it that each device has added.
-    bytes_by_device: BTreeMap<u64, usize>,
+    pub(super) bytes_by_device: BTreeMap<u64, usize>,
+    #[serde(default)]
+    pub(super) omitted: OmittedSites,
     /// The highest id of a measurement that has been seen in a row, and in a chunk.
     pub(super) max_row_id: i64,
     pub(super) max_sealed_id: i64,
@@ -29,6 +31,16 @@ pub(super) struct OwnIndex {
     pub(super) last_chunk: i64,
     /// All events up to the first id have been read, and all alarms up to the second.
     pub(super) settled_record_ids: [i64; 2],
+}
+
+/// The sites whose names did not fit.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct OmittedSites {
+    pub(super) names: BTreeSet<String>,
+    /// Their devices that have history.
+    pub(super) devices: BTreeSet<u64>,
+    /// The limit that they did not fit into.
+    pub(super) max_bytes: usize,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -43,8 +55,12 @@ pub(super) struct OwnMeasurement {
 pub(super) struct DeviceSeries(pub(super) Vec<(String, u32)>);
 
 impl DeviceSeries {
+    pub(super) fn count(&self) -> u32 {
+        self.0.iter().map(|(_, parts)| parts).sum()
+    }
+
     pub(super) fn exceeds_limit(&self) -> bool {
-        self.0.iter().map(|(_, parts)| parts).sum::<u32>() > MAX_SERIES_PER_DEVICE
+        self.count() > MAX_SERIES_PER_DEVICE
     }
 }
 

@@ -1,5 +1,6 @@
 //! Brings a tenant's index up to date, in short steps. If a query is cancelled, the next one continues.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use rusqlite::OptionalExtension as _;
@@ -11,7 +12,8 @@ use tidegate_engine::output::formats::influx::names::{ALARMS, EVENTS};
 use tidegate_influxql::QueryError;
 use tidegate_store::{InsertWatch, Snapshot, Statement, Value};
 
-use super::index::{MAX_SERIES_PER_DEVICE, OwnIndex};
+use super::index::{MAX_SERIES_PER_DEVICE, OmittedSites, OwnIndex};
+use super::sites::{is_of_sites, usage_by_site};
 use crate::catalog::CatalogLimits;
 use crate::query::reader::{QueryReader, STEP_TIME, StepError};
 
@@ -21,6 +23,8 @@ const UNSETTLED_MS: u64 = 300_000;
 /// The index is saved after this many rows have been read, and a chunk counts as several.
 const SAVE_INTERVAL_ROWS: u64 = 200_000;
 const ROWS_PER_CHUNK: u64 = 1000;
+/// A site with less than the limit divided by this is not left out. That would free little, and cost a whole rebuild.
+const SMALL_SITE_DIVISOR: usize = 32;
 const RECORD_TABLES: [(&str, &str); 2] = [("event", EVENTS), ("alarm", ALARMS)];
 
 pub(super) struct OwnIndexer {
@@ -57,21 +61,60 @@ impl OwnIndexer {
 
     /// Adds all that was committed before the call.
     pub(super) fn update(&mut self, app: &App, reader: &QueryReader<'_>) -> Result<(), QueryError> {
-        let mut devices = self.index.measurements.values().flat_map(|measurement| measurement.devices.keys());
-        if self.index.bytes > self.max_bytes && devices.any(|device| !app.inventory.exists(&self.tenant, *device)) {
+        let omitted = &self.index.omitted;
+        if !omitted.names.is_empty() && (self.max_bytes > omitted.max_bytes || self.has_deleted_devices(app)) {
             *self = Self::new(app, &self.tenant, OwnIndex::default());
         }
+        loop {
+            let result = self.read_new_data(app, reader);
+            if result.is_ok() || self.index.bytes <= self.max_bytes {
+                return result;
+            }
+            (reader.check)()?;
+            let mut names = self.index.omitted.names.clone();
+            if !self.has_deleted_devices(app) {
+                let Some(site) = self.find_site_to_omit(app) else { return result };
+                tracing::warn!(site, "a site has too many names of values; InfluxQL leaves out its devices");
+                names.insert(site);
+            }
+            // Devices share names, so those of one site cannot be taken out of the index.
+            let omitted = OmittedSites { names, devices: BTreeSet::new(), max_bytes: self.max_bytes };
+            *self = Self::new(app, &self.tenant, OwnIndex { omitted, ..OwnIndex::default() });
+        }
+    }
+
+    fn has_deleted_devices(&self, app: &App) -> bool {
+        let mut devices = self.index.bytes_by_device.keys().chain(&self.index.omitted.devices);
+        devices.any(|device| !app.inventory.exists(&self.tenant, *device))
+    }
+
+    fn find_site_to_omit(&self, app: &App) -> Option<String> {
+        let (site, bytes) = usage_by_site(app, &self.index.bytes_by_device).into_iter().next()?;
+        (bytes >= self.max_bytes / SMALL_SITE_DIVISOR).then_some(site)
+    }
+
+    /// Returns whether the device's site is left out, and remembers the device if so.
+    fn omit(&mut self, app: &App, device: u64) -> bool {
+        let omitted = &mut self.index.omitted;
+        if is_of_sites(app, device, &omitted.names) {
+            omitted.devices.insert(device);
+            return true;
+        }
+        false
+    }
+
+    fn read_new_data(&mut self, app: &App, reader: &QueryReader<'_>) -> Result<(), QueryError> {
         self.next_row_id = self.next_row_id.into_iter().chain(self.watch.take().map(u64::cast_signed)).min();
         self.first_missed_id = self.first_missed_id.into_iter().chain(self.next_row_id).min();
         while let Some(first_id) = self.next_row_id {
-            self.next_row_id = reader.step(|snapshot| self.read_rows(snapshot, first_id))?;
+            self.next_row_id = reader.step(|snapshot| self.read_rows(app, snapshot, first_id))?;
         }
         reader.step(|snapshot| Ok(self.rewind_chunks(snapshot)?))?;
-        while !reader.step(|snapshot| self.read_chunks(snapshot))? {}
+        while !reader.step(|snapshot| self.read_chunks(app, snapshot))? {}
         for table in 0..RECORD_TABLES.len() {
             let mut next = Some(self.index.settled_record_ids[table]);
             while let Some(after_id) = next {
-                next = reader.step(|snapshot| self.read_records(snapshot, table, after_id, app.clock.now_ms()))?;
+                next = reader.step(|snapshot| self.read_records(app, snapshot, table, after_id))?;
             }
         }
         if self.unsaved_rows >= SAVE_INTERVAL_ROWS {
@@ -81,7 +124,7 @@ impl OwnIndexer {
     }
 
     /// Returns where to continue.
-    fn read_rows(&mut self, snapshot: &Snapshot, first_id: i64) -> Result<Option<i64>, StepError> {
+    fn read_rows(&mut self, app: &App, snapshot: &Snapshot, first_id: i64) -> Result<Option<i64>, StepError> {
         let mut query = snapshot.prepare_cached(
             "SELECT id, source, type, iif(tenant = ? AND source NOT IN (SELECT device FROM influx_series)
                                           AND source IN (SELECT id FROM managed_object), body, NULL)
@@ -91,9 +134,12 @@ impl OwnIndexer {
         let started = Instant::now();
         while let Some(row) = rows.next()? {
             let id: i64 = row.get(0)?;
-            if let (Ok(kind), ValueRef::Blob(body)) = (row.get_ref(2)?.as_str(), row.get_ref(3)?) {
+            let device = row.get::<_, i64>(1)?.cast_unsigned();
+            if let (Ok(kind), ValueRef::Blob(body)) = (row.get_ref(2)?.as_str(), row.get_ref(3)?)
+                && !self.omit(app, device)
+            {
                 let object = ["{", &String::from_utf8_lossy(body), "}"].concat();
-                self.index.add_object(row.get::<_, i64>(1)?.cast_unsigned(), kind, &object);
+                self.index.add_object(device, kind, &object);
             }
             self.index.max_row_id = self.index.max_row_id.max(id);
             self.count_work(1)?;
@@ -105,7 +151,7 @@ impl OwnIndexer {
     }
 
     /// Returns whether all have been read.
-    fn read_chunks(&mut self, snapshot: &Snapshot) -> Result<bool, StepError> {
+    fn read_chunks(&mut self, app: &App, snapshot: &Snapshot) -> Result<bool, StepError> {
         let mut query = snapshot.prepare_cached(
             "SELECT id, source, max_id, tenant = ? AND source NOT IN (SELECT device FROM influx_series)
                                         AND source IN (SELECT id FROM managed_object)
@@ -115,7 +161,7 @@ impl OwnIndexer {
         let started = Instant::now();
         while let Some(row) = rows.next()? {
             let (key, device, max_id, is_own): (i64, i64, i64, bool) = row.try_into()?;
-            if is_own {
+            if is_own && !self.omit(app, device.cast_unsigned()) {
                 self.add_chunk(snapshot, device.cast_unsigned(), &ChunkEntry::load(snapshot, key)?)?;
             }
             self.count_work(if is_own { ROWS_PER_CHUNK } else { 1 })?;
@@ -164,12 +210,13 @@ impl OwnIndexer {
     /// Reads events or alarms, and returns where to continue.
     fn read_records(
         &mut self,
+        app: &App,
         snapshot: &Snapshot,
         table: usize,
         mut after_id: i64,
-        now_ms: i64,
     ) -> Result<Option<i64>, StepError> {
         let (name, measurement) = RECORD_TABLES[table];
+        let now_ms = app.clock.now_ms();
         let mut query = snapshot.prepare_cached(&format!(
             "SELECT id, created, source, type, iif(tenant = ? AND source IN (SELECT id FROM managed_object),
                (SELECT count(*) FROM (SELECT 1 FROM {name} INDEXED BY {name}_source_time
@@ -180,7 +227,7 @@ impl OwnIndexer {
         let started = Instant::now();
         while let Some(row) = rows.next()? {
             let (id, created_ms, device, kind, parts): (i64, i64, i64, String, u32) = row.try_into()?;
-            if parts > 0 {
+            if parts > 0 && !self.omit(app, device.cast_unsigned()) {
                 self.index.add(measurement, device.cast_unsigned(), &kind, parts, None);
             }
             let is_settled =

@@ -9,14 +9,36 @@ use crate::storage::{Direction, Result, bail};
 use crate::syntax::ast::Fill;
 use crate::value::Value;
 
-pub(super) fn open<'a>(scan: GroupScan<'a>, call: &'a Call, input: Rows<'a>) -> Rows<'a> {
-    match &scan.timing().buckets {
-        Some(buckets) if scan.group.plan.fill != Fill::None => {
-            let input = Lookahead::new(input);
-            Box::new(FilledRows { scan, buckets, call, input, sample: None, bucket: None, previous: None, count: 0 })
-        }
-        _ => input,
+/// Opening the input and finding its first point can scan all series, so a range that is too long is refused first.
+pub(super) fn open<'a>(
+    scan: GroupScan<'a>,
+    call: &'a Call,
+    open_input: impl FnOnce() -> Result<Rows<'a>>,
+) -> Result<Rows<'a>> {
+    let Some(buckets) = scan.timing().buckets.as_ref().filter(|_| scan.group.plan.fill != Fill::None) else {
+        return open_input();
+    };
+    if scan.range.has_start() && !scan.range.is_empty() {
+        check_range(scan, buckets, scan.range)?;
     }
+    let input = Lookahead::new(open_input()?);
+    Ok(Box::new(FilledRows { scan, buckets, call, input, sample: None, bucket: None, previous: None, count: 0 }))
+}
+
+/// Fails before any row is sent, unless `LIMIT` may end the stream in time.
+fn check_range(scan: GroupScan<'_>, buckets: &Buckets, range: TimeRange) -> Result<()> {
+    if scan.group.plan.rows.end() <= scan.budget.limits.max_buckets {
+        return Ok(());
+    }
+    check_count(scan, (range.end.abs_diff(range.start) / buckets.interval.cast_unsigned()).saturating_add(1))
+}
+
+fn check_count(scan: GroupScan<'_>, count: u64) -> Result<()> {
+    let max = scan.budget.limits.max_buckets;
+    if count > max as u64 {
+        bail!("max-select-buckets limit exceeded: ({count}/{max}); use a longer interval, or fill(none)");
+    }
+    Ok(())
 }
 
 struct FilledRows<'a> {
@@ -65,7 +87,7 @@ impl RowStream for FilledRows<'_> {
             self.bucket = self.scan.range.contains(time).then(|| self.buckets.containing(time));
         }
         self.count += 1;
-        self.check_count(self.count)?;
+        check_count(self.scan, self.count)?;
         Ok(true)
     }
 }
@@ -76,21 +98,9 @@ impl FilledRows<'_> {
         if !range.has_start() {
             range.start = first_time;
         }
-        let count = (range.end.abs_diff(range.start) / self.buckets.interval.cast_unsigned()).saturating_add(1);
-        // Fail before any row is sent, unless `LIMIT` may end the stream in time.
-        if self.scan.group.plan.rows.end() > self.scan.budget.limits.max_buckets {
-            self.check_count(count)?;
-        }
+        check_range(self.scan, self.buckets, range)?;
         let time = if self.scan.timing().direction == Direction::Ascending { range.start } else { range.end };
         self.bucket = Some(self.buckets.containing(time));
-        Ok(())
-    }
-
-    fn check_count(&self, count: u64) -> Result<()> {
-        let max = self.scan.budget.limits.max_buckets;
-        if count > max as u64 {
-            bail!("max-select-buckets limit exceeded: ({count}/{max}); use a longer interval, or fill(none)");
-        }
         Ok(())
     }
 

@@ -26,11 +26,11 @@ pub(super) fn open_calls(scan: GroupScan<'_>) -> Result<Vec<Rows<'_>>> {
         let mut rows = match &call.reduction {
             Reduction::None => points()?,
             Reduction::Integral { unit } => integral::open(scan, points()?, *unit),
-            Reduction::Fold(fold) => fill::open(scan, call, folds.add(scan, &call.argument, *fold)),
+            Reduction::Fold(fold) => fill::open(scan, call, || Ok(folds.add(scan, &call.argument, *fold)))?,
             Reduction::Collect(function @ (Collect::Distinct | Collect::Extremes { .. })) => {
                 collect::open(own_scan, call, function)?
             }
-            Reduction::Collect(function) => fill::open(scan, call, collect::open(own_scan, call, function)?),
+            Reduction::Collect(function) => fill::open(scan, call, || collect::open(own_scan, call, function))?,
         };
         for transform in &call.transforms {
             rows = transform::open(rows, *transform, scan.budget);

@@ -29,9 +29,27 @@ use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::SharedFields;
 use crate::output::transport::{OutgoingMessage, OutputTransport, Transport};
 
+/// Each output has its own copy of all announcements.
+const MAX_OUTPUTS_PER_TENANT: usize = 4;
+/// The limit for the outputs to Home Assistant of all tenants.
+pub const MAX_OUTPUTS: usize = 16;
 const MAX_LISTED_DEVICES: usize = 1000;
 const MAX_NAME_BYTES: usize = 64;
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Fails if a tenant, or the gateway, cannot have this many outputs to Home Assistant.
+///
+/// # Errors
+/// The error names the limits.
+pub fn check_output_count(of_tenant: usize, total: usize) -> Result<(), String> {
+    if of_tenant > MAX_OUTPUTS_PER_TENANT || total > MAX_OUTPUTS {
+        return Err(format!(
+            "a tenant can have {MAX_OUTPUTS_PER_TENANT} outputs to Home Assistant, and the gateway {MAX_OUTPUTS}; \
+             delete one"
+        ));
+    }
+    Ok(())
+}
 
 /// Announces devices to Home Assistant by MQTT discovery, and publishes their current values. It has no use for the
 /// fields of the queue. The user who sets it up must be allowed to publish on its topics.
