@@ -22,13 +22,21 @@ function estimate(days) {
 }
 
 /**
+ * @param {number} days
+ * @param {number} guaranteedDays
+ */
+function guarantee(days, guaranteedDays) {
+  if (guaranteedDays === 0) return "; a nearly full store deletes history of any age";
+  return guaranteedDays < days ? `; at least ${period(guaranteedDays)} if space runs low` : "";
+}
+
+/**
  * @param {Retention} retention
  * @returns {[string, import("./dom.js").Child][]}
  */
-export function retentionFacts({ measurementsDays, guaranteedDays, setBy, oldestTime, bytesPerDay, spaceForDays }) {
-  const condition = setBy === "default" ? `; at least ${period(guaranteedDays)} if space runs low` : "";
+export function retentionFacts({ measurementsDays, guaranteedDays, oldestTime, bytesPerDay, spaceForDays }) {
   return [
-    ["History is kept", period(measurementsDays) + condition],
+    ["History is kept", period(measurementsDays) + guarantee(measurementsDays, guaranteedDays)],
     ["Oldest reading", oldestTime && dateTime(oldestTime)],
     ["History per day", bytesPerDay === null ? UNKNOWN : bytes(bytesPerDay)],
     ["Free space lasts", spaceForDays === null ? UNKNOWN : estimate(spaceForDays)],

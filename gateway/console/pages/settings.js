@@ -47,7 +47,7 @@ async function historyCard({ signal, reload }) {
       ["Database size", databaseUsedBytes !== null && bytes(databaseUsedBytes)],
     ]),
     form({ submitText: "Save", submit },
-      field("Days to keep", days, `For all devices, even if space runs low. Leave it empty for ${fallback}.`)));
+      field("Days to keep", days, `For all devices. Leave it empty for ${fallback}.`)));
 }
 
 /** @param {Page} page */

@@ -75,19 +75,24 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
 fn describe(retention: &Retention) -> Vec<String> {
     let days = |days: u64| if days == 1 { "1 day".to_owned() } else { format!("{days} days") };
     let origin = match (&retention.set_by, retention.configured_days.flatten().map(days)) {
-        (OpenEnum::Known(RetentionOrigin::Default), _) => {
-            format!("the default; at least {} days if space runs low", retention.guaranteed_days)
-        }
+        (OpenEnum::Known(RetentionOrigin::Default), _) => "the default".to_owned(),
         (OpenEnum::Known(RetentionOrigin::Configuration), _) => "set in the configuration".to_owned(),
         (_, Some(configured)) => format!("set by an operator, instead of the configuration's {configured}"),
         (_, None) => "set by an operator".to_owned(),
+    };
+    let guarantee = match retention.guaranteed_days {
+        0 => "; a nearly full store deletes history of any age".to_owned(),
+        guaranteed if guaranteed < retention.measurements_days => {
+            format!("; at least {} if space runs low", days(guaranteed))
+        }
+        _ => String::new(),
     };
     let oldest_time = retention.oldest_time.clone().flatten();
     let database_size = retention.database_used_bytes.flatten().map(format_bytes);
     let daily_size = retention.bytes_per_day.flatten().map(|bytes| format!("about {}", format_bytes(bytes)));
     let forecast = retention.space_for_days.flatten().map(describe_forecast);
     vec![
-        format!("kept for:         {} ({origin})", days(retention.measurements_days)),
+        format!("kept for:         {} ({origin}{guarantee})", days(retention.measurements_days)),
         format!("oldest reading:   {}", oldest_time.as_deref().unwrap_or("none")),
         format!("database size:    {}", database_size.as_deref().unwrap_or("unknown")),
         format!("size per day:     {}", daily_size.as_deref().unwrap_or(NO_FORECAST)),

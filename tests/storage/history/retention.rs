@@ -199,6 +199,85 @@ async fn delete_oldest_takes_chunks_and_rows_in_order_of_arrival() {
     assert!((2..=9).contains(&left.len()) && all.ends_with(&left), "{left:?}");
 }
 
+/// Writes a point of 32 KB through InfluxDB's API, and waits while the store is full.
+async fn write_large_point(gateway: &Gateway, time_ms: i64) {
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    let noise: Vec<_> = (0..2_000).map(|n| format!("{:016x}", hasher.hash_one((time_ms, n)))).collect();
+    let line = format!("syslog,host=pi message=\"{}\" {time_ms}", noise.concat());
+    eventually("the store has free space", async || {
+        let write = gateway.call("POST", "/influx/write?db=hosts&precision=ms").body("text/plain", line.clone());
+        let response = write.await;
+        (response.status != 503).then_some(response)
+    })
+    .await
+    .expect(204);
+}
+
+async fn eviction_problem(gateway: &Gateway) -> Option<Value> {
+    let status = gateway.get("/tidegate/v1/status").await.json();
+    status["parts"].as_array().unwrap().iter().find(|part| part["state"] == "evicting").cloned()
+}
+
+#[tokio::test]
+async fn with_delete_oldest_a_collector_replaces_only_its_own_history_and_that_is_a_problem() {
+    let gateway = start("[retention]\nwhen_full = 'delete-oldest'").await;
+    let keeper = gateway.tenant("plant").await;
+    post_large(&gateway, &keeper, &[0, 40]).await;
+    post_large(&gateway, USER, &[0, 40]).await;
+    gateway.call("POST", "/influx/query?q=CREATE+DATABASE+hosts").await.expect(200);
+    write_large_point(&gateway, days_ago(5)).await;
+    compact(&gateway).await;
+    // More rows than one read of the eviction skips.
+    let meter = gateway.device("meter").await;
+    let readings: Vec<_> = (0..1_100).map(|index| reading(&meter, "gas", days_ago(1) + index, 1.0)).collect();
+    post_all(&gateway, &readings).await;
+    assert_eq!(eviction_problem(&gateway).await, None);
+
+    for index in 0..120 {
+        write_large_point(&gateway, days_ago(1) + index).await;
+    }
+    let rows = "SELECT count(*) FROM measurement WHERE source NOT IN (SELECT device FROM influx_series)";
+    assert_eq!(select_number(&gateway, rows).await, 1_102);
+    assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await, 2);
+    assert_eq!(ages(&gateway, &keeper).await, [0, 40]);
+    let problem = eviction_problem(&gateway).await.unwrap();
+    assert_eq!(problem["summary"], "History is being deleted early to free space.");
+    assert!(problem["remedy"].as_str().unwrap().contains("more space"), "{problem}");
+    let (_, printed, _) = gateway.run(&["retention"], "");
+    assert!(printed.contains("730 days (the default; a nearly full store deletes history of any age)"), "{printed}");
+}
+
+#[tokio::test]
+async fn with_delete_oldest_the_largest_tenant_gives_way() {
+    let gateway = start("[retention]\nwhen_full = 'delete-oldest'").await;
+    let keeper = gateway.tenant("plant").await;
+    post_large(&gateway, &keeper, &[0, 40]).await;
+    compact(&gateway).await;
+    fill_until_evicted(&gateway, &gateway.device("filler").await, 0.9, 3.0).await;
+    assert_eq!(ages(&gateway, &keeper).await, [0, 40]);
+}
+
+#[tokio::test]
+async fn old_points_give_way_before_older_readings_and_a_chosen_time_ends_the_problem() {
+    let gateway = start("").await;
+    let device = gateway.device("filler").await;
+    post_large(&gateway, USER, &[700]).await;
+    gateway.call("POST", "/influx/query?q=CREATE+DATABASE+hosts").await.expect(200);
+    for days in [100, 140, 180, 220] {
+        write_large_point(&gateway, days_ago(days)).await;
+    }
+    compact(&gateway).await;
+    for days in [300, 301, 70, 71, 72, 73] {
+        write_large_point(&gateway, days_ago(days)).await;
+    }
+    fill_until_evicted(&gateway, &device, 0.75, 3.0).await;
+    let chunks = "SELECT count(*) FROM measurement_chunk WHERE source NOT IN (SELECT device FROM influx_series)";
+    assert_eq!(select_number(&gateway, chunks).await, 1);
+    eventually("the problem", async || eviction_problem(&gateway).await).await;
+    gateway.put(RETENTION, &json!({"measurementsDays": 730})).await.expect(200);
+    eventually("its end", async || eviction_problem(&gateway).await.is_none().then_some(())).await;
+}
+
 #[tokio::test]
 async fn a_full_disk_costs_no_history_if_deleting_it_would_not_help() {
     let mut gateway = start("[retention]\nwhen_full = 'delete-oldest'").await;

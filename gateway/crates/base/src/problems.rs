@@ -52,6 +52,8 @@ words! {
         Dropped = "dropped",
         /// A bridge is dropping messages.
         Dropping = "dropping",
+        /// History is deleted before the end of its retention time, to free space.
+        Evicting = "evicting",
         /// Its messages will expire soon.
         Expiring = "expiring",
         /// It does not work, and is being retried.

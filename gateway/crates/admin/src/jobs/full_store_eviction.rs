@@ -4,7 +4,7 @@
 //! With `retention.when_full = "delete-oldest"`, measurements, value changes and events follow in the order of arrival,
 //! which is that of the ids. It does not depend on the devices' clocks, and it frees whole pages. For this, the queues
 //! of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push that history out.
-//! `retention/watermark.rs` decides how much is deleted.
+//! `retention/watermark.rs` decides how much is deleted, and `retention/largest_owner.rs` whose history.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,8 @@ use tidegate_store::{DatabaseSize, estimate_table_bytes_without_rowid, kept_copy
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::retention::eviction_batch::{EvictionBatch, evictable_bytes};
+use super::retention::eviction_batch::{HistoryOwner, evictable_bytes};
+use super::retention::largest_owner::{EvictionStep, LargestOwner};
 use super::retention::old_history::OldHistory;
 use super::retention::watermark::{Watermark, max_writable_bytes};
 use crate::AdminState;
@@ -42,6 +43,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 pub struct Eviction {
     app: Arc<AdminState>,
     old_history: OldHistory,
+    largest_owner: LargestOwner,
     next_search_at: Instant,
     /// The last result of [`Self::choose_watermark`], and its time.
     watermark: Option<(Option<Watermark>, Instant)>,
@@ -56,6 +58,7 @@ impl Eviction {
         Self {
             app,
             old_history: OldHistory::default(),
+            largest_owner: LargestOwner::default(),
             next_search_at: Instant::now(),
             watermark: None,
             old_history_logged_at: None,
@@ -133,7 +136,7 @@ impl Eviction {
         Ok(true)
     }
 
-    /// Deletes one batch if the store without its queues is above the watermark. Returns whether it deleted anything.
+    /// Deletes one batch if the store without its queues is above the watermark. Returns whether it made progress.
     async fn evict_oldest(&mut self) -> Result<bool, BackgroundJobError> {
         let lock = self.app.history.lock().await;
         // The queues can grow or shrink while the store is measured, so the larger of two readings counts.
@@ -150,15 +153,17 @@ impl Eviction {
         let Some(excess) = counted_bytes.checked_sub(watermark_bytes) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
         let bytes = excess + capacity / 100;
-        let batch = self.app.long_reads.read_step(move |snapshot| EvictionBatch::by_arrival(snapshot, bytes)).await?;
-        if batch.is_empty() {
-            return Ok(false);
+        match self.largest_owner.evict(&self.app, &lock, bytes).await? {
+            EvictionStep::Deleted(HistoryOwner { tenant, is_bulk }) => {
+                if is_log_due(&mut self.oldest_logged_at) {
+                    let history = if is_bulk { "points from InfluxDB's API" } else { "measurements and events" };
+                    tracing::warn!(tenant, "the store is nearly full; deleting the oldest {history}");
+                }
+                Ok(true)
+            }
+            EvictionStep::Searching => Ok(true),
+            EvictionStep::NoHistory => Ok(false),
         }
-        batch.delete(&lock).await?;
-        if is_log_due(&mut self.oldest_logged_at) {
-            tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
-        }
-        Ok(true)
     }
 
     /// The watermark that deleting history can bring `counted_bytes` down to. `None` if there is nothing to gain.

@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::config::allowed_range;
+use tidegate_base::config::{FullStorePolicy, allowed_range};
 use tidegate_base::spec;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
@@ -72,7 +72,7 @@ pub struct Retention {
     /// The age at which history expires.
     #[schemars(range(min = 1))]
     pub measurements_days: u64,
-    /// Older history is deleted when space runs low.
+    /// Older history is deleted when space runs low. 0 with `retention.when_full = "delete-oldest"`.
     pub guaranteed_days: u64,
     /// Where the time comes from.
     pub set_by: OpenEnum<RetentionOrigin>,
@@ -103,10 +103,11 @@ pub struct Retention {
 }
 
 impl Retention {
-    fn of_period(period: RetentionPeriod) -> Self {
+    fn of_period(app: &AdminState, period: RetentionPeriod) -> Self {
+        let deletes_oldest = app.config.retention.when_full == FullStorePolicy::DeleteOldest;
         Self {
             measurements_days: period.days,
-            guaranteed_days: period.guaranteed_days(),
+            guaranteed_days: if deletes_oldest { 0 } else { period.guaranteed_days() },
             set_by: period.origin.into(),
             configured_days: None,
             oldest_time: None,
@@ -162,7 +163,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     let is_dry_run = parse_flag(&query, "dryRun")?;
     let spec: RetentionSpec = spec::parse(&read_object(&app, request, READ_ONLY_FIELDS).await?)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
-    let mut body = Retention::of_period(app.retention.period_with(spec.measurements_days));
+    let mut body = Retention::of_period(&app, app.retention.period_with(spec.measurements_days));
     if is_dry_run {
         audit::skip();
         body.deletes = Some(preview(&app, spec).await?);
@@ -222,6 +223,6 @@ pub(crate) fn render(app: &AdminState, outlook: HistoryOutlook) -> Retention {
         oldest_time: Some(outlook.oldest_ms.map(timestamps::format_ms)),
         bytes_per_day: Some(outlook.bytes_per_day),
         space_for_days: Some(outlook.space_for_days),
-        ..Retention::of_period(app.retention.get())
+        ..Retention::of_period(app, app.retention.get())
     }
 }

@@ -6,18 +6,21 @@ use std::ops::Range;
 
 use rusqlite::{Connection, ToSql, params};
 use tidegate_base::telemetry::counters;
+use tidegate_core::App;
 use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::history::lock::HistoryLock;
 use tidegate_core::history::removal::RemovalScope;
 use tidegate_engine::writer::{BackgroundJobError, Change};
 use tidegate_store::{Statement, StoreError, Value};
 
+use super::last_eviction::record_eviction;
+
 /// Limit on the rows and chunks deleted per commit.
 const MAX_ITEMS: u32 = 1000;
 /// Limit on the bytes deleted per commit. The last item may exceed it.
 const MAX_BYTES: u64 = 4 << 20;
 /// The small columns of a typical row or chunk, and its index entries.
-const ITEM_OVERHEAD_BYTES: u64 = 150;
+pub(super) const ITEM_OVERHEAD_BYTES: u64 = 150;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EvictedTable {
@@ -30,24 +33,55 @@ enum EvictedTable {
 /// For each table, a query for the fields of its `?1` oldest [`EvictedItem`]s.
 type ItemQueries = &'static [(EvictedTable, &'static str)];
 
+/// These also take the first id, and the two fields of a [`HistoryOwner`]. They return the items of all owners, which
+/// bounds the work, and a fifth column that says whether the item is that owner's.
 const BY_ARRIVAL: ItemQueries = &[
     (
         EvictedTable::Measurement,
-        "SELECT id, id, length(body), EXISTS (SELECT 1 FROM measurement_unsealed WHERE id = measurement.id)
-         FROM measurement ORDER BY id LIMIT ?1",
+        "SELECT id, id, length(body), EXISTS (SELECT 1 FROM measurement_unsealed WHERE id = measurement.id),
+                tenant = ?3 AND (source IN (SELECT device FROM influx_series)) = ?4
+         FROM measurement WHERE id >= ?2 ORDER BY id LIMIT ?1",
     ),
     (
         EvictedTable::Chunk,
-        "SELECT id, max_id, length(summary) + length(data), count FROM chunk_span CROSS JOIN measurement_chunk
-           ON id IN (SELECT id FROM measurement_chunk WHERE id_span = span ORDER BY min_id LIMIT ?1)
-         ORDER BY max_id LIMIT ?1",
+        "SELECT id, max_id, length(summary) + length(data), count,
+                tenant = ?3 AND (source IN (SELECT device FROM influx_series)) = ?4
+         FROM measurement_chunk
+         WHERE id IN (SELECT id FROM chunk_span CROSS JOIN measurement_chunk ON id_span = span AND min_id >= ?2 - span
+                      WHERE max_id >= ?2 ORDER BY max_id LIMIT ?1)",
     ),
     (
         EvictedTable::Event,
-        "SELECT id, id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0), 1
-         FROM event ORDER BY id LIMIT ?1",
+        "SELECT id, id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0), 1,
+                tenant = ?3 AND (source IN (SELECT device FROM influx_series)) = ?4
+         FROM event WHERE id >= ?2 ORDER BY id LIMIT ?1",
     ),
-    (EvictedTable::ValueChange, "SELECT id, id, length(name) + length(json), 1 FROM value_change ORDER BY id LIMIT ?1"),
+    (
+        EvictedTable::ValueChange,
+        "SELECT id, id, length(name) + length(json), 1,
+                tenant = ?3 AND (source IN (SELECT device FROM influx_series)) = ?4
+         FROM value_change WHERE id >= ?2 ORDER BY id LIMIT ?1",
+    ),
+];
+
+/// Like [`BY_TIME`], for the tenant's bulk series.
+const BULK_BY_TIME: ItemQueries = &[
+    (
+        EvictedTable::Measurement,
+        "WITH series AS (SELECT device FROM influx_series WHERE tenant = ?2)
+         SELECT id, time, length(body), 1 FROM measurement WHERE id IN (
+           SELECT id FROM (SELECT id, time FROM series CROSS JOIN measurement_by_source ON source = device
+                           UNION ALL SELECT id, time FROM measurement_recent WHERE source IN series
+                           UNION ALL SELECT id, time FROM measurement_unindexed WHERE source IN series)
+           WHERE time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1)",
+    ),
+    (
+        EvictedTable::Chunk,
+        "SELECT id, last_time, length(summary) + length(data), count FROM measurement_chunk
+         WHERE first_time >= ?3 AND id IN (
+           SELECT id FROM influx_series CROSS JOIN measurement_chunk ON source = device
+           WHERE influx_series.tenant = ?2 AND last_time >= ?3 AND last_time < ?4 ORDER BY last_time LIMIT ?1)",
+    ),
 ];
 
 /// These also take a tenant and a time range.
@@ -110,6 +144,14 @@ pub(crate) fn evictable_bytes(database: &Connection, enough_bytes: u64) -> Resul
     Ok(total)
 }
 
+/// A part of the history that gives way as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HistoryOwner {
+    pub(crate) tenant: String,
+    /// Whether it is the tenant's series from InfluxDB's API, or all its other history.
+    pub(crate) is_bulk: bool,
+}
+
 /// A row or a chunk.
 struct EvictedItem {
     table: EvictedTable,
@@ -119,32 +161,93 @@ struct EvictedItem {
     bytes: u64,
     /// The number of objects that are lost with it. A superseded row has none, because its chunk counts it.
     objects: u64,
+    /// Whether it belongs to another owner than the one that gives way.
+    is_foreign: bool,
+}
+
+/// Merges the results of `queries`, oldest first.
+fn read_oldest(
+    database: &Connection,
+    queries: ItemQueries,
+    values: &[&dyn ToSql],
+) -> Result<Vec<EvictedItem>, StoreError> {
+    const OWNER_COLUMN: usize = 4;
+    let mut items = Vec::new();
+    for &(table, sql) in queries {
+        let mut query = database.prepare_cached(sql)?;
+        let has_owner_column = query.column_count() > OWNER_COLUMN;
+        let mut rows = query.query(values)?;
+        while let Some(row) = rows.next()? {
+            let unsigned = |column: usize| row.get(column).map(i64::cast_unsigned);
+            items.push(EvictedItem {
+                table,
+                id: unsigned(0)?,
+                order: row.get(1)?,
+                bytes: unsigned(2)?,
+                objects: unsigned(3)?,
+                is_foreign: has_owner_column && !row.get::<_, bool>(OWNER_COLUMN)?,
+            });
+        }
+    }
+    items.sort_by_key(|item| item.order);
+    items.truncate(MAX_ITEMS as usize);
+    Ok(items)
 }
 
 /// What one commit deletes. Select and delete it under the same history lock.
 #[derive(Default)]
-pub(crate) struct EvictionBatch(Vec<EvictedItem>);
+pub(super) struct EvictionBatch(Vec<EvictedItem>);
 
 impl EvictionBatch {
-    /// Just enough of the measurements, value changes and events that arrived first to free `bytes`.
-    pub(crate) fn by_arrival(database: &Connection, bytes: u64) -> Result<Self, StoreError> {
-        Self::select(database, BY_ARRIVAL, params![MAX_ITEMS], bytes)
+    /// Just enough of an owner's measurements, value changes and events to free `bytes`, in the order of their arrival
+    /// from `from_id` on. The batch is empty if the next items all belong to others.
+    ///
+    /// Also returns the id at which to continue, or `None` if the owner has nothing from `from_id` on.
+    pub(super) fn by_arrival(
+        database: &Connection,
+        owner: &HistoryOwner,
+        from_id: i64,
+        bytes: u64,
+    ) -> Result<(Self, Option<i64>), StoreError> {
+        let mut items = read_oldest(database, BY_ARRIVAL, params![MAX_ITEMS, from_id, owner.tenant, owner.is_bulk])?;
+        let last_read_id = items.get(MAX_ITEMS as usize - 1).map(|item| item.order);
+        items.retain(|item| !item.is_foreign);
+        let batch = Self::limited_to(items, bytes);
+        let next_id = batch.0.last().map(|item| item.order).or(last_read_id);
+        Ok((batch, next_id))
     }
 
-    /// Just enough of a tenant's oldest measurements and value changes within `ranges` to free `bytes`.
+    /// Just enough of a tenant's oldest measurements and value changes within `ranges` to free `bytes`. Its bulk series
+    /// go first.
     pub(super) fn by_time(
         database: &Connection,
         tenant: &str,
         ranges: &[Range<i64>],
         bytes: u64,
     ) -> Result<Self, StoreError> {
-        for range in ranges {
-            let batch = Self::select(database, BY_TIME, params![MAX_ITEMS, tenant, range.start, range.end], bytes)?;
-            if !batch.is_empty() {
-                return Ok(batch);
+        for queries in [BULK_BY_TIME, BY_TIME] {
+            for range in ranges {
+                let batch = Self::select(database, queries, params![MAX_ITEMS, tenant, range.start, range.end], bytes)?;
+                if !batch.is_empty() {
+                    return Ok(batch);
+                }
             }
         }
         Ok(Self::default())
+    }
+
+    /// Whether [`Self::by_time`] would find anything.
+    pub(super) fn exists_within(
+        database: &Connection,
+        tenant: &str,
+        ranges: &[Range<i64>],
+    ) -> Result<bool, StoreError> {
+        for range in ranges {
+            if !read_oldest(database, BY_TIME, params![1, tenant, range.start, range.end])?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Just enough of the oldest history of some devices to free `bytes`. With `old_ranges`, it takes only what the
@@ -176,33 +279,20 @@ impl EvictionBatch {
         values: &[&dyn ToSql],
         bytes: u64,
     ) -> Result<Self, StoreError> {
-        let mut items = Vec::new();
-        for &(table, sql) in queries {
-            let mut query = database.prepare_cached(sql)?;
-            let mut rows = query.query(values)?;
-            while let Some(row) = rows.next()? {
-                let unsigned = |column: usize| row.get(column).map(i64::cast_unsigned);
-                items.push(EvictedItem {
-                    table,
-                    id: unsigned(0)?,
-                    order: row.get(1)?,
-                    bytes: unsigned(2)?,
-                    objects: unsigned(3)?,
-                });
-            }
-        }
-        items.sort_by_key(|item| item.order);
-        items.truncate(MAX_ITEMS as usize);
+        Ok(Self::limited_to(read_oldest(database, queries, values)?, bytes))
+    }
+
+    fn limited_to(mut items: Vec<EvictedItem>, bytes: u64) -> Self {
         let mut total = 0;
         items.retain(|item| {
             let is_needed = total < bytes.min(MAX_BYTES);
             total += item.bytes;
             is_needed
         });
-        Ok(Self(items))
+        Self(items)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -214,7 +304,7 @@ impl EvictionBatch {
         self.0.iter().filter(|item| item.table == table).map(|item| item.id).collect()
     }
 
-    pub(crate) async fn delete(&self, lock: &HistoryLock) -> Result<(), BackgroundJobError> {
+    pub(super) async fn delete(&self, app: &App, lock: &HistoryLock) -> Result<(), BackgroundJobError> {
         let mut statements = Vec::new();
         for (table, sql) in [
             (EvictedTable::Measurement, "DELETE FROM measurement WHERE id IN (SELECT value FROM json_each(?))"),
@@ -228,6 +318,7 @@ impl EvictionBatch {
         }
         lock.commit(Change::deleting_rows(statements)).await?;
         counters().objects_evicted.increment(self.0.iter().map(|item| item.objects).sum());
+        record_eviction(app);
         Ok(())
     }
 }

@@ -5,6 +5,8 @@
 pub(crate) mod eviction_batch;
 pub mod expiry;
 pub(crate) mod history_size;
+pub(crate) mod largest_owner;
+pub(crate) mod last_eviction;
 pub(crate) mod old_history;
 pub mod site_shares;
 pub(crate) mod watermark;

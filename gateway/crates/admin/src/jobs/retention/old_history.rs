@@ -1,7 +1,8 @@
 //! With the default retention, deletes history beyond the guaranteed 60 days when space runs low.
 //!
 //! This old history has a lower priority than all other data, including queues. It is deleted early enough that no
-//! limit is reached because of it. The tenant that has the most of it loses its oldest first.
+//! limit is reached because of it. The tenant that has the most of it loses its oldest first, and that of its series
+//! from InfluxDB's API before that of its equipment.
 
 use std::ops::Range;
 
@@ -88,7 +89,7 @@ impl OldHistory {
             // An operator may have set a time meanwhile.
             if !batch.is_empty() && app.retention.get().yields_space() {
                 self.sizes.push((size.saturating_sub(batch.bytes()), tenant));
-                batch.delete(&lock).await?;
+                batch.delete(app, &lock).await?;
                 return Ok(true);
             }
         }
@@ -103,7 +104,7 @@ fn measure_tenants(
 ) -> Result<Vec<(u64, String)>, StoreError> {
     let mut sizes = Vec::new();
     for tenant in history_tenants(database)? {
-        if !EvictionBatch::by_time(database, &tenant, ranges, 1)?.is_empty() {
+        if EvictionBatch::exists_within(database, &tenant, ranges)? {
             sizes.push((0, tenant));
         }
     }

@@ -50,7 +50,7 @@ async fn trim(sites: &Sites, site: &Site) -> Result<(), BackgroundJobError> {
         if batch.is_empty() {
             break;
         }
-        batch.delete(&lock).await?;
+        batch.delete(app, &lock).await?;
         excess = excess.saturating_sub(batch.bytes());
     }
     Ok(())

@@ -15,7 +15,7 @@ use tidegate_server::access::{Principal, Role};
 
 use super::bridge_checks::check_bridges;
 use super::connection_checks::{RecentRefusals, check_connections};
-use super::disk_checks::check_disk;
+use super::disk_checks::{check_disk, eviction_problem};
 use super::display_names::DisplayNames;
 use super::gateway_checks::check_gateway;
 use super::identity_checks::check_identities;
@@ -32,6 +32,7 @@ use super::stream_checks::{check_open_streams, check_streams};
 use super::topic_checks::{check_consumers, check_dead_letters, check_topics};
 use super::value_checks::check_omitted_sites;
 use crate::AdminState;
+use crate::jobs::retention::last_eviction::time_since_eviction;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::quarantined_plugins::QuarantinedPlugins;
 use crate::monitoring::store_forecast::StoreUsage;
@@ -130,7 +131,11 @@ pub(super) fn collect_status(
         if let Some(status) = app.dsh.streams.kafka_status() {
             sections.push(StatusSection::new(Component::Kafka, check_kafka(&status, Instant::now())));
         }
-        sections.push(StatusSection::new(Component::Disk, check_disk(usage, &app.config, objects_evicted())));
+        let (summary, mut problems) = check_disk(usage, &app.config, objects_evicted());
+        if let Some(elapsed) = time_since_eviction(app).filter(|_| usage.is_some()) {
+            problems.push(eviction_problem(elapsed, &summary));
+        }
+        sections.push(StatusSection::new(Component::Disk, (summary, problems)));
     }
     sections
 }

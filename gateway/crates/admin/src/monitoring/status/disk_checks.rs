@@ -60,6 +60,16 @@ pub(super) fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u6
     (description, problems)
 }
 
+/// Reports that history was deleted early, `elapsed` ago.
+pub(super) fn eviction_problem(elapsed: Duration, summary: &str) -> (Condition, String) {
+    let elapsed = format_duration(elapsed.as_secs());
+    let description = format!(
+        "history was deleted before the end of its retention time, last {elapsed} ago; {summary}: raise \
+         store.max_bytes, free space on the disk, store less, or choose a time that fits with 'tidegate retention update'"
+    );
+    (Condition::Evicting, description)
+}
+
 #[cfg(test)]
 mod tests {
     use tidegate_store::DatabaseSize;

@@ -12,12 +12,15 @@ pub(super) fn remedy(section: Component, subject: Option<&Subject>, condition: C
 }
 
 fn specific_remedy(component: Component, condition: Condition) -> Option<&'static str> {
-    use Component::{Consumers, Endpoints, Gateway, Inputs, Mqtt, Queues, Sites, Topics};
+    use Component::{Consumers, Disk, Endpoints, Gateway, Inputs, Mqtt, Queues, Sites, Topics};
 
     Some(match (component, condition) {
         (Gateway, Condition::Clock) => "Set the machine's clock, or let it reach a time server.",
         (Gateway, Condition::Restored) => "Apply the site file, or enter the missing settings again.",
         (Gateway, Condition::Unapplied) => "Correct the site file, and apply it again.",
+        (Disk, Condition::Evicting) => {
+            "Give the database more space, store less, or choose a retention time that fits."
+        }
         (Mqtt, Condition::Missing) => "Add the user, or change the setting that names it.",
         (Inputs, Condition::Held) => {
             "Look at the messages. Discard damaged ones, or change the input if it should read them."
