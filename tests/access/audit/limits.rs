@@ -36,6 +36,27 @@ async fn many_new_users_cannot_flush_the_entries_of_another() {
 }
 
 #[tokio::test]
+async fn a_flood_is_summarized_and_displaces_nothing_earlier() {
+    let gateway = Gateway::with_config("[retention]\naudit_bytes = 65536").await;
+    gateway.add_user("edge", "ann", "ROLE_INVENTORY_ADMIN").await;
+    // These take far more than the administrator's share.
+    for name in ["a", "b", "c", "d"] {
+        gateway.put(&format!("/tidegate/v1/device-settings/{name}"), &large_settings("W")).await.expect(200);
+    }
+    let device = gateway.device("pump").await;
+    gateway.delete(&format!("/inventory/managedObjects/{device}")).user("ann", PASSWORD).await.expect(204);
+    let earlier = entries(&gateway, "").await;
+    for index in 0..100 {
+        let settings = json!({"values": {format!("{index:0120}"): {"unit": "W"}}});
+        gateway.put("/tidegate/v1/device-settings/boiler", &settings).user("ann", PASSWORD).await.expect(200);
+    }
+    let trim = eventually("the log is trimmed", async || entries(&gateway, "action=trim").await.pop()).await;
+    assert!(trim["changes"].to_string().contains("ann: update deviceSettings ("), "{trim}");
+    let log = entries(&gateway, "").await;
+    assert!(log.ends_with(&earlier), "{:?}", summaries(&gateway, "").await);
+}
+
+#[tokio::test]
 async fn entries_expire_with_time_but_not_with_a_clock_jump() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
     let mut gateway = clock.gateway().config("[retention]\naudit_days = 200").start().await;

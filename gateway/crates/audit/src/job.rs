@@ -15,14 +15,12 @@ use tidegate_store::{Statement, Value, audit_rows};
 use tokio::time::timeout;
 
 use crate::forwarding;
-use crate::shares::{EntrySize, choose_deletions};
+use crate::shares::{Deletions, EntrySize, choose_deletions};
 
 /// Also the delay after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A tenant's log takes at most this fraction of `store.max_bytes`.
 const STORE_DIVISOR: u64 = 16;
-/// Trimming reads the whole log, so it leaves space for many entries.
-const TRIMMED_PERCENT: i64 = 90;
 
 /// The size of a row, with an allowance for its other columns and its index entry.
 macro_rules! row_bytes {
@@ -122,30 +120,56 @@ impl AuditJob<'_> {
     }
 }
 
-/// Trims a tenant's entries up to the id `last`, if they exceed `limit`. Returns a bound of their size.
+/// Trims a tenant's entries up to the id `last`, if they exceed `limit`. Returns their remaining size.
 async fn trim(app: &App, tenant: &str, last: i64, limit: i64) -> Result<i64, BackgroundJobError> {
-    let sql = concat!(
-        "WITH size AS MATERIALIZED (SELECT id, account, ",
-        row_bytes!(),
-        " AS bytes FROM audit WHERE tenant = ? AND id <= ?)
-         SELECT id, min(id) OVER (PARTITION BY account), bytes FROM size ORDER BY id"
-    );
-    let entries: Vec<EntrySize> = sqlx::query_as(sql).bind(tenant).bind(last).fetch_all(&app.store).await?;
-    let total = entries.iter().map(|(.., bytes)| bytes).sum();
+    let entries = read_sizes(app, tenant, last).await?;
+    let total = entries.iter().map(|entry| entry.bytes).sum();
     if total <= limit {
         return Ok(total);
     }
-    let capacity = limit * TRIMMED_PERCENT / 100;
-    let ids = choose_deletions(&entries, capacity);
+    let Deletions { of_floods, oldest, remaining_bytes } = choose_deletions(&entries, limit);
+    let ids = [&of_floods[..], &oldest[..]].concat();
     let sql = "SELECT body ->> 'user' FROM audit WHERE id IN (SELECT value FROM json_each(?)) AND json_valid(body)
                GROUP BY 1 ORDER BY count(*) DESC LIMIT 5";
     let users: Vec<Option<String>> = sqlx::query_scalar(sql).bind(json!(ids).to_string()).fetch_all(&app.store).await?;
+    let mut details = json!({"entries": ids.len(), "users": users});
+    if !of_floods.is_empty() {
+        details["floods"] = summarize_floods(app, &of_floods).await?.into();
+    }
     let deletion = async {
-        audit::action("trim", "audit", "log", || json!({"entries": ids.len(), "users": users}));
+        audit::action("trim", "audit", "log", || details);
         delete(app, &ids).await
     };
     app.audited(Actor::gateway(&tenant.into()), deletion).await?;
-    Ok(capacity)
+    Ok(remaining_bytes)
+}
+
+/// A user's deletions count as an account of their own, because their entries are all that is left of the items.
+async fn read_sizes(app: &App, tenant: &str, last: i64) -> sqlx::Result<Vec<EntrySize>> {
+    let sql = concat!(
+        "WITH size AS MATERIALIZED (
+           SELECT id, time, account, iif(json_valid(body), body ->> 'action', '') AS verb,
+                  iif(json_valid(body), body ->> 'kind', '') AS kind, ",
+        row_bytes!(),
+        " AS bytes FROM audit WHERE tenant = ? AND id <= ?)
+         SELECT id, min(id) OVER (PARTITION BY account, verb IS 'delete'),
+                min(id) OVER (PARTITION BY account, verb, kind), time, bytes
+         FROM size ORDER BY id"
+    );
+    let rows: Vec<(i64, i64, i64, i64, i64)> =
+        sqlx::query_as(sql).bind(tenant).bind(last).fetch_all(&app.store).await?;
+    let to_size =
+        |(id, account, series, time_ms, bytes)| EntrySize { id, account, series, day: time_ms / DAY_MS, bytes };
+    Ok(rows.into_iter().map(to_size).collect())
+}
+
+/// Counts the entries with these ids, as in `ann: update device (1080)`.
+async fn summarize_floods(app: &App, ids: &[i64]) -> sqlx::Result<Vec<String>> {
+    let sql = "SELECT format('%s (%d)', series, count(*))
+               FROM (SELECT format('%s: %s %s', body ->> 'user', body ->> 'action', body ->> 'kind') AS series
+                     FROM audit WHERE id IN (SELECT value FROM json_each(?)) AND json_valid(body))
+               GROUP BY series ORDER BY count(*) DESC LIMIT 5";
+    sqlx::query_scalar(sql).bind(json!(ids).to_string()).fetch_all(&app.store).await
 }
 
 async fn delete(app: &App, ids: &[i64]) -> Result<(), WriteError> {
