@@ -26,12 +26,15 @@ pub(super) const MAX_INCLUDED_BYTES: usize = 64 << 20;
 const UNRESOLVED: &str = "unresolved";
 /// Looking for a similar name makes an unknown variable expensive.
 const MAX_SUBSTITUTION_ERRORS: usize = 200;
+const MAX_WARNINGS: usize = 200;
 
 /// What a conversion yields besides the site file. Paths have the names that the gateway gets.
 #[derive(Default)]
 pub(super) struct ConversionReport {
     /// The values that could not be read or converted.
     pub(super) errors: Vec<FieldError>,
+    /// The likely slips with variables.
+    pub(super) warnings: Vec<FieldError>,
     /// The paths at which a variable could not be substituted. The reason may be reported at its declaration.
     pub(super) unsubstituted: Vec<Vec<String>>,
     /// The values of the references and of the secret variables.
@@ -89,6 +92,7 @@ impl<'a> Converter<'a> {
 
     /// `document` no longer has `[variables]`.
     pub(super) fn convert_site_file(mut self, document: &DeTable<'_>) -> (Value, ConversionReport) {
+        self.report.warnings.extend(self.variables.iter().flat_map(Variables::check_values));
         // The name comes first, because all other values can use it.
         let name = document.get("site").and_then(|site| site.get_ref().get("name"));
         self.path.push("site".to_owned());
@@ -105,6 +109,7 @@ impl<'a> Converter<'a> {
         if let Some(name) = name {
             site["site"]["name"] = name;
         }
+        self.report.warnings.extend(self.variables.iter().flat_map(Variables::check_unused));
         (site, self.report)
     }
 
@@ -155,14 +160,22 @@ impl<'a> Converter<'a> {
 
     /// Records a failure, and returns `None` for it.
     fn substitute(&mut self, text: &str, position_of: fn(&[String]) -> TextPosition) -> Option<Value> {
-        let Some(variables) = self.variables.as_mut().filter(|_| text.contains("${")) else { return Some(text.into()) };
+        if self.variables.is_none() && text.contains("${site.name}") {
+            self.warn("${site.name} is not substituted".to_owned());
+        }
+        let Some(variables) = self.variables.as_mut().filter(|_| text.contains('$')) else { return Some(text.into()) };
         if self.report.errors.len() < MAX_SUBSTITUTION_ERRORS {
             match (variables.substitute(text, position_of(&self.path)), driver_setting(&self.path)) {
                 (Ok(result), Some(setting)) if result.has_secret => {
                     self.driver_secrets.insert(setting.to_owned(), result.value);
                     return Some("***".into());
                 }
-                (Ok(result), _) => return Some(result.value),
+                (Ok(result), _) => {
+                    for message in result.warnings {
+                        self.warn(message);
+                    }
+                    return Some(result.value);
+                }
                 (Err(SubstitutionError::Invalid(message)), _) => {
                     self.report.errors.push(FieldError { path: self.path.clone(), message });
                 }
@@ -171,6 +184,12 @@ impl<'a> Converter<'a> {
         }
         self.report.unsubstituted.push(self.path.clone());
         None
+    }
+
+    fn warn(&mut self, message: String) {
+        if self.report.warnings.len() < MAX_WARNINGS {
+            self.report.warnings.push(FieldError { path: self.path.clone(), message });
+        }
     }
 
     fn substitute_text(&mut self, text: &str, position_of: fn(&[String]) -> TextPosition) -> Option<String> {

@@ -6,5 +6,6 @@ mod converter;
 pub(super) mod export;
 pub(super) mod reader;
 mod syntax;
+mod syntax_slips;
 mod toml_terms;
 pub(super) mod variables;

@@ -114,8 +114,9 @@ impl SiteFile {
         if failed.any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
     }
 
-    /// Describes the gateway's warnings about a file without errors.
-    pub(in crate::cli) fn warning_lines(&self, warnings: Vec<FieldError>) -> Vec<String> {
+    /// Describes the gateway's warnings about a file without errors, and the likely slips with its variables.
+    pub(in crate::cli) fn warning_lines(&self, mut warnings: Vec<FieldError>) -> Vec<String> {
+        warnings.extend(self.report.warnings.iter().cloned());
         if warnings.is_empty() {
             return Vec::new();
         }

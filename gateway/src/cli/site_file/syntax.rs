@@ -8,6 +8,8 @@ use tidegate_base::text::text_encoding::read_text;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::syntax_slips::describe_syntax_error;
+
 /// The text of a file, which may not be valid yet.
 pub(super) struct TomlFile {
     /// The path as the user gave it.
@@ -65,24 +67,9 @@ fn syntax_error_lines(name: &str, text: &str, errors: &[toml::de::Error]) -> Vec
     errors.dedup_by_key(|(line, _)| *line);
     let source_lines: Vec<_> = text.split('\n').collect();
     let describe = |(line, error): (usize, &toml::de::Error)| {
-        format!("{name}:{line}: {}{}", error.message(), syntax_hint(source_lines[line - 1], error.message()))
+        format!("{name}:{line}: {}", describe_syntax_error(source_lines[line - 1], error.message()))
     };
     errors.into_iter().map(describe).collect()
-}
-
-/// Names the causes that are hard to see in an editor, or that the parser's message does not explain.
-fn syntax_hint(line: &str, message: &str) -> &'static str {
-    if line.starts_with("```") {
-        "; remove this Markdown fence"
-    } else if line.contains(['“', '”', '„', '‘', '’']) {
-        "; this line has typographic quotation marks: use \" or '"
-    } else if line.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}']) {
-        "; this line has a non-breaking or invisible space: retype it"
-    } else if line.contains('\\') && (message.contains("escape") || message.contains("unicode")) {
-        "; put text with backslashes in single quotes"
-    } else {
-        ""
-    }
 }
 
 /// The offsets of a text's line feeds.

@@ -13,6 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::SECTION;
+use super::slips::is_quoted_literal;
 use super::substitution::{MAX_NAME_BYTES, Variable, VariableValue, Variables, declaration_error, is_name};
 use crate::cli::site_file::syntax::{LineIndex, TomlFile, to_json};
 
@@ -175,13 +176,18 @@ impl Declarations {
 
     fn assign_one(&mut self, name: &str, value: Result<Value, String>) -> Result<(), String> {
         let is_table = value.as_ref().is_ok_and(Value::is_object);
-        let hint = if is_table { "; this file has only lines of the form NAME = VALUE, and no tables" } else { "" };
+        let mut hint = if is_table { "; this file has only lines of the form NAME = VALUE, and no tables" } else { "" };
         // Otherwise a misspelled name would leave the site with the default.
         let Some(declaration) = self.0.get_mut(name) else {
             let similar = suggestion(name, self.0.keys().map(String::as_str));
             return Err(format!("is not declared in the site file's [variables]{hint}{similar}"));
         };
         let Some(declaration) = declaration else { return Ok(()) };
+        let has_quoted_default = declaration.default.as_ref().and_then(Value::as_str).is_some_and(is_quoted_literal);
+        if has_quoted_default && value.as_ref().is_ok_and(|value| value.is_number() || value.is_boolean()) {
+            // Following the message alone would repeat the slip of the site file.
+            hint = "; if it is not meant as a text, remove the quotes from its default in the site file instead";
+        }
         let mut value = value.and_then(|value| declaration.value_type.check(value));
         if declaration.is_secret && value.as_ref().is_ok_and(|secret| secret == "") {
             value = Err("is a secret, and must not be empty".to_owned());

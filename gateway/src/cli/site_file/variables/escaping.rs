@@ -78,7 +78,7 @@ fn escape_for_code(value: &Value, before: &str, position: TextPosition) -> Resul
 
 /// The character that would end the string, regular expression or character class that is open at the end of `code`.
 /// Rules have no comments and no template literals.
-fn open_literal(code: &str) -> Result<Option<char>, &'static str> {
+pub(super) fn open_literal(code: &str) -> Result<Option<char>, &'static str> {
     let mut delimiter = None;
     // After an operand, a slash divides.
     let mut follows_operand = false;

@@ -11,6 +11,7 @@ pub(super) mod declarations;
 mod escaping;
 pub(super) mod positions;
 pub(in crate::cli) mod schema;
+mod slips;
 pub(super) mod substitution;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Replaces `${NAME}` in one string.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use tidegate_admin::site_file::FieldError;
@@ -9,6 +9,7 @@ use tidegate_base::text::suggestion;
 use super::SECTION;
 use super::escaping::escape;
 use super::positions::TextPosition;
+use super::slips::{braced_names, check_operand, unbraced_names};
 
 pub(super) const MAX_NAME_BYTES: usize = 64;
 /// The size of all substituted values together, so that a short file cannot fill the memory.
@@ -48,17 +49,19 @@ impl<T: Into<String>> From<T> for SubstitutionError {
 pub(in crate::cli::site_file) struct Substituted {
     pub(in crate::cli::site_file) value: Value,
     pub(in crate::cli::site_file) has_secret: bool,
+    pub(in crate::cli::site_file) warnings: BTreeSet<String>,
 }
 
 /// The variables of one site.
 pub(in crate::cli::site_file) struct Variables {
     by_name: BTreeMap<String, Variable>,
     substituted_bytes: usize,
+    used: BTreeSet<String>,
 }
 
 impl Variables {
     pub(super) fn new(by_name: BTreeMap<String, Variable>) -> Self {
-        Self { by_name, substituted_bytes: 0 }
+        Self { by_name, substituted_bytes: 0, used: BTreeSet::new() }
     }
 
     pub(in crate::cli::site_file) fn secrets(&self) -> impl Iterator<Item = String> {
@@ -72,6 +75,26 @@ impl Variables {
     pub(in crate::cli::site_file) fn set_site_name(&mut self, name: Option<Value>) {
         let value = name.map_or(VariableValue::Invalid, VariableValue::Known);
         self.by_name.insert(SITE_NAME.to_owned(), Variable { value, is_secret: false });
+    }
+
+    /// Warns of a site's values that refer to a variable. Call it before [`Self::resolve_defaults`], because a default
+    /// can escape a `${` on purpose.
+    pub(in crate::cli::site_file) fn check_values(&self) -> impl Iterator<Item = FieldError> {
+        self.by_name.iter().filter_map(|(name, variable)| {
+            let VariableValue::Known(value) = &variable.value else { return None };
+            let text = value.to_string();
+            let refers = braced_names(&text).any(|inner| inner == SITE_NAME || self.by_name.contains_key(inner));
+            let message = "its value refers to a variable, which is not substituted there; only a default can do that";
+            (refers && !variable.is_secret).then(|| declaration_error(name, message.to_owned()))
+        })
+    }
+
+    /// Warns of the variables that nothing has used so far.
+    pub(in crate::cli::site_file) fn check_unused(&self) -> impl Iterator<Item = FieldError> {
+        let unused = self.by_name.keys().filter(|name| *name != SITE_NAME && !self.used.contains(*name));
+        unused.map(|name| {
+            declaration_error(name, format!("is never used; write ${{{name}}} where its value belongs, or remove it"))
+        })
     }
 
     /// Resolves the defaults that use variables. They do not see each other, so there is no order and no cycle.
@@ -111,6 +134,10 @@ impl Variables {
         let is_alone = suffix.is_empty() && matches!(&uses[..], [only] if only.prefix.is_empty());
         let mut result = String::new();
         let mut has_secret = false;
+        let mut warnings: BTreeSet<_> = unbraced_names(text)
+            .filter(|name| self.by_name.contains_key(*name))
+            .map(|name| format!("${name} is ordinary text; write ${{{name}}} for the variable"))
+            .collect();
         for VariableUse { prefix, name, as_string } in uses {
             let mut value = self.look_up(name, position)?;
             has_secret |= self.by_name[name].is_secret;
@@ -124,15 +151,18 @@ impl Variables {
                         return Err(format!("the variable {name} is a string, which is never run as code").into());
                     }
                     (TextPosition::Field | TextPosition::Secret, _) | (_, Value::String(_)) => {
-                        return Ok(Substituted { value, has_secret });
+                        return Ok(Substituted { value, has_secret, warnings });
                     }
                     _ => {}
                 }
             }
             result += &prefix;
+            if position == TextPosition::Expression && !as_string && name != SITE_NAME {
+                warnings.extend(check_operand(name, &value, &result));
+            }
             result += &escape(&value, &result, position).map_err(|reason| format!("the variable {name} {reason}"))?;
         }
-        Ok(Substituted { value: (result + &suffix).into(), has_secret })
+        Ok(Substituted { value: (result + &suffix).into(), has_secret, warnings })
     }
 
     fn look_up(&mut self, name: &str, position: TextPosition) -> Result<Value, SubstitutionError> {
@@ -140,6 +170,7 @@ impl Variables {
             return Err("a variable cannot stand for a section, an item or the name of a field".into());
         }
         let variable = self.by_name.get(name).ok_or_else(|| self.explain_unknown(name))?;
+        self.used.insert(name.to_owned());
         if variable.is_secret && position != TextPosition::Secret {
             let advice = "use it in a secret field, such as password, token or headers";
             return Err(format!("the variable {name} is a secret, which the gateway would show here; {advice}").into());

@@ -159,6 +159,55 @@ fn each_mistake_is_reported_once_with_its_line() {
     assert_errors(site, "\nmissing = hunter", &["north:2: "]);
 }
 
+#[track_caller]
+fn assert_warnings(site: &str, values: &str, expected: &[&str]) {
+    let lines = parse(site, values).unwrap().warning_lines(Vec::new());
+    let all_match = lines.iter().zip(expected).all(|(line, start)| line.starts_with(&format!("warning: {start}")));
+    assert!(all_match && lines.len() == expected.len(), "{lines:#?}");
+}
+
+#[test]
+fn a_number_in_quotes_in_an_expression_gets_a_warning() {
+    let site = |default: &str, when: &str| format!("variables.v = {default}\nrules.hot.when = \"{when}\"");
+    for default in ["'20'", "'-2,5'", "'false'"] {
+        let expected = ["site:2: rules.hot.when: the variable v is a string, so"];
+        assert_warnings(&site(default, "t > ${v} + 2 || u > ${v}"), "", &expected);
+    }
+    assert_warnings(&site("20", "t >= '${v}' + 2"), "", &["site:2: rules.hot.when: the quotes around ${v}"]);
+    for (default, when) in [
+        ("20", "t > ${v} + 2"),
+        ("20", "unit == '${v}'"),
+        ("'nan'", "mode == ${v}"),
+        ("'20'", "code == '${v}' || code == ${v:string}"),
+    ] {
+        assert_warnings(&site(default, when), "", &[]);
+    }
+    let expected = "north:1: v: must be a string, in quotes; if it is not meant as a text, remove the quotes from its";
+    assert_errors(&site("'20'", "t > ${v}"), "v = 22", &[expected]);
+}
+
+#[test]
+fn variables_that_have_no_effect_get_a_warning() {
+    let site = r#"[variables]
+        room = "hall"
+        limit = 20
+        prefix = ""
+        literal = "$${room}"
+        [inputs.a]
+        topic = "$room-1/$SYS"
+        decoder.settings = { a = "${prefix}", b = "${literal}" }
+    "#;
+    let expected = [
+        "site:2: variables.room: is never used",
+        "site:3: variables.limit: is never used; write ${limit} where",
+        "site:4: variables.prefix: its value refers to a variable",
+        "site:7: inputs.a.topic: $room is ordinary text; write ${room}",
+    ];
+    assert_warnings(site, "prefix = 'sites/${site.name}'", &expected);
+    let expected = "site:1: inputs.a.topic: ${site.name} is not substituted; only a file with a table [variables]";
+    assert_warnings("inputs.a.topic = '${site.name}/#'\noutputs.a.body = '${price}'", "", &[expected]);
+}
+
 #[test]
 fn secrets_go_only_into_secret_fields() {
     let with = |line: &str| format!("variables.s = {{ type = 'string', secret = true, env = 'TEXT' }}\n{line}");
