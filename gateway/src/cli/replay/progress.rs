@@ -4,13 +4,15 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use tidegate_base::text::shorten;
 use tidegate_core::replay::{ReplayPhase, ReplayStatus};
 
-use crate::cli::terminal::{eprint, show_progress};
+use crate::cli::terminal::{eprint, escape_line, show_progress};
 
 /// How often progress is shown on a terminal, and how often it gets a line in a log.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_LINE_CHARS: usize = 500;
 
 /// Reports on standard error how a replay goes.
 pub(super) struct ProgressReport {
@@ -45,11 +47,17 @@ impl ProgressReport {
         self.shown_at = Instant::now();
         let line = progress_line(status);
         if is_terminal {
-            self.shown_width = self.shown_width.max(line.len());
-            show_progress(&format!("{line:<0$}", self.shown_width));
+            show_progress(&self.pad(&line));
         } else {
             eprint(&line);
         }
+    }
+
+    /// Makes the line cover the previous ones. It can quote a receiver's error, and `format!` panics on a large width.
+    fn pad(&mut self, line: &str) -> String {
+        let line = escape_line(&shorten(line, MAX_LINE_CHARS));
+        self.shown_width = self.shown_width.max(line.chars().count());
+        format!("{line:<0$}", self.shown_width)
     }
 
     pub(super) fn clear(&self) {
@@ -92,4 +100,16 @@ pub(super) fn progress_line(status: &ReplayStatus) -> String {
 
 fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_progress_line_is_shortened() {
+        let mut report = ProgressReport { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
+        assert_eq!(report.pad(&"ü".repeat(100_000)), "ü".repeat(MAX_LINE_CHARS) + "…");
+        assert_eq!(report.pad("done").len(), MAX_LINE_CHARS + 1);
+    }
 }
