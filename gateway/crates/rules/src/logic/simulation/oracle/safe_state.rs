@@ -184,6 +184,10 @@ impl SafeStateCheck {
             Observation::RuleRequested { ref rule, is_on, .. } => {
                 let is_inherited = is_on && self.rule.inherits_on && circuit.purpose == Purpose::Thermostat;
                 self.rule.inherits_on &= is_on;
+                // A new frost guard that calls for heat has made the "on" its own.
+                if circuit.purpose == Purpose::FrostGuard && self.rule.call.is_some_and(|call| call.is_held) {
+                    self.rule.inherits_on = false;
+                }
                 self.rule.follows_frost_guard &= situation.true_ms - self.reading_ms >= SECOND_MS;
                 let is_own = (*rule == circuit.rule && !is_inherited) || circuit.purpose == Purpose::Schedule;
                 self.ended_excuse = self.excuse.or(self.ended_excuse);
@@ -320,6 +324,8 @@ impl SafeStateCheck {
         if flips_safe_state {
             self.rule.follows_frost_guard = !safe;
             self.rule.call = None;
+            // That "on" was a deleted rule's, and a thermostat switches off only what it has switched on.
+            self.rule.last_request.take_if(|_| self.rule.inherits_on && !safe);
             self.rule.has_requested = self.rule.last_request == Some(!safe);
             self.rule.may_have_left |= self.rule.is_in_backlog;
             // The rule need not ask again for a value that the device has left while that was the safe direction.
