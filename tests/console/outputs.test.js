@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import {
-  ALLOW_LOOPBACK, AWKWARD_TEXT, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+  ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+  visit,
 } from "./harness.js";
 
 const SCRIPT = '(m) => { if (m.body.t.t.value < 0) throw new Error("below zero"); return true; }';
@@ -191,4 +192,32 @@ test("an output to Home Assistant", async (t) => {
   assert.equal((await readPush()).setValues, true);
   await visit(page, "#/outputs");
   await see("Current values");
+});
+
+test("an output that lets another machine set values asks for the password", async (t) => {
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
+  const push = { uri: (await startEndpoint(t)).url, format: "tidegate", user: "north", password: "the-key" };
+  const { id } = await gateway.api("POST", "/tidegate/v1/consumers", { subscriber: "centre", paused: true, push });
+  const page = await openConsole(t, gateway, { address: `#/outputs/${id}` });
+  const { click, confirm, follow, label, see, seePage } = actionsOn(page);
+  const setsValues = async () => (await gateway.api("GET", `/tidegate/v1/consumers/${id}`)).push.setValues;
+
+  await follow("Edit");
+  await label("Let it set values").waitFor({ state: "attached" });
+  await page.locator("main details").evaluateAll((all) => all.forEach((details) => (details.open = true)));
+  await label("Let it set values").selectOption({ label: "Yes" });
+  await click("Save");
+  await confirm("Cancel");
+  await see("This needs your password");
+
+  await click("Save");
+  await label("Your own password").fill("not the password");
+  await confirm("Confirm");
+  await see("Your own password is wrong.");
+  await checkPage(page, "password-for-output");
+  assert.ok(!(await setsValues()));
+  await label("Your own password").fill(PASSWORD);
+  await confirm("Confirm");
+  await seePage("centre");
+  assert.equal(await setsValues(), true);
 });

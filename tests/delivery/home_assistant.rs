@@ -348,7 +348,8 @@ async fn authors_need_rights_and_outputs_have_limits() {
     let as_bob = |change: Value| gateway.put(&output, &change).user("bob", PASSWORD);
     as_bob(json!({"push": push})).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
     gateway.put(&output, &json!({"push": push})).await.expect(200);
-    as_bob(json!({"paused": true})).await.expect(200);
+    as_bob(json!({"paused": true})).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    gateway.put(&output, &json!({"paused": true})).await.expect(200);
     as_bob(json!({"paused": false})).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
 
     for (change, error) in [

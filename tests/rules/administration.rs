@@ -113,16 +113,17 @@ async fn author_needs_the_rights_for_values_and_actions() {
     gateway.put("/tidegate/v1/mqtt/permissions/author", &json!({"publish": ["house/#"]})).await.expect(200);
     put(RULE, &daily(json!({"publish": "house/mode"}))).await.expect(201);
     gateway.add_user("edge", "meter", "ROLE_TIDEGATE_RULE_ADMIN,ROLE_MEASUREMENT_ADMIN").await;
-    let request = gateway.put(RULE, &daily(json!({"store": "new/x", "to": 1})));
+    let request = gateway.put("/tidegate/v1/rules/other", &daily(json!({"store": "new/x", "to": 1})));
     request.user("meter", PASSWORD).await.expect_error(422, "ROLE_INVENTORY_CREATE");
 
-    // Another user's rule can be stopped, but it neither shows its values nor can be started again.
+    // Without its rights, a user can neither see the values of a rule, nor stop or start it.
     gateway.put(RULE, &hot()).await.expect(200);
     let shown = gateway.get(RULE).user("author", PASSWORD).await.expect(200).json();
     assert_eq!(shown["status"]["instances"], Value::Null);
     let trial = gateway.post("/tidegate/v1/rule-trials", &json!({"name": "hot"}));
     trial.user("author", PASSWORD).await.expect_error(403, "ROLE_MEASUREMENT_READ");
-    put(RULE, &hot_with("enabled", json!(false))).await.expect(200);
+    put(RULE, &hot_with("enabled", json!(false))).await.expect_error(403, "ROLE_MEASUREMENT_READ");
+    gateway.put(RULE, &hot_with("enabled", json!(false))).await.expect(200);
     put(RULE, &hot()).await.expect_error(403, "ROLE_MEASUREMENT_READ");
 
     let foreign = gateway.tenant("plant").await;

@@ -4,6 +4,7 @@
 //! A route cannot be served without being in the document: a unit test in `admin/openapi/mod.rs` compares the document
 //! with the route tables, and a test here checks that routes come from these tables only.
 
+mod changes;
 mod logins;
 mod ngsi;
 mod streams;

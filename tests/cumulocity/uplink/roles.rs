@@ -44,9 +44,11 @@ async fn smallest_role_carries_everything_and_keeps_sites_apart() {
     assert_eq!(pick(&list(cloud, &format!("{ALARMS}?source={central_pump}")).await, &["status"]), json!([["CLEARED"]]));
     assert_eq!(read(cloud, OBJECTS, &central_pump).await["name"], "Main pump");
 
-    // Anyone who manages outputs can pause an uplink. Resuming it lets the central gateway set values again.
+    // Pausing and resuming an uplink decide whether the central gateway can set values.
     gateway.add_user("edge", "bob", "ROLE_NOTIFICATION_2_ADMIN,ROLE_INVENTORY_READ,ROLE_DEVICE_CONTROL_ADMIN").await;
-    gateway.put(output, &json!({"paused": true})).user("bob", PASSWORD).await.expect(200);
+    let pause = || gateway.put(output, &json!({"paused": true}));
+    pause().user("bob", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    pause().await.expect(200);
     let central_door = site.cloud_id("north:device:door").await;
     let set_point =
         json!({"deviceId": central_door, "tidegate_SetValue": {"name": "open", "value": true, "timeout": "10m"}});
@@ -65,7 +67,8 @@ async fn smallest_role_carries_everything_and_keeps_sites_apart() {
         uplink["paused"] = paused.into();
         gateway.put("/tidegate/v1/site", &json!({"outputs": {"uplink": uplink}})).user("bob", PASSWORD)
     };
-    apply(true).await.expect(200);
+    apply(true).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    pause().await.expect(200);
     apply(false).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
 
     // Without the stored ids, the uplink finds its devices again by their external ids.

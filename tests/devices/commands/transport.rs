@@ -222,7 +222,7 @@ async fn configuring_commands_needs_the_right_to_publish() {
     promote().user("edge/ann", PASSWORD).await.expect_error(403, REFUSAL);
     promote().await.expect(204);
 
-    put(&path, &with_fields(lamps(), &json!({"onFault": "drop"}))).await.expect(200);
+    put(&path, &with_fields(lamps(), &json!({"onFault": "drop"}))).await.expect_error(403, REFUSAL);
     let wider = with_fields(lamps(), &json!({"topic": "+/#"}));
     put(&path, &wider).await.expect_error(403, REFUSAL);
     allow("home/#").await.expect(200);

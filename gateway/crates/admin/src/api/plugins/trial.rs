@@ -301,7 +301,11 @@ async fn load_messages(
 async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonFields<'_>) -> Result<TrialSpec, ApiError> {
     reject_fields(fields, &["subscription", "last"], "is not for decoders; set 'messages' or 'input'")?;
     let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
-    let input = text("input")?.map(|name| find_input(app, caller, &name)).transpose()?;
+    let input_name = text("input")?;
+    if input_name.is_some() {
+        caller.require(Role::TidegateInputAdmin)?;
+    }
+    let input = input_name.map(|name| find_input(app, caller, &name)).transpose()?;
     let active = input.as_ref().map(|input| input.active());
     let spec = active.as_ref().map(|active| &active.spec);
     let filter = text("topic")?;
