@@ -1,6 +1,7 @@
 //! The site file: `tidegate apply`, `tidegate export`, `tidegate serve --site` and `/tidegate/v1/site`.
 
 mod first_start;
+mod restarts;
 mod setup_hash;
 mod variables;
 

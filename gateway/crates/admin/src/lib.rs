@@ -94,6 +94,8 @@ pub struct AdminState {
     pub restore_check: monitoring::restore_check::RestoreCheck,
     /// Why the site file was not applied at startup, until an operator applies one.
     pub site_file_error: parking_lot::Mutex<Option<String>>,
+    /// The items that have left the site file which is applied at startup.
+    pub leftovers: site_file::Leftovers,
 }
 
 pub(crate) type AdminRoute = HttpRoute<Arc<AdminState>>;

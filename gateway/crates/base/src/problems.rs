@@ -68,6 +68,8 @@ words! {
         Full = "full",
         /// It holds data back.
         Held = "held",
+        /// An item has left the site file, but still exists.
+        Leftover = "leftover",
         /// Connections were closed at a limit.
         Limited = "limited",
         /// Stored data is lost.

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 61] = files![
+const FILES: [(&str, &str); 62] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -76,6 +76,7 @@ const FILES: [(&str, &str); 61] = files![
     "0060_kept_addresses",
     "0061_time_corrections",
     "0062_point_write_role",
+    "0063_site_file_items",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -111,7 +112,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 61] = [
+    const RELEASED: [(i64, &str); 62] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -173,5 +174,6 @@ mod tests {
         (60, "5955081174f4"),
         (61, "5b508f9aa032"),
         (62, "ddf9b99f7211"),
+        (63, "c40ba11a18f8"),
     ];
 }

@@ -372,6 +372,7 @@ pub(super) async fn start_components(
         data_loss,
         restore_check,
         site_file_error: parking_lot::Mutex::default(),
+        leftovers: tidegate_admin::site_file::Leftovers::default(),
     };
     let app = Arc::new(app);
     let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());

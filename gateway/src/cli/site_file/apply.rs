@@ -6,6 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::site_file::{DocumentErrors, FieldError, ItemKind, ReportedChange, SITE_FILE_PATH, SiteFileReport};
+use tidegate_engine::audit::FieldChange;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::reader::SiteFile;
@@ -27,6 +28,9 @@ pub(crate) struct ApplyArgs {
     /// Also delete what is not in the file, with its waiting messages
     #[arg(long)]
     prune: bool,
+    /// Keep the items that have left the file of `serve --site`, and stop reporting them
+    #[arg(long, conflicts_with = "prune")]
+    keep: bool,
     /// Print the gateway's response as JSON
     #[arg(long)]
     json: bool,
@@ -38,7 +42,9 @@ pub(crate) struct ApplyArgs {
 ///
 /// # Errors
 /// Fails if the file has errors, or if the gateway is unreachable or refuses the request.
-pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    ApplyArgs { file, variables, dry_run, prune, keep, json, gateway }: ApplyArgs,
+) -> anyhow::Result<()> {
     let file = SiteFile::read(&file, variables.as_deref())?;
     if file.lacks_variables() {
         return Err(file.report_errors(Vec::new()));
@@ -50,7 +56,9 @@ pub(crate) async fn run(ApplyArgs { file, variables, dry_run, prune, json, gatew
     );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
     let hash = file.hash.map(|hash| format!("&fileHash={hash}")).unwrap_or_default();
-    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{hash}", dry_run || file.has_errors());
+    // An earlier gateway refuses this parameter.
+    let keep = if keep { "&keep=true" } else { "" };
+    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{keep}{hash}", dry_run || file.has_errors());
     let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };
     let response: anyhow::Result<Value> = request.await;
     let gateway_errors = response.as_ref().err().and_then(field_errors).unwrap_or_default();
@@ -78,8 +86,12 @@ pub(in crate::cli) fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldErr
 }
 
 fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<String> {
-    let mut lines = change_lines(report);
-    let mut summary = match lines.len() {
+    let mut lines = Vec::new();
+    for (line, change) in change_lines(report).into_iter().zip(&report.changes) {
+        lines.push(line);
+        lines.extend(change.values.iter().filter_map(value_line));
+    }
+    let mut summary = match report.changes.len() {
         0 => "no changes".to_owned(),
         1 => "1 change".to_owned(),
         count => format!("{count} changes"),
@@ -96,12 +108,18 @@ fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<Stri
 
 /// One line for each change, such as `update output uplink: uri, password`.
 pub(in crate::cli) fn change_lines(report: &SiteFileReport) -> Vec<String> {
-    let describe = |ReportedChange { action, kind, name, fields, note }: &ReportedChange| {
+    let describe = |ReportedChange { action, kind, name, fields, note, .. }: &ReportedChange| {
         let fields = if fields.is_empty() { String::new() } else { format!(": {}", fields.join(", ")) };
         let note = note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
         format!("{action} {}{fields}{note}", describe_item(kind, name))
     };
     report.changes.iter().map(describe).collect()
+}
+
+/// Such as `  when: "t < 5" -> "t < 8"`. A changed secret has no line.
+fn value_line(FieldChange { field, old, new }: &FieldChange) -> Option<String> {
+    let text = |value: &Option<Value>| value.as_ref().map_or("none".to_owned(), Value::to_string);
+    (old != new).then(|| format!("  {field}: {} -> {}", text(old), text(new)))
 }
 
 fn describe_item(kind: &OpenEnum<ItemKind>, name: &str) -> String {

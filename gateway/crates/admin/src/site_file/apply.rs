@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit;
-use tidegate_server::access::Role;
+use tidegate_server::access::{DEFAULT_TENANT, Role};
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::{ShortHash, record_file};
+use super::item_records::{ItemRecords, Occasion, described_items};
 use super::plan::{PlannedStep, Planner};
 use super::report::{ChangeAction, ReportedChange, SiteFileReport};
 use super::{
@@ -28,6 +29,7 @@ pub(super) struct ApplyOptions {
     pub(super) dry_run: bool,
     pub(super) prune: bool,
     pub(super) file_hash: Option<ShortHash>,
+    pub(super) occasion: Occasion,
 }
 
 /// Applies a site file to the caller's tenant, and returns the report. It must run to completion.
@@ -38,7 +40,7 @@ pub(super) async fn apply(
     options: ApplyOptions,
 ) -> Result<SiteFileReport, DocumentError> {
     let mut errors = FieldErrors::default();
-    let items = document::split(document, &mut errors);
+    let mut items = document::split(document, &mut errors);
     for kind in items.keys() {
         caller.require(kind.role())?;
     }
@@ -46,7 +48,12 @@ pub(super) async fn apply(
     // The notes count waiting messages.
     app.writer.flush_acknowledgements().await;
     let mut compiled_digests = Vec::new();
-    let planner = Planner::new(app, caller, options.prune, errors);
+    let mut planner = Planner::new(app, caller, options.prune, errors);
+    let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
+    let described = described_items(&items);
+    if options.occasion == Occasion::Startup {
+        records.keep_disabled(app, &mut items, &mut planner.warnings);
+    }
     let result = plan_and_run(planner, items, options.dry_run, &mut compiled_digests).await;
     for digest in compiled_digests {
         if let Err(error) = app.registry.delete_compiled_code_if_unused(&digest).await {
@@ -54,6 +61,12 @@ pub(super) async fn apply(
         }
     }
     let report = result?;
+    if !options.dry_run
+        && caller.principal.tenant.as_str() == DEFAULT_TENANT
+        && let Err(error) = records.update(app, &described, options.occasion).await
+    {
+        tracing::warn!(%error, "cannot record the items of the site file");
+    }
     // Operators are users of the default tenant. Other users must not hide a problem of the gateway.
     if !options.dry_run && caller.principal.allows(Role::TidegateOperator) {
         *app.site_file_error.lock() = None;
@@ -82,8 +95,9 @@ async fn plan_and_run(
     steps.extend(deletions);
     let (total, mut changes) = (steps.len(), Vec::new());
     for PlannedStep { change, work } in steps {
-        let change = ReportedChange::from(change);
+        let mut change = ReportedChange::from(change);
         if !dry_run {
+            change.values.clear();
             work.await.map_err(|error| explain_failure(error, &change, &changes, total))?;
             let (tenant, user) = (&caller.principal.tenant, &*caller.principal.user);
             tracing::info!(%tenant, user, change = describe(&change), "applied a change of the site file");

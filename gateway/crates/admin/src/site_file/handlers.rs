@@ -27,6 +27,7 @@ use super::document::ItemKind;
 use super::export::export;
 use super::field_errors::with_field_errors;
 use super::hash::ShortHash;
+use super::item_records::Occasion;
 use super::report::SiteFileReport;
 use super::toml_writer::format_site_file;
 use super::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
@@ -152,6 +153,7 @@ fn describe_put() -> Operation {
         )
         .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
         .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
+        .parameter(Parameter::flag("keep", "Ends the problem of the items that have left the startup file, and keeps them. Needs `ROLE_TIDEGATE_OPERATOR`."))
         .parameter(Parameter::query("fileHash", "12 hexadecimal digits that identify the file to a central gateway."))
         .body(schema::<SiteFileOutline>())
         .response(200, "The changes, in the order in which they are made.", schema::<SiteFileReport>())
@@ -162,12 +164,22 @@ fn describe_put() -> Operation {
 async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
-    reject_unknown_parameters(&query, &["dryRun", "prune", "fileHash"])?;
+    reject_unknown_parameters(&query, &["dryRun", "prune", "keep", "fileHash"])?;
     let invalid_hash = || ApiError::unprocessable("fileHash must have 12 hexadecimal digits.");
     let file_hash = query.iter().find(|(name, _)| name == "fileHash");
     let file_hash = file_hash.map(|(_, text)| ShortHash::parse(text).ok_or_else(invalid_hash)).transpose()?;
-    let options =
-        ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")?, file_hash };
+    let keeps_leftovers = parse_flag(&query, "keep")?;
+    if keeps_leftovers {
+        // It ends a problem of the whole gateway.
+        caller.require(Role::TidegateOperator)?;
+    }
+    let occasion = if keeps_leftovers { Occasion::RequestToKeep } else { Occasion::Request };
+    let options = ApplyOptions {
+        dry_run: parse_flag(&query, "dryRun")?,
+        prune: parse_flag(&query, "prune")?,
+        file_hash,
+        occasion,
+    };
     let body = read_body(&app, &headers, body, body_limit(&app, &caller)).await?;
     check_body(&app, &body)?;
     let body = app.json_trees.admit(body).await?;

@@ -21,6 +21,7 @@ pub(super) mod field_errors;
 pub(super) mod handlers;
 mod hash;
 mod inputs;
+mod item_records;
 mod mqtt_permissions;
 mod output_queues;
 mod outputs;
@@ -59,6 +60,8 @@ use self::field_errors::DocumentError;
 pub use self::field_errors::{DocumentErrors, FieldError};
 pub use self::hash::ShortHash;
 pub(crate) use self::hash::setup_hash;
+pub use self::item_records::Leftovers;
+use self::item_records::Occasion;
 pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteFileReport, UndescribedItem};
 use crate::AdminState;
@@ -79,7 +82,7 @@ pub enum SiteFileError {
     Failed(String),
 }
 
-/// Applies a site file to the default tenant, with all roles and without pruning.
+/// Applies a site file to the default tenant, with all roles and without pruning. What a person has disabled stays so.
 pub fn apply_at_startup(
     app: &Arc<AdminState>,
     document: Value,
@@ -89,7 +92,12 @@ pub fn apply_at_startup(
         let tenant = Tenant::from(DEFAULT_TENANT);
         let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
         caller.principal.roles = Roles::all_for_tenant(&tenant);
-        let applying = apply::apply(app, &caller, document, ApplyOptions { file_hash, ..ApplyOptions::default() });
+        let applying = apply::apply(
+            app,
+            &caller,
+            document,
+            ApplyOptions { file_hash, occasion: Occasion::Startup, ..ApplyOptions::default() },
+        );
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
             DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),

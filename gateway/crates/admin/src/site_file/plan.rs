@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit::{FieldChange, View};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::http::caller::Caller;
@@ -25,12 +27,13 @@ pub(super) struct SiteFileChange {
     pub(super) name: String,
     /// The fields that an update changes.
     pub(super) fields: Vec<String>,
+    values: Vec<FieldChange>,
     note: Option<String>,
 }
 
 impl SiteFileChange {
     pub(super) fn new(action: ChangeAction, kind: ItemKind, name: &str) -> Self {
-        Self { action, kind, name: name.to_owned(), fields: Vec::new(), note: None }
+        Self { action, kind, name: name.to_owned(), fields: Vec::new(), values: Vec::new(), note: None }
     }
 
     pub(super) fn add_note(&mut self, note: &str) {
@@ -46,8 +49,20 @@ impl SiteFileChange {
 }
 
 impl From<SiteFileChange> for ReportedChange {
-    fn from(SiteFileChange { action, kind, name, fields, note }: SiteFileChange) -> Self {
-        Self { action: action.into(), kind: kind.into(), name, fields, note }
+    fn from(SiteFileChange { action, kind, name, fields, values, note }: SiteFileChange) -> Self {
+        Self { action: action.into(), kind: kind.into(), name, fields, values, note }
+    }
+}
+
+/// What a dry run may show of an item: as much as a read-only user sees.
+fn visible_fields(kind: ItemKind, fields: &Fields) -> View {
+    let mut fields = fields.clone();
+    // Any setting of a plugin may be a secret.
+    fields.retain(|name, _| !["plugin", "decoder", "driver", "filters", "transforms"].contains(&name.as_str()));
+    let fields = Value::Object(fields);
+    match kind {
+        ItemKind::Input | ItemKind::Output | ItemKind::Bridge => View::connection(fields.clone(), fields),
+        _ => View::public(fields),
     }
 }
 
@@ -128,7 +143,8 @@ impl<'a> Planner<'a> {
             self.unchanged += 1;
             return None;
         }
-        Some(SiteFileChange { fields, ..SiteFileChange::new(ChangeAction::Update, kind, name) })
+        let values = visible_fields(kind, current).changes_to(&visible_fields(kind, desired));
+        Some(SiteFileChange { fields, values, ..SiteFileChange::new(ChangeAction::Update, kind, name) })
     }
 
     /// Returns the deletion of an item that the site file does not describe, or records that the item stays. Items of a

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_engine::audit::FieldChange;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::document::ItemKind;
@@ -35,6 +36,9 @@ pub struct ReportedChange {
     pub name: String,
     /// What an update changes.
     pub fields: Vec<String>,
+    /// The old and new values of an update, except for secrets and plugins. Only in a dry run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<FieldChange>,
     /// A side effect, such as deleted messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,

@@ -87,6 +87,11 @@ impl View {
         self
     }
 
+    /// The fields that differ in `after`, without secrets.
+    pub fn changes_to(&self, after: &Self) -> Vec<FieldChange> {
+        differences(Some(self), Some(after))
+    }
+
     fn with(mut self, name: &str, inner: Self) -> Self {
         self.complete[name] = inner.complete;
         self.shown[name] = inner.shown;

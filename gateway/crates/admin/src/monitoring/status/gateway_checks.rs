@@ -23,6 +23,7 @@ pub(super) fn check_gateway(app: &AdminState, has_shared_checks: bool) -> (Strin
     let mut summary = "accepting requests".to_owned();
     if has_shared_checks {
         problems.extend(app.site_file_error.lock().clone().map(|error| (Condition::Unapplied, error)));
+        problems.extend(app.leftovers.describe(app).map(|items| (Condition::Leftover, items)));
         problems.extend(check_storage(app));
         let uptime = format_duration(app.clock.monotonic_ms().unsigned_abs() / 1000);
         let version = env!("CARGO_PKG_VERSION");

@@ -33,6 +33,7 @@ fn component_sentence(component: Component, condition: Condition) -> Option<&'st
         (Component::Gateway, Condition::Clock) => "The gateway's clock is not set",
         (Component::Gateway, Condition::Restored) => "Settings are missing after a restore",
         (Component::Gateway, Condition::Unapplied) => "The site file could not be applied",
+        (Component::Gateway, Condition::Leftover) => "Items have left the site file, but still exist",
         (Component::Disk, Condition::Evicting) => "History is being deleted early to free space",
         (Component::Tls, _) => "The gateway's certificate needs attention",
         (Component::Logins, _) => "Logins are being refused",
@@ -76,6 +77,7 @@ fn predicate(condition: Condition) -> &'static str {
         Condition::Paused => "is paused",
         Condition::Quarantined => "is quarantined",
         Condition::Clock
+        | Condition::Leftover
         | Condition::Limited
         | Condition::Missing
         | Condition::Open

@@ -1,0 +1,179 @@
+//! Remembers what site files have said about the items of the default tenant, for the file that is applied at startup.
+//!
+//! Nobody watches a start. So it must not undo a maintenance stop, and must report an item that has left the file: a
+//! rule that was renamed there would otherwise keep running under its old name too.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_store::Statement;
+
+use super::document::{ItemKind, SiteFileItem};
+use super::field_errors::FieldErrors;
+use crate::AdminState;
+
+/// How many leftovers the status names.
+const MAX_NAMED_ITEMS: usize = 10;
+
+/// The kind and the name of an item.
+type ItemKey = (ItemKind, String);
+/// The items of a site file, and whether it has them enabled.
+pub(super) type DescribedItems = BTreeMap<ItemKey, bool>;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct ItemRecord {
+    /// As the file that last described the item said.
+    is_enabled: bool,
+    has_been_in_startup_file: bool,
+}
+
+/// How a file is applied.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Occasion {
+    #[default]
+    Request,
+    /// A request that accepts the leftovers as items of their own.
+    RequestToKeep,
+    Startup,
+}
+
+/// The items that were in the startup file at an earlier start, but no longer are.
+#[derive(Default)]
+pub struct Leftovers(Mutex<Vec<ItemKey>>);
+
+impl Leftovers {
+    /// Names those that still exist, if there are any.
+    pub(crate) fn describe(&self, app: &AdminState) -> Option<String> {
+        let mut items = self.0.lock().clone();
+        items.retain(|item| exists(app, item));
+        let names =
+            items.iter().take(MAX_NAMED_ITEMS).map(|(kind, name)| format!("{} '{name}'", OpenEnum::from(*kind)));
+        let mut names: Vec<_> = names.collect();
+        if items.len() > names.len() {
+            names.push(format!("and {} more", items.len() - names.len()));
+        }
+        (!names.is_empty()).then(|| format!("no longer in the site file, but not deleted: {}", names.join(", ")))
+    }
+}
+
+/// The table `site_file_item`.
+pub(super) struct ItemRecords(BTreeMap<ItemKey, ItemRecord>);
+
+impl ItemRecords {
+    pub(super) async fn load(app: &AdminState) -> sqlx::Result<Self> {
+        let sql = "SELECT kind, name, enabled, at_startup FROM site_file_item";
+        let rows: Vec<(String, String, bool, bool)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+        let records = rows.into_iter().filter_map(|(kind, name, is_enabled, has_been_in_startup_file)| {
+            let kind = serde_json::from_value(kind.into()).ok()?;
+            Some(((kind, name), ItemRecord { is_enabled, has_been_in_startup_file }))
+        });
+        Ok(Self(records.collect()))
+    }
+
+    /// Disables the rules and inputs in `items` that a person, and not a file, has disabled on the gateway.
+    pub(super) fn keep_disabled(
+        &self,
+        app: &AdminState,
+        items: &mut BTreeMap<ItemKind, Vec<SiteFileItem>>,
+        warnings: &mut FieldErrors,
+    ) {
+        let tenant = Tenant::from(DEFAULT_TENANT);
+        for (kind, items) in items {
+            for item in items.iter_mut().filter(|item| is_enabled(item)) {
+                let is_disabled = match kind {
+                    ItemKind::Rule => app.rules.get(&tenant, &item.name).is_some_and(|rule| !rule.enabled),
+                    // Without the field, an input keeps its value anyway.
+                    ItemKind::Input if item.fields.contains_key("enabled") => {
+                        app.inputs.get(&tenant, &item.name).is_some_and(|input| !input.active().spec.enabled)
+                    }
+                    _ => false,
+                };
+                if is_disabled && self.0.get(&(*kind, item.name.clone())).is_some_and(|record| record.is_enabled) {
+                    item.fields.insert("enabled".to_owned(), false.into());
+                    warnings.add(&item.path, "stays disabled until you enable it or run `tidegate apply`");
+                }
+            }
+        }
+    }
+
+    /// Records a file that has been applied. The caller holds the setup lock.
+    pub(super) async fn update(
+        self,
+        app: &AdminState,
+        described: &DescribedItems,
+        occasion: Occasion,
+    ) -> Result<(), ApiError> {
+        if self.0.is_empty() && occasion != Occasion::Startup {
+            return Ok(());
+        }
+        let mut records = self.0.clone();
+        for (key, is_enabled) in described {
+            let record = records.entry(key.clone()).or_default();
+            record.is_enabled = *is_enabled;
+            record.has_been_in_startup_file |= occasion == Occasion::Startup;
+        }
+        records.retain(|key, _| exists(app, key));
+        let mut leftovers = app.leftovers.0.lock().clone();
+        match occasion {
+            Occasion::Startup => {
+                records.retain(|_, record| record.has_been_in_startup_file);
+                leftovers = records.keys().cloned().collect();
+            }
+            Occasion::RequestToKeep => {
+                for key in leftovers.drain(..) {
+                    records.remove(&key);
+                }
+            }
+            Occasion::Request => {}
+        }
+        leftovers.retain(|key| records.contains_key(key) && !described.contains_key(key));
+        *app.leftovers.0.lock() = leftovers;
+        if records != self.0 {
+            app.writer.commit_bookkeeping(replace_statements(&records)).await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn described_items(items: &BTreeMap<ItemKind, Vec<SiteFileItem>>) -> DescribedItems {
+    let all = items.iter().flat_map(|(kind, items)| items.iter().map(move |item| (*kind, item)));
+    all.map(|(kind, item)| ((kind, item.name.clone()), is_enabled(item))).collect()
+}
+
+/// An invalid value counts as disabled, so that it stays in the file and is reported.
+fn is_enabled(item: &SiteFileItem) -> bool {
+    item.fields.get("enabled").is_none_or(|enabled| *enabled == Value::Bool(true))
+}
+
+/// Is `false` for the kinds that do nothing by themselves, such as plugins. These are never leftovers.
+fn exists(app: &AdminState, (kind, name): &ItemKey) -> bool {
+    let tenant = &Tenant::from(DEFAULT_TENANT);
+    match kind {
+        ItemKind::Rule => app.rules.get(tenant, name).is_some(),
+        ItemKind::Input => app.inputs.get(tenant, name).is_some(),
+        ItemKind::Output => app.outputs.list(tenant).iter().any(|output| *output.consumer == **name),
+        ItemKind::Subscription => !app.subscription_index.list(tenant, |known| known.subscription == *name).is_empty(),
+        ItemKind::Bridge => app.bridges.definition(tenant, name).is_some(),
+        ItemKind::DeviceSettings => app.device_settings.get(tenant, name).is_some(),
+        ItemKind::MqttPermissions => app.broker.permissions(tenant).iter().any(|(user, _)| **user == **name),
+        _ => false,
+    }
+}
+
+fn replace_statements(records: &BTreeMap<ItemKey, ItemRecord>) -> Vec<Statement> {
+    let to_row = |((kind, name), record): (&ItemKey, &ItemRecord)| {
+        json!([kind, name, record.is_enabled, record.has_been_in_startup_file])
+    };
+    let rows: Value = records.iter().map(to_row).collect();
+    let sql = "INSERT INTO site_file_item(kind, name, enabled, at_startup)
+               SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?)";
+    vec![
+        Statement { sql: "DELETE FROM site_file_item", values: Vec::new() },
+        Statement { sql, values: vec![tidegate_store::Value::Text(rows.to_string())] },
+    ]
+}

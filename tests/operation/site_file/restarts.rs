@@ -1,0 +1,108 @@
+//! What the file that is applied at startup does to disabled items, and to those that have left it.
+
+use serde_json::json;
+
+use super::write;
+use crate::harness::Gateway;
+
+const RULE: &str = "/tidegate/v1/rules/heat";
+const INPUT: &str = "/tidegate/v1/inputs/room";
+
+fn site(rule: &str, rule_fields: &str) -> String {
+    format!(
+        "[inputs.room]\nenabled = true\ntopic = 'room/+'\ndecoder = {{ plugin = 'json' }}\n\
+         [rules.{rule}]\nvalues = {{ t = 'room/t' }}\nthen = [{{ event = 'cold' }}]\n{rule_fields}"
+    )
+}
+
+async fn start_with(site: &str) -> Gateway {
+    let mut gateway = Gateway::start().await;
+    gateway.set_env("TIDEGATE_SITE", "site.toml");
+    restart_with(&mut gateway, site).await;
+    gateway
+}
+
+async fn restart_with(gateway: &mut Gateway, site: &str) {
+    write(gateway, "site.toml", site);
+    gateway.kill9();
+    gateway.start_process().await;
+}
+
+async fn is_enabled(gateway: &Gateway, path: &str) -> bool {
+    gateway.get(path).await.expect(200).json()["enabled"] != json!(false)
+}
+
+fn run(gateway: &Gateway, arguments: &[&str]) -> String {
+    let (has_succeeded, output, error) = gateway.run(arguments, "");
+    assert!(has_succeeded, "{output}{error}");
+    output
+}
+
+#[tokio::test]
+async fn a_start_enables_only_what_the_file_itself_has_disabled() {
+    let enabled = site("heat", "when = 't < 5'");
+    let mut gateway = start_with(&site("heat", "when = 't < 5'\nenabled = false")).await;
+    restart_with(&mut gateway, &enabled).await;
+    assert!(is_enabled(&gateway, RULE).await);
+
+    run(&gateway, &["rule", "disable", "heat"]);
+    run(&gateway, &["input", "disable", "room"]);
+    for _ in 0..2 {
+        restart_with(&mut gateway, &enabled).await;
+        assert!(!is_enabled(&gateway, RULE).await);
+        assert!(!is_enabled(&gateway, INPUT).await);
+    }
+    assert!(gateway.stderr().contains("rules.heat: stays disabled"), "{}", gateway.stderr());
+    run(&gateway, &["apply", gateway.path("site.toml").to_str().unwrap()]);
+    assert!(is_enabled(&gateway, RULE).await);
+    assert!(is_enabled(&gateway, INPUT).await);
+}
+
+#[tokio::test]
+async fn an_item_that_has_left_the_file_is_a_problem_until_it_is_deleted_or_kept() {
+    let mut gateway = start_with(&site("heat", "when = 't < 5'")).await;
+    let file = gateway.path("site.toml").to_str().unwrap().to_owned();
+    let leftovers = |gateway: &Gateway| {
+        let (_, status, _) = gateway.run(&["status"], "");
+        status.lines().find_map(|line| Some(line.split_once("but not deleted: ")?.1.to_owned()))
+    };
+    let by_hand = json!({"every": "1h", "then": [{"event": "tick"}]});
+    gateway.put("/tidegate/v1/rules/by-hand", &by_hand).await.expect(201);
+    for _ in 0..2 {
+        restart_with(&mut gateway, &site("warm", "when = 't < 5'")).await;
+        assert_eq!(leftovers(&gateway).as_deref(), Some("rule 'heat'"));
+    }
+    gateway.delete(RULE).await.expect(204);
+    assert_eq!(leftovers(&gateway), None);
+
+    let renamed = site("cosy", "when = 't < 5'");
+    restart_with(&mut gateway, &renamed).await;
+    run(&gateway, &["apply", &file]);
+    assert_eq!(leftovers(&gateway).as_deref(), Some("rule 'warm'"));
+    run(&gateway, &["apply", "--keep", &file]);
+    assert_eq!(leftovers(&gateway), None);
+    restart_with(&mut gateway, &renamed).await;
+    assert_eq!(leftovers(&gateway), None);
+    gateway.get("/tidegate/v1/rules/warm").await.expect(200);
+}
+
+#[tokio::test]
+async fn a_dry_run_shows_old_and_new_values_but_no_secrets() {
+    let gateway = Gateway::start().await;
+    let file = gateway.path("site.toml").to_str().unwrap().to_owned();
+    let site = |limit: u8| {
+        let output = format!(
+            "[outputs.chat]\npaused = true\nuri = 'https://chat{limit}.example/hidden{limit}'\n\
+             headers = {{ name = 'hidden{limit}' }}\n\
+             filters = [{{ plugin = 'threshold', settings = {{ value = 'hidden{limit}', above = 1 }} }}]\n"
+        );
+        output + &site("heat", &format!("when = 't < {limit}'"))
+    };
+    write(&gateway, "site.toml", &site(5));
+    run(&gateway, &["apply", &file]);
+    write(&gateway, "site.toml", &site(8));
+    let plan = run(&gateway, &["apply", "--dry-run", &file]);
+    assert!(plan.contains("update rule heat: when\n  when: \"t < 5\" -> \"t < 8\"\n"), "{plan}");
+    assert!(plan.contains("  uri: \"https://chat5.example/***\" -> \"https://chat8.example/***\"\n"), "{plan}");
+    assert!(!run(&gateway, &["apply", "--dry-run", "--json", &file]).contains("hidden"));
+}
