@@ -57,6 +57,7 @@ fn base_site() -> Value {
         "devices": {"room": {"values": {"t": {"min": -40}}}, "attic": {"area": "Attic"}},
         "inputs": {"plugs": {
             "topic": "plugs/+",
+            "enabled": true,
             "decoder": {"plugin": "json", "settings": {"device": "{1}", "commands": commands}},
         }},
         "rules": {
@@ -149,9 +150,11 @@ async fn each_change_needs_exactly_its_roles_by_every_route() {
         let needed = role_names(needed);
         for missing in &needed {
             set_roles(&gateway, roles.iter().filter(|role| *role != missing)).await;
+            // A permission for the topic would do too, so the refusal names that.
+            let reason = if missing == "ROLE_TIDEGATE_MQTT_ADMIN" { "may not publish to" } else { missing };
             for (route, request) in requests(&gateway, item, field, value).await.into_iter().enumerate() {
                 let response = request.user("ann", PASSWORD).await;
-                if response.status != 403 || !response.text().contains(missing) {
+                if response.status != 403 || !response.text().contains(reason) {
                     mismatches
                         .push(format!("{item} '{field}' by route {route} without {missing}: {}", response.status));
                     gateway.put(SITE, &base_site()).await.expect(200);
