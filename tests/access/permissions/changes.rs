@@ -214,6 +214,35 @@ async fn taking_a_sensor_from_a_rule_needs_the_rights_for_the_rule() {
 }
 
 #[tokio::test]
+async fn changing_the_queue_that_an_output_reads_needs_the_rights_for_the_output() {
+    let gateway = Gateway::start().await;
+    gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN").await;
+    let site = json!({
+        "streams": {"archive": {}},
+        "subscriptions": {"All": {"apis": ["events"]}},
+        "outputs": {"archive": {"uri": "stream:archive/all", "subscription": "All"}},
+    });
+    gateway.put(SITE, &site).await.expect(200);
+    let subscription = gateway.get("/tidegate/v1/subscriptions/All").await.expect(200).json();
+    let of_device = json!({"context": "mo", "subscription": "All", "source": {"id": gateway.device("pump").await}});
+    let token =
+        |subscriber| gateway.post("/notification2/token", &json!({"subscription": "All", "subscriber": subscriber}));
+    for request in [
+        token("archive"),
+        gateway.post("/notification2/subscriptions", &of_device),
+        gateway.put("/tidegate/v1/subscriptions/All", &subscription),
+        gateway.delete(&format!("/notification2/subscriptions/{}", subscription["id"].as_str().unwrap())),
+        gateway.delete("/notification2/subscriptions?context=tenant"),
+        gateway.put(SITE, &json!({"subscriptions": {"All": {"apis": ["alarms"]}}})),
+    ] {
+        request.user("ann", PASSWORD).await.expect_error(403, "the output 'archive', which writes records");
+    }
+    token("other").user("ann", PASSWORD).await.expect(200);
+    let pruned = gateway.put(&format!("{SITE}?prune=true"), &json!({})).user("ann", PASSWORD).await.expect(200);
+    assert_eq!(pruned.json()["changes"], json!([]));
+}
+
+#[tokio::test]
 async fn a_token_cannot_let_another_machine_set_values() {
     let (gateway, _) = start().await;
     let login = gateway.call("POST", "/tidegate/v1/login").await.expect(200).json();

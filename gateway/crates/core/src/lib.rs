@@ -65,6 +65,7 @@ pub mod history_query;
 pub mod measurements;
 pub mod mixed_batch;
 pub mod operations;
+pub mod output_powers;
 pub mod ownership;
 pub mod paging;
 pub mod parameters;

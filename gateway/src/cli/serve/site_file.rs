@@ -80,7 +80,7 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Resu
                 tracing::info!(change, "the site file changed the gateway");
             }
             for warning in file.warning_lines(report.warnings) {
-                tracing::warn!(warning, "the site file may have a mistake");
+                tracing::warn!(warning, "the site file has a warning");
             }
             tracing::info!(changes = changes.len(), "applied the site file");
             Ok(())

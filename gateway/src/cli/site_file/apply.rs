@@ -99,7 +99,8 @@ fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<Stri
     summary.push_str(&format!(", {} unchanged", report.unchanged));
     let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(&item.kind, &item.name)).collect();
     if !kept.is_empty() {
-        let reason = if prune { "because they are in use or shared" } else { "without --prune" };
+        let reason =
+            if prune { "because you may not delete them, or they are in use or shared" } else { "without --prune" };
         lines.push(format!("not in the file, and kept {reason}: {}", kept.join(", ")));
     }
     lines.push(if dry_run { format!("dry run: {summary}; nothing was applied") } else { summary });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::output_powers::check_readers;
 use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_plugins::build_route;
@@ -66,6 +67,7 @@ pub(super) async fn plan(
         });
         let label = label(&name, &source, non_persistent);
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
+        check_readers(app, &caller.principal, &name, non_persistent, None)?;
         check_built_in_plugins(planner, &path, &subscription, &lists[1]).await?;
         if let Some((current, route)) = current {
             subscription.id = current.id;
@@ -251,7 +253,9 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
             continue;
         }
         let label = label(&topic.name, &SubscriptionSource::of(app, &subscription).await?, topic.non_persistent);
-        let must_stay = planner.output_topics.contains(topic) && !planner.subscription_topics.contains(topic);
+        let feeds_output = planner.output_topics.contains(topic) && !planner.subscription_topics.contains(topic);
+        let must_stay = feeds_output
+            || check_readers(app, &planner.caller.principal, &topic.name, topic.non_persistent, None).is_err();
         let Some(mut change) = planner.prune(KIND, &label, must_stay) else { continue };
         change.note_deletion(app.topics.held_statistics(topic, id).messages, "held message");
         planner.changing_ids.insert(id);

@@ -15,6 +15,7 @@ use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
+use tidegate_core::output_powers;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
@@ -129,7 +130,7 @@ pub struct NewSubscription {
 }
 
 impl NewSubscription {
-    /// Checks the caller's role, and parses the request.
+    /// Parses the request.
     ///
     /// # Errors
     /// Fails if the body is invalid.
@@ -148,6 +149,7 @@ impl NewSubscription {
     /// See [`subscription_changes::SubscriptionError`].
     pub async fn create(self, app: &App, caller: &Caller) -> Result<Response, ApiError> {
         let Self { subscription, extension, headers } = self;
+        check_outputs(app, caller, &subscription)?;
         let (subscription, extension) =
             subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
         let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
@@ -212,11 +214,17 @@ async fn update(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let old = find_by_name(&app, tenant, &id)?;
+    check_outputs(&app, &caller, &old)?;
     let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
     let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
     Ok(read_response(&headers, "subscription", render(&app, &caller, &subscription, &extension).into_bytes()))
+}
+
+/// A subscription decides what the outputs of its topic send.
+fn check_outputs(app: &App, caller: &Caller, subscription: &Subscription) -> Result<(), ApiError> {
+    output_powers::check_readers(app, &caller.principal, &subscription.subscription, subscription.non_persistent, None)
 }
 
 /// Rejects duplicate fields, which could silently replace a filter.
@@ -276,7 +284,9 @@ pub(crate) async fn get(
 /// DELETE: deletes one subscription. Its topic and consumers remain.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let id = find(&app, tenant, id)?.id;
+    let found = find(&app, tenant, id)?;
+    check_outputs(&app, &caller, &found)?;
+    let id = found.id;
     match subscription_changes::delete(&app, tenant, |subscription| subscription.id == id).await? {
         0 => Err(not_found()),
         _ => Ok(StatusCode::NO_CONTENT.into_response()),
@@ -295,6 +305,9 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
         (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {
             let tenant = &caller.principal.tenant;
+            for subscription in app.subscription_index.list(tenant, |subscription| selector.matches(subscription)) {
+                check_outputs(&app, &caller, &subscription)?;
+            }
             subscription_changes::delete(&app, tenant, |subscription| selector.matches(subscription)).await?;
             Ok(StatusCode::NO_CONTENT.into_response())
         }

@@ -10,6 +10,7 @@ use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::output_powers;
 use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_core::{App, AppState};
 use tidegate_engine::audit;
@@ -30,6 +31,14 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let (claims, lifetime_minutes) = parse_request(&fields, tenant, |name| has_queue(&app, tenant, name))?;
+    // The token can unsubscribe its consumer, which may be an output.
+    output_powers::check_readers(
+        &app,
+        &caller.principal,
+        &claims.subscription,
+        claims.non_persistent,
+        Some(&claims.subscriber),
+    )?;
     let token = app.tokens.mint(&claims, lifetime_minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)

@@ -156,7 +156,7 @@ async fn update(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
-    let output = find(&app, &caller, &id)?;
+    let output = find_in_tenant(&app, tenant, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
     fields.without(&OutputQueueSpec::field_names()).reject_unknown(&REQUEST_FIELDS)?;
@@ -263,7 +263,7 @@ async fn delete(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
-    let output = find(&app, &caller, &id)?;
+    let output = find_in_tenant(&app, &caller.principal.tenant, &id)?;
     changes::delete(&app, &caller.principal, &output.topic, &output.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

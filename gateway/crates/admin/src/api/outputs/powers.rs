@@ -1,9 +1,10 @@
-//! What an output can do, besides sending the data that its role may read anyway.
+//! The powers of an output: those of its target, and those of its own queue.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::gate::{Power, Right};
+use tidegate_core::gate::Power;
+use tidegate_core::output_powers;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_server::access::Role;
@@ -11,9 +12,6 @@ use tidegate_server::http::problem::Problem;
 
 use super::queues::spec::OutputQueueSpec;
 use crate::AdminState;
-
-/// An uplink reads the inventory and creates operations.
-const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 
 /// The powers of an output with this target, and with `queue` if it has its own.
 pub(crate) fn powers(
@@ -23,33 +21,10 @@ pub(crate) fn powers(
     target: &OutputTarget,
     queue: Option<&OutputQueueSpec>,
 ) -> Vec<Power> {
-    let mut powers = Vec::new();
-    let mut add =
-        |action: &str, right| powers.push(Power { effect: format!("the output '{name}', which {action}"), right });
-    if target.is_stream_or_kafka() {
-        add("writes records", Right::Role(Role::TidegateStreamData));
-    }
-    if target.is_uplink() {
-        for role in UPLINK_ROLES {
-            add("is an uplink", Right::Role(role));
-        }
-    }
-    if let Some(home_assistant) = target.home_assistant() {
-        for filter in home_assistant.publish_filters(app.outputs.gateway_ids(), tenant) {
-            add("has its own topics", Right::Publish(filter));
-        }
-    }
+    let devices = json!(queue.map(|queue| [&queue.device, &queue.device_id_type]));
+    let mut powers = output_powers::of_target(app, tenant, name, target, &devices);
     if queue.is_some_and(OutputQueueSpec::sends_audit_log) {
-        add("sends the audit log", Right::Role(Role::TidegateAuditRead));
-    }
-    if target.sets_values() {
-        add("sets values", Right::Role(Role::TidegateValueSet));
-        let stored: Value = serde_json::from_str(&target.to_stored_json()).expect("invariant: a target is JSON");
-        // Without a URI, commands come from users of the gateway's own broker.
-        if stored.get("uri").is_some() {
-            let devices = queue.map(|queue| [&queue.device, &queue.device_id_type]);
-            add("lets another machine set values", Right::Password(json!([stored, devices]).to_string()));
-        }
+        powers.push(Power::of_role(format!("the output '{name}', which sends the audit log"), Role::TidegateAuditRead));
     }
     powers
 }

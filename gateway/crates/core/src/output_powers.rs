@@ -1,0 +1,61 @@
+//! What an output's target can do, besides receiving the data that the role for outputs may read anyway.
+
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_engine::output::target_options::OutputTarget;
+use tidegate_server::access::{Principal, Role};
+
+use crate::App;
+use crate::error::ApiError;
+use crate::gate::{self, Power, Right};
+
+/// An uplink reads the inventory and creates operations.
+const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
+
+/// The powers of the output `name`. `devices` identifies the devices that it is limited to.
+pub fn of_target(app: &App, tenant: &Tenant, name: &str, target: &OutputTarget, devices: &Value) -> Vec<Power> {
+    let mut powers = Vec::new();
+    let mut add =
+        |action: &str, right| powers.push(Power { effect: format!("the output '{name}', which {action}"), right });
+    if target.is_stream_or_kafka() {
+        add("writes records", Right::Role(Role::TidegateStreamData));
+    }
+    if target.is_uplink() {
+        for role in UPLINK_ROLES {
+            add("is an uplink", Right::Role(role));
+        }
+    }
+    if let Some(home_assistant) = target.home_assistant() {
+        for filter in home_assistant.publish_filters(app.outputs.gateway_ids(), tenant) {
+            add("has its own topics", Right::Publish(filter));
+        }
+    }
+    if target.sets_values() {
+        add("sets values", Right::Role(Role::TidegateValueSet));
+        let stored: Value = serde_json::from_str(&target.to_stored_json()).expect("invariant: a target is JSON");
+        // Without a URI, commands come from users of the gateway's own broker.
+        if stored.get("uri").is_some() {
+            add("lets another machine set values", Right::Password(json!([stored, devices]).to_string()));
+        }
+    }
+    powers
+}
+
+/// Checks that the user may influence the outputs that read a topic: all of them, as by changing a subscription, or only
+/// the one called `consumer`.
+pub fn check_readers(
+    app: &App,
+    user: &Principal,
+    topic: &str,
+    non_persistent: bool,
+    consumer: Option<&str>,
+) -> Result<(), ApiError> {
+    for output in app.outputs.list(&user.tenant) {
+        let reads_topic = *output.topic.name == *topic && output.topic.non_persistent == non_persistent;
+        if reads_topic && consumer.is_none_or(|consumer| *consumer == *output.consumer) {
+            let powers = of_target(app, &user.tenant, &output.consumer, &output.settings().target, &Value::Null);
+            gate::check_use(app, user, &powers)?;
+        }
+    }
+    Ok(())
+}
