@@ -41,8 +41,9 @@ const HARD_NIGHTS: [u64; 16] = [
 /// The hard nights choose among this many faults, so that a further fault does not change them.
 const HARD_NIGHTS_FAULTS: usize = 21;
 /// Like the hard nights, but with all faults.
-const HARD_NIGHTS_WITH_EDITS: [u64; 13] =
-    [92, 1_918, 3_508, 14_836, 19_484, 24_216, 29_371, 110_083, 125_799, 135_140, 166_409, 181_934, 1_004_013];
+const HARD_NIGHTS_WITH_EDITS: [u64; 14] = [
+    92, 1_918, 3_508, 14_836, 19_484, 24_216, 29_371, 110_083, 125_799, 135_140, 166_409, 181_934, 1_004_013, 1_016_133,
+];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
 const REQUIRED: [&str; 18] = [

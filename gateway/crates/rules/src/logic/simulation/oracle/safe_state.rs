@@ -181,6 +181,9 @@ impl SafeStateCheck {
                 self.excuse = self.excuse.max(Some(Excuse::FalseConfirmation));
                 self.is_falsely_confirmed = true;
             }
+            Observation::Finished { is_on, state: CommandState::Confirmed, .. } if is_on == self.is_on => {
+                self.end_settled_call(situation);
+            }
             Observation::RuleRequested { ref rule, is_on, .. } => {
                 let is_inherited = is_on && self.rule.inherits_on && circuit.purpose == Purpose::Thermostat;
                 self.rule.inherits_on &= is_on;
@@ -245,9 +248,7 @@ impl SafeStateCheck {
                 self.excuse_change(situation);
                 self.unreported = None;
                 self.excuse.take_if(|excuse| is_on == safe && *excuse <= Excuse::Hand);
-                // A value that is not held ends with its command, also if the device has had it already.
-                let is_settled = is_on == safe && self.is_safe_requested(situation);
-                self.rule.call.take_if(|call| is_settled && call.wait_ms <= 0 && !call.is_held);
+                self.end_settled_call(situation);
                 self.is_falsely_confirmed = false;
             }
             // The report has crossed the change, and misleads the gateway until the next one.
@@ -258,6 +259,12 @@ impl SafeStateCheck {
             Observation::Disconnected => self.is_connected = false,
             _ => {}
         }
+    }
+
+    /// A value that is not held ends with its command, also if the device has had it already.
+    fn end_settled_call(&mut self, situation: &Situation<'_>) {
+        let is_settled = self.is_on == situation.circuit.safe_value() && self.is_safe_requested(situation);
+        self.rule.call.take_if(|call| is_settled && call.wait_ms <= 0 && !call.is_held);
     }
 
     fn excuse_change(&mut self, situation: &Situation<'_>) {
