@@ -97,6 +97,19 @@ async fn newest_reading_wins_across_deletions_and_restarts() {
 }
 
 #[tokio::test]
+async fn last_number_of_a_repeated_name_is_current_also_after_a_deletion() {
+    let gateway = Gateway::start().await;
+    let room = create_device(&gateway, "Room", SERIAL, "room").await;
+    let fragment = r#""t":{"t":{"value":1},"t":{"value":2}}"#;
+    let body = format!(r#"{{"source":{{"id":"{room}"}},"type":"test","time":"{}",{fragment}}}"#, time(0));
+    gateway.call("POST", MEASUREMENTS).body("application/json", body).await.expect(201);
+    assert_eq!(numbers(&gateway, "room").await, json!({"t": 2}));
+    let newer = send(&gateway, &room, "t", 3, 1).await;
+    gateway.delete(&newer).await.expect(204);
+    assert_eq!(numbers(&gateway, "room").await, json!({"t": 2}));
+}
+
+#[tokio::test]
 async fn rare_value_is_current_behind_many_rows_after_a_kill_and_a_deletion() {
     let mut gateway = Gateway::start().await;
     let id = create_device(&gateway, "Meter", SERIAL, "meter").await;

@@ -147,10 +147,11 @@ impl HistorySearch {
         });
     }
 
-    /// The result of a series that is searched for, unless it is from `position` or later.
+    /// The result of a series that is searched for, unless it is from after `position`. If a measurement repeats a name,
+    /// the last number counts, as it does on arrival.
     fn outdated(&mut self, name: ValueName<'_>, position: Position) -> Option<&mut Option<FoundNumber>> {
         let found = self.found.get_mut(&(name.fragment.to_owned(), name.series.to_owned()))?;
-        found.as_ref().is_none_or(|newest| newest.position < position).then_some(found)
+        found.as_ref().is_none_or(|newest| newest.position <= position).then_some(found)
     }
 
     /// Returns up to `limit` rows of a device that are older than `cursor`, newest first.
