@@ -141,8 +141,11 @@ impl Input {
         self.queue.wakeup.notify_one();
     }
 
+    /// Waits until the plugins of a stored input have replaced their placeholders.
+    ///
+    /// # Errors
     /// Fails if the gateway stops first, because a placeholder would seem to have no commands.
-    pub(super) async fn wait_until_loaded(&self) -> Result<(), StoreError> {
+    pub async fn wait_until_loaded(&self) -> Result<(), StoreError> {
         tokio::select! {
             biased;
             () = self.loaded.cancelled() => Ok(()),

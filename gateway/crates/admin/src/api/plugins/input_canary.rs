@@ -89,7 +89,7 @@ async fn update(
     let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     if before.decoder.plugin().world() == World::Driver {
         let text = "An input with a driver cannot have a canary, because two versions cannot share its connection. \
@@ -123,7 +123,7 @@ async fn delete(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     if before.canary.is_none() {
         return Err(no_canary());
@@ -144,7 +144,7 @@ async fn promote(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     let promoted = before.with_canary_promoted().ok_or_else(no_canary)?;
     app.inputs.change_canary(Some(&caller.principal), &input, &before, promoted).await?;
@@ -168,7 +168,7 @@ async fn undo_promotion(
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     let state = RolloutState {
         api: "input",
@@ -198,6 +198,13 @@ pub(super) async fn roll_back(app: Arc<AdminState>, input: Arc<Input>, failing: 
         Err(error) if error.is_conflict() => {}
         Err(error) => tracing::warn!(%error, "failed to store the rollback; the canary stays active"),
     }
+}
+
+/// After a start, the loaded plugins replace their placeholders. A change that began earlier would fail with 409.
+async fn find_loaded_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
+    let input = find_input(app, caller, name)?;
+    input.wait_until_loaded().await?;
+    Ok(input)
 }
 
 fn no_canary() -> ApiError {
