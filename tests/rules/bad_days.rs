@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::plug_site::{PlugSite, publish_to_plug, set_plug, thermostat};
-use super::{MINUTE_MS, RULES, rule_status, wait_for_alarm, wait_for_rule};
+use super::{MINUTE_MS, RULES, expect_message, rule_status, wait_for_alarm, wait_for_rule};
 use crate::devices::inputs::with_fields;
 use crate::storage::backup::backup;
 
@@ -186,4 +186,16 @@ async fn for_ends_after_a_restart_without_a_reading_if_it_is_safe_or_only_notifi
     wait_for_alarm(&site.gateway, "rule:notify", &json!({"status": "ACTIVE"})).await;
     site.report("door", json!({"open": true})).await;
     site.expect(&["siren ON"]).await;
+}
+
+#[tokio::test]
+async fn pruning_a_rule_together_with_its_input_switches_its_equipment_off() {
+    let mut site = PlugSite::start(NOON, &["heater"]).await;
+    site.add_rule("heater", &thermostat(set_plug, "heater")).await;
+    site.expect_at_temperature(17, &["heater ON"]).await;
+    let pruning = tokio::spawn(site.gateway.put("/tidegate/v1/site?prune=true", &json!({})).into_future());
+    expect_message(&mut site.client, "down/heater", "OFF").await;
+    site.report("heater", json!({"POWER": false})).await;
+    pruning.await.unwrap().expect(200);
+    assert_eq!(site.gateway.get("/tidegate/v1/site").await.expect(200).json(), json!({}));
 }

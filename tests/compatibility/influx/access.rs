@@ -9,9 +9,12 @@ use crate::harness::{Gateway, PASSWORD, measurement};
 #[tokio::test]
 async fn every_login_works_and_no_password_is_logged() {
     let mut gateway = start(Gateway::builder().config("influx.addr = '127.0.0.1:0'\nlog.filter = 'trace'")).await;
-    write(&gateway, "m f=1").anonymous().await.expect_error(401, "login required");
-    let (_, status, _) = gateway.run(&["status"], "");
-    assert!(status.contains("1 influx_line") && status.contains("login required"), "{status}");
+    for count in 1..=3 {
+        write(&gateway, "m f=1").anonymous().await.expect_error(401, "login required");
+        let (is_healthy, status, _) = gateway.run(&["status"], "");
+        assert!(status.contains(&format!("{count} influx_line")) && status.contains("login required"), "{status}");
+        assert_eq!(is_healthy, count < 3, "{status}");
+    }
     gateway.call("POST", "/write?db=db").await.expect_error(404, "below /influx");
 
     gateway.addr = gateway.listener_addr("influx");

@@ -178,3 +178,26 @@ async fn a_failing_or_stalled_disk_gives_503() {
     crate::harness::eventually("a retry", async || (write(&gateway, &line(2)).await.status == 204).then_some(())).await;
     assert_eq!(rows(&gateway, "SELECT count(s) FROM m").await, json!([[0, 3]]));
 }
+
+#[tokio::test]
+async fn a_collector_leaves_the_end_of_the_store_to_equipment() {
+    let gateway =
+        start(Gateway::builder().config("[store]\nmax_bytes = 8388608\n[retention]\nwhen_full = 'refuse'")).await;
+    let meter = gateway.device("meter").await;
+    let fields: Vec<_> = (0..100).map(|number| format!("f{number}={number}")).collect();
+    let first_ns = days_ago_ns(0);
+    for batch in 0.. {
+        assert!(batch < 2000, "the store never fills up");
+        let lines: String =
+            (0..20).map(|line| format!("host {} {}\n", fields.join(","), first_ns + batch * 20 + line)).collect();
+        let response = write(&gateway, &lines).await;
+        if response.status != 204 {
+            assert_eq!(response.status, 503);
+            assert!(response.text().contains("the store is 90 % full"), "{}", response.text());
+            break;
+        }
+    }
+    for value in 0..100 {
+        gateway.measure(&meter, "energy", value).await;
+    }
+}

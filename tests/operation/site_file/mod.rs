@@ -1,6 +1,7 @@
 //! The site file: `tidegate apply`, `tidegate export`, `tidegate serve --site` and `/tidegate/v1/site`.
 
 mod first_start;
+mod interruptions;
 mod restarts;
 mod setup_hash;
 mod variables;
@@ -262,7 +263,7 @@ publish = ["a", "b/%u"] # mqtt.permissions.plugs.publish[1]: has an unknown plac
 }
 
 #[tokio::test]
-async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
+async fn roles_tenants_and_limits_apply() {
     let limits = "[limits]\ninputs_per_tenant = 1\nconsumers_per_topic = 1\nbulk_bytes = 4096";
     let gateway = Gateway::builder().config(ALLOW_LOOPBACK).config(limits).start().await;
     let input = json!({"topic": "a/#", "decoder": {"plugin": "json"}});
@@ -274,21 +275,18 @@ async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
     assert_eq!(changes(gateway.put(SITE, &large_plugin).await), ["create plugin all"]);
     gateway.put(SITE, &json!({"plugins": {"all": {"file": script}}})).await.expect_error(413, "limits.bulk_bytes");
 
-    // The limit on consumers is only met when the output is created.
     let endpoint = MockEndpoint::start().await;
     let output = json!({"subscription": "cloud", "uri": endpoint.url("/")});
     let site = json!({"streams": {"rain": {}}, "subscriptions": {"cloud": {}}, "outputs": {"uplink": output}});
     let token = gateway.token("cloud", "other").await;
     let _consumer = gateway.consumer_with_token(&token).await.unwrap();
-    let message = gateway.put(SITE, &site).await.expect_error(503, "Cannot create output 'uplink'");
-    assert!(
-        message.contains("1 of 3 changes were made: create stream 'rain'. Remove the cause and apply"),
-        "{message}"
-    );
+    let refused = errors(gateway.put(SITE, &site).await);
+    assert_eq!(refused, ["outputs.uplink: would exceed the limit of 1 (limits.consumers_per_topic)"]);
     gateway.unsubscribe(&token).await.expect(200);
     let rest = ["create topic cloud", "create output uplink", "create subscription cloud"];
     let (first, second) = tokio::join!(gateway.put(SITE, &site).into_future(), gateway.put(SITE, &site).into_future());
-    assert_eq!([changes(first), changes(second)].concat(), rest, "concurrent runs make each change once");
+    let all = [&["create stream rain"][..], &rest].concat();
+    assert_eq!([changes(first), changes(second)].concat(), all, "concurrent runs make each change once");
     assert_eq!(get(&gateway, "/tidegate/v1/streams/rain").await["tenants"], json!(["edge"]));
 
     gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN,ROLE_TIDEGATE_MQTT_ADMIN").await;

@@ -30,6 +30,12 @@ impl FaultSwitches {
         fs::write(self.hold_file(point), "").unwrap();
     }
 
+    /// Like [`Self::hold`], but the gateway first passes the point this often.
+    pub(crate) fn hold_after(&self, point: &str, passes: usize) {
+        fs::write(self.0.path().join(format!("skip-{point}")), ".".repeat(passes)).unwrap();
+        self.hold(point);
+    }
+
     /// Waits until the gateway has arrived at a held point.
     pub(crate) async fn reached(&self, point: &str) {
         eventually(&format!("the gateway reaches {point}"), async || self.is_reached(point).then_some(())).await;

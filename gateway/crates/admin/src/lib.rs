@@ -67,8 +67,8 @@ pub struct AdminState {
     pub rule_trials: TrialPermits,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
-    /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other
-    /// lock.
+    /// Per-tenant locks for applying and exporting a site file, and for the changes that must not happen meanwhile. Take
+    /// one before any other lock.
     pub setup_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
@@ -94,6 +94,8 @@ pub struct AdminState {
     pub restore_check: monitoring::restore_check::RestoreCheck,
     /// Why the site file was not applied at startup, until an operator applies one.
     pub site_file_error: parking_lot::Mutex<Option<String>>,
+    /// The site files that are applied only in part.
+    pub unfinished_site_files: site_file::UnfinishedSiteFiles,
     /// The items that have left the site file which is applied at startup.
     pub leftovers: site_file::Leftovers,
 }

@@ -3,3 +3,6 @@
 
 /// A `HashMap` with a fast hasher. Create it with `FastHashMap::default()`.
 pub type FastHashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
+/// A `HashSet` with the same hasher.
+pub type FastHashSet<T> = std::collections::HashSet<T, foldhash::fast::RandomState>;

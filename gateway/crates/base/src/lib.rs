@@ -25,6 +25,7 @@ pub mod process;
 pub mod random;
 pub mod raw_message;
 pub mod reading;
+pub mod secret;
 pub mod spec;
 pub mod telemetry;
 pub mod text;

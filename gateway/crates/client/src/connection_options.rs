@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::net::http_proxy::HttpProxy;
+use tidegate_base::secret::Secret;
 use tidegate_base::tls;
 use tokio_rustls::TlsConnector;
 
@@ -54,8 +55,8 @@ pub struct TlsOptions {
     #[schemars(length(max = MAX_PEM_CHARS))]
     pub certificate: Option<String>,
     /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses hide it.
-    #[schemars(length(max = MAX_PEM_CHARS), extend("writeOnly" = true))]
-    pub key: Option<String>,
+    #[schemars(length(max = MAX_PEM_CHARS))]
+    pub key: Option<Secret>,
     /// The CAs to trust, instead of the gateway's setting `push.ca` or the system's trust store.
     #[schemars(length(max = MAX_PEM_CHARS))]
     pub ca: Option<String>,
@@ -76,8 +77,8 @@ struct ProxyFields {
     #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
     user: Option<String>,
     /// The password at the proxy. Responses show it as `***`.
-    #[schemars(length(max = MAX_PROXY_FIELD_CHARS), extend("writeOnly" = true))]
-    password: Option<String>,
+    #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
+    password: Option<Secret>,
 }
 
 /// Omits the key.
@@ -120,8 +121,10 @@ impl TlsOptions {
         if !endpoint.is_secure() {
             return Err(InvalidInput::new("", format!("needs a URI that begins with {}s://", endpoint.scheme)));
         }
-        for (name, text) in [("certificate", &self.certificate), ("key", &self.key), ("ca", &self.ca)] {
-            if text.as_ref().is_some_and(|text| !text.contains("-----")) {
+        for (name, text) in
+            [("certificate", self.certificate.as_deref()), ("key", self.key.as_deref()), ("ca", self.ca.as_deref())]
+        {
+            if text.is_some_and(|text| !text.contains("-----")) {
                 let reason = "must be the content of a PEM file (-----BEGIN …), not the name of a file";
                 return Err(InvalidInput::new(name, reason));
             }

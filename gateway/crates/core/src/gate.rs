@@ -4,8 +4,9 @@
 //! the rights for those that the item has before it and afterwards. Taking a power away counts too: deleting a frost
 //! guard does as much harm as overriding it.
 //!
-//! The function that commits an item calls the gate, so that no route can go around it. The site file also asks it
-//! while planning, so that a missing right is found before anything changes.
+//! The function that prepares or commits an item calls the gate, so that all routes to it share the check. The site file
+//! also asks it while planning, so that a missing right is found before anything changes. A kind of item without powers
+//! needs only the role that its routes declare. `tests/access/permissions/changes/fields.txt` lists what each field needs.
 
 use hyper::StatusCode;
 use tidegate_broker::is_reserved;
@@ -45,28 +46,20 @@ impl Power {
 
 /// Checks a change of an item. An item that does not exist has no powers.
 pub fn check_change(app: &App, user: &Principal, before: &[Power], after: &[Power]) -> Result<(), ApiError> {
-    for power in after {
-        let is_admitted =
-            matches!(power.right, Right::Password(_)) && before.iter().any(|old| old.right == power.right);
-        if !is_admitted {
-            check(app, user, power)?;
-        }
-    }
-    for power in before {
-        match &power.right {
-            // Locking an outsider out must stay easy.
-            Right::Password(_) => {}
-            // Nobody has this right, so the item could never be removed.
-            Right::Publish(filter) if is_reserved(filter) => {}
-            _ => check(app, user, power)?,
-        }
-    }
-    Ok(())
+    check_use(app, user, before)?;
+    let is_new = |power: &&Power| is_ungrantable(&power.right) || before.iter().all(|old| old.right != power.right);
+    after.iter().filter(is_new).try_for_each(|power| check(app, user, power))
 }
 
-/// Checks that a user may use or influence the powers of an item that stays as it is.
+/// Checks that a user may use, influence or delete an item that has these powers.
 pub fn check_use(app: &App, user: &Principal, powers: &[Power]) -> Result<(), ApiError> {
-    check_change(app, user, powers, &[])
+    // A token may lock an outsider out. An item with a right that nobody has must still be removable.
+    let is_needed = |power: &&Power| !matches!(power.right, Right::Password(_)) && !is_ungrantable(&power.right);
+    powers.iter().filter(is_needed).try_for_each(|power| check(app, user, power))
+}
+
+fn is_ungrantable(right: &Right) -> bool {
+    matches!(right, Right::Publish(filter) if is_reserved(filter))
 }
 
 fn check(app: &App, user: &Principal, Power { effect, right }: &Power) -> Result<(), ApiError> {

@@ -70,6 +70,7 @@ pub mod ownership;
 pub mod paging;
 pub mod parameters;
 mod parsed_object;
+pub mod prepared_change;
 pub mod processing_mode;
 pub mod range_counts;
 mod ranges;

@@ -41,7 +41,7 @@ pub fn of_target(app: &App, tenant: &Tenant, name: &str, target: &OutputTarget, 
     powers
 }
 
-/// Checks that the user may influence the outputs that read a topic: all of them, as by changing a subscription, or only
+/// Checks that the user may influence the outputs that read a topic: all of them, as by deleting a subscription, or only
 /// the one called `consumer`.
 pub fn check_readers(
     app: &App,
@@ -50,12 +50,32 @@ pub fn check_readers(
     non_persistent: bool,
     consumer: Option<&str>,
 ) -> Result<(), ApiError> {
-    for output in app.outputs.list(&user.tenant) {
+    gate::check_use(app, user, &powers_of_readers(app, &user.tenant, topic, non_persistent, consumer))
+}
+
+/// Checks that the user may create or change a subscription of a topic. That can extend its outputs to further devices.
+pub fn check_subscription_change(
+    app: &App,
+    user: &Principal,
+    topic: &str,
+    non_persistent: bool,
+) -> Result<(), ApiError> {
+    gate::check_change(app, user, &[], &powers_of_readers(app, &user.tenant, topic, non_persistent, None))
+}
+
+fn powers_of_readers(
+    app: &App,
+    tenant: &Tenant,
+    topic: &str,
+    non_persistent: bool,
+    consumer: Option<&str>,
+) -> Vec<Power> {
+    let mut powers = Vec::new();
+    for output in app.outputs.list(tenant) {
         let reads_topic = *output.topic.name == *topic && output.topic.non_persistent == non_persistent;
         if reads_topic && consumer.is_none_or(|consumer| *consumer == *output.consumer) {
-            let powers = of_target(app, &user.tenant, &output.consumer, &output.settings().target, &Value::Null);
-            gate::check_use(app, user, &powers)?;
+            powers.extend(of_target(app, tenant, &output.consumer, &output.settings().target, &Value::Null));
         }
     }
-    Ok(())
+    powers
 }

@@ -36,6 +36,7 @@ pub mod redaction;
 pub mod routing_table;
 pub mod state_message;
 pub mod stateful_calls;
+pub mod store_admission;
 pub mod subscription_extension;
 pub mod subscription_plugin_loader;
 pub mod subscription_state;

@@ -36,6 +36,8 @@ pub fn hide_texts(name: &str, value: &mut Value) {
         (_, Value::Object(fields)) => fields.iter_mut().for_each(|(name, value)| hide_texts(name, value)),
         (_, Value::Array(elements)) => elements.iter_mut().for_each(|element| hide_texts(name, element)),
         ("uri" | "url" | "fallbackUris" | "activeUri", Value::String(uri)) => *uri = without_path(uri),
+        // The path of a serial port is its address.
+        ("connect", Value::String(uri)) if uri.starts_with("opc.tcp://") => *uri = without_path(uri),
         (_, Value::String(text)) if !VISIBLE_TEXTS.iter().any(|names| names.contains(&name)) => {
             let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { REDACTED };
             replacement.clone_into(text);

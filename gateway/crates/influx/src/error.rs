@@ -50,16 +50,15 @@ impl InfluxError {
     }
 
     /// Shows the error in the status, because the client drops its `count` points, and nobody may be reading its log.
-    pub(crate) fn record_refused_write(&self, tenant: &Tenant, client: &str, count: usize) {
-        let refusal = RefusedPublication {
+    pub(crate) fn to_refusal<'a>(&'a self, tenant: &'a Tenant, client: &'a str) -> RefusedPublication<'a> {
+        RefusedPublication {
             reason: RefusalReason::InfluxLine,
             tenant: Some(tenant),
             client,
             topic: "",
             payload: &[],
             explanation: &self.message,
-        };
-        refusal.record(count as u64);
+        }
     }
 
     fn respond_with(&self, body: &Value) -> Response {

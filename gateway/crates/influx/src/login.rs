@@ -29,10 +29,10 @@ pub(crate) fn refuse(parts: &Parts, user: Option<&Principal>, mut error: InfluxE
     let path = parts.uri.path();
     if path.ends_with("/write") {
         match (user, parts.extensions.get::<ClientConnection>()) {
-            (Some(user), _) => error.record_refused_write(&user.tenant, &user.user, 1),
+            (Some(user), _) => error.to_refusal(&user.tenant, &user.user).record(1),
             // A wrong password is recorded as a refused login, but a missing one is not.
             (None, Some(peer)) if !has_credentials => {
-                error.record_refused_write(&DEFAULT_TENANT.into(), &peer.address().to_string(), 1);
+                error.to_refusal(&DEFAULT_TENANT.into(), &peer.address().to_string()).record_anonymous();
             }
             (None, _) => {}
         }

@@ -9,12 +9,14 @@ use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::deferred_data::DeferredDataSource;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_engine::subscription_state::{StateListing, StateSelection};
 use tidegate_plugin::{DriverKey, Fingerprint, StatefulEvent};
+use tidegate_server::access::Principal;
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -29,6 +31,7 @@ use super::queue::held::HeldMessage;
 use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::queue::state::QueueState;
 use super::queue::{InputQueue, held};
+use super::reported_devices::check_rule_rights;
 use super::spec::ActiveInput;
 use super::status::notices::InputNotice;
 use super::status::shared_values::SharedValue;
@@ -49,7 +52,7 @@ pub struct Input {
     pub(super) context: Arc<InputContext>,
     /// Replaced only while `worker` is locked.
     pub(super) active: RwLock<Arc<ActiveInput>>,
-    pub(super) worker: Mutex<InputWorker>,
+    pub(super) worker: Arc<Mutex<InputWorker>>,
     pub(super) deleted: CancellationToken,
     /// Cancelled once the decoder is no longer a placeholder.
     pub(super) loaded: CancellationToken,
@@ -65,6 +68,16 @@ impl Input {
     /// The current definition.
     pub fn active(&self) -> Arc<ActiveInput> {
         self.active.read().clone()
+    }
+
+    /// Checks that the user may delete or change the input as it is now.
+    pub fn check_rights<'a>(&'a self, user: &'a Principal) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            // A placeholder would seem to have no commands.
+            self.wait_until_loaded().await?;
+            gate::check_use(&self.context.app, user, &self.active().powers(&self.queue.name))?;
+            check_rule_rights(&self.context.app, user, &self.queue).await
+        })
     }
 
     /// The quota that applies.
@@ -154,8 +167,8 @@ impl Input {
     }
 
     /// Locks the worker, and commits what it has decoded.
-    pub(super) async fn lock_idle_worker(&self) -> MutexGuard<'_, InputWorker> {
-        let mut worker = self.worker.lock().await;
+    pub(super) async fn lock_idle_worker(&self) -> OwnedMutexGuard<InputWorker> {
+        let mut worker = self.worker.clone().lock_owned().await;
         worker.flush().await;
         worker
     }

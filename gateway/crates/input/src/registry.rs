@@ -1,28 +1,21 @@
-//! The inputs of all tenants: loads, creates, changes and deletes them, and connects them to their sources.
+//! The inputs of all tenants: loads them, and connects them to their sources. `edits.rs` changes them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
-use hyper::StatusCode;
+use futures_util::future::{LocalBoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_broker::DurableSubscriber;
-use tidegate_core::error::ApiError;
-use tidegate_core::gate;
-use tidegate_engine::audit;
-use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::PluginId;
-use tidegate_server::access::{AuthError, Principal};
-use tidegate_store::{Statement, StoreError, Value};
+use tidegate_store::StoreError;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::command::declarations::DeclarationRecorder;
 use super::command::link::site_queue::SiteDirectory;
 use super::command::served_devices::{Invalidation, ServedDevices};
 use super::context::InputContext;
@@ -30,7 +23,7 @@ use super::discovery::budget::CatalogBudget;
 use super::discovery::declared_topics::TopicDeclarers;
 use super::discovery::shared::Discovery;
 use super::handle::Input;
-use super::origins::{ValueOrigins, grace_after_edit};
+use super::origins::ValueOrigins;
 use super::queue::budget::InputBudget;
 use super::queue::eviction::InputEvictor;
 use super::queue::{InputQueue, fallback};
@@ -54,7 +47,7 @@ pub struct Inputs {
     pub sites: OnceLock<Arc<dyn SiteDirectory>>,
     pub(super) served: Arc<ServedDevices>,
     pub(super) origins: Arc<ValueOrigins>,
-    budget: Arc<InputBudget>,
+    pub(super) budget: Arc<InputBudget>,
     catalog_budget: Arc<CatalogBudget>,
     declarers: Arc<TopicDeclarers>,
     evictor: Arc<InputEvictor>,
@@ -62,7 +55,7 @@ pub struct Inputs {
     /// By the id of the input.
     source_tasks: Mutex<HashMap<u64, SourceTask>>,
     /// Serializes changes. Take it before an input's worker, and that before the subscription lock.
-    change_locks: KeyedLocks<(Tenant, Arc<str>)>,
+    pub(super) change_locks: KeyedLocks<(Tenant, Arc<str>)>,
 }
 
 impl Inputs {
@@ -158,245 +151,17 @@ impl Inputs {
         self.list(Some(tenant)).into_iter().filter(|input| input.active().uses_plugin(plugin)).collect()
     }
 
-    /// Creates or replaces an input. Also returns whether it is new. `spec` has inherited its secrets from `previous`.
-    pub fn put<'a>(
-        &'a self,
-        principal: &'a Principal,
-        name: &'a str,
-        spec: InputSpec,
-        previous: Option<&'a InputSpec>,
-    ) -> BoxFuture<'a, Result<(Arc<Input>, bool), ApiError>> {
-        Box::pin(async move {
-            InputSpec::check_name(name)?;
-            let (app, tenant) = (&self.context.app, &principal.tenant);
-            // Checking the source and loading a driver would already tell a user without the right about the equipment.
-            gate::check_use(app, principal, &spec.powers(name, &[]))?;
-            spec.source.check_allowed(app)?;
-            let source_position = spec.source.start_position(&self.context, principal)?;
-            let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
-            let existing = self.get(tenant, name);
-            if previous
-                .zip(existing.as_ref())
-                .is_some_and(|(previous, input)| previous.source.differs_from(&*input.active().spec.source))
-            {
-                return Err(conflict());
-            }
-            let id = match &existing {
-                Some(input) => input.queue.id,
-                None => app.ids.allocate(1, &app.writer).await?,
-            };
-            let running = existing.as_ref().map(|input| input.active());
-            let before = running.as_ref().map(|running| &running.spec);
-            let mut active = ActiveInput::load_new(self.loader(tenant, LoadMode::Strict), id, spec, before).await?;
-            active.check_discovery(before)?;
-            active.authorize(app, principal, name, running.as_deref())?;
-            if let Some(before) = before {
-                active.remember_previous_decoder(before);
-            }
-            if let Some(input) = existing {
-                self.replace(&input, None, active, source_position).await?;
-                return Ok((input, false));
-            }
-            let queue = self.load_queue((id, tenant.clone(), name.into()), &active.spec, 0).await?;
-            let input = self.build(queue, active, 0).await?;
-            let subscription_guard = app.subscription_lock.lock().await;
-            self.check_can_store(tenant, &input.active()).await?;
-            let limit = app.config.limits.inputs_per_tenant;
-            if self.by_tenant.read().get(tenant).is_some_and(|inputs| inputs.len() >= limit) {
-                let message = format!("A tenant may have at most {limit} inputs (limits.inputs_per_tenant).");
-                return Err(ApiError::unprocessable(message));
-            }
-            let mut values = vec![Value::Int(id.cast_signed()), source_position.map_or(Value::Null, Value::Text)];
-            values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
-            let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
-            audit::change("input", name, || (None, Some(input.active().spec.audit_view())));
-            app.writer.commit_rows(vec![Statement { sql, values }]).await?;
-            let _worker = input.worker.lock().await;
-            self.activate(input.clone(), false);
-            drop(subscription_guard);
-            self.find_served_devices(&input).await;
-            Ok((input.clone(), true))
-        })
-    }
-
-    /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`. `user` is `None` for an
-    /// automatic rollback.
-    pub fn change_canary<'a>(
-        &'a self,
-        user: Option<&'a Principal>,
-        input: &'a Input,
-        expected: &'a Arc<ActiveInput>,
-        changed: ActiveInput,
-    ) -> BoxFuture<'a, Result<Arc<ActiveInput>, ApiError>> {
-        Box::pin(async move {
-            // A canary could announce commands with the rights of the input's author.
-            if changed.spec.discovery.is_some() && changed.canary.is_some() {
-                return Err(ApiError::unprocessable(
-                    "An input with discovery cannot have a canary. Update its decoder.",
-                ));
-            }
-            if let Some(user) = user {
-                let name = &input.queue.name;
-                gate::check_change(&self.context.app, user, &expected.powers(name), &changed.powers(name))?;
-            }
-            let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
-            self.replace(input, Some(expected), changed, None).await
-        })
-    }
-
-    /// Returns to an earlier decoder or driver, with the rights that a roll needs. Fails with 409 if the input is no
-    /// longer `expected`.
-    pub fn restore_decoder<'a>(
-        &'a self,
-        principal: &'a Principal,
-        input: &'a Input,
-        expected: &'a Arc<ActiveInput>,
-        decoder: PluginRef,
-    ) -> BoxFuture<'a, Result<Arc<ActiveInput>, ApiError>> {
-        Box::pin(async move {
-            let before = &expected.spec;
-            let queue = &input.queue;
-
-            let loader = self.loader(&queue.tenant, LoadMode::for_rollback(&decoder));
-            let mut spec = before.clone();
-            spec.decoder = decoder;
-            spec.previous_decoder = None;
-            // Loading takes the current secrets from `before`, if the earlier settings may receive them.
-            spec.secrets.clear();
-            let mut active = ActiveInput::load_new(loader, queue.id, spec, Some(before)).await?;
-            active.check_discovery(Some(before))?;
-            active.authorize(&self.context.app, principal, &queue.name, Some(expected))?;
-            let _change_guard = self.change_locks.lock((queue.tenant.clone(), queue.name.clone())).await;
-            self.replace(input, Some(expected), active, None).await
-        })
-    }
-
-    /// `source_position` applies only if the source changes.
-    async fn replace(
-        &self,
-        input: &Input,
-        expected: Option<&Arc<ActiveInput>>,
-        after: ActiveInput,
-        source_position: Option<String>,
-    ) -> Result<Arc<ActiveInput>, ApiError> {
-        let mut worker = input.lock_idle_worker().await;
-        let queue = &input.queue;
-        let before = input.active();
-        let after = Arc::new(after);
-        if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
-            return Err(conflict());
-        }
-        let mut statements = vec![queue.rows().statement("UPDATE input SET body = ?2 WHERE id = ?1", [])];
-        statements[0].values.push(Value::Text(after.spec.to_row()));
-        // Another plugin could not interpret the state.
-        let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
-        if is_other_plugin {
-            statements.push(queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", []));
-        }
-        let is_other_source = before.spec.source.differs_from(&*after.spec.source);
-        // What a driver remembers about its equipment stays true at a new address.
-        let keeps_driver = before.spec.source.has_driver() && after.spec.source.has_driver();
-        let resets_position = if keeps_driver { is_other_plugin } else { is_other_source };
-        if resets_position {
-            statements.push(queue.rows().source_position_statement(source_position));
-        }
-        let invalidation = invalidation_by(&before, &after);
-        statements.extend(invalidation.map(|invalidation| invalidation.statement(queue.rows())));
-        let grace_ms = grace_after_edit(&before.spec, &after);
-        // A driver would restart by itself, but could still add messages with its old settings.
-        let must_restart = is_other_source
-            || (keeps_driver && grace_ms.is_some())
-            || resets_position
-            || before.spec.topic != after.spec.topic
-            || before.spec.enabled != after.spec.enabled;
-        if must_restart {
-            self.stop_source(queue.id).await;
-        }
-        let subscription_guard = self.context.app.subscription_lock.lock().await;
-        let stored = async {
-            self.check_can_store(&queue.tenant, &after).await?;
-            audit::change("input", &queue.name, || (Some(before.spec.audit_view()), Some(after.spec.audit_view())));
-            // A full store must not prevent the change that empties the input.
-            Ok::<_, ApiError>(self.context.app.writer.commit_bookkeeping(statements).await?)
-        };
-        let stored = stored.await;
-        if stored.is_ok() {
-            worker.on_changed(is_other_plugin);
-            queue.notices.clear();
-            self.budget.value_writers.forget(&queue.tenant, &queue.name);
-            self.budget.value_writers.register(&queue.tenant, &queue.name, &after.spec.decoder, &after.filter);
-            if let Some(invalidation) = invalidation {
-                self.served.invalidate(queue.id, invalidation);
-            }
-            input.set_active(after.clone());
-            self.update_subscription(queue, before.spec.local_filter(), after.spec.local_filter());
-            if let Some(grace_ms) = grace_ms {
-                worker.first_current_seq = queue.inspect(|state| state.last_seq) + 1;
-                self.origins.on_edited(queue.id, grace_ms).await;
-            }
-        }
-        if must_restart {
-            self.start_source(input);
-        }
-        drop(subscription_guard);
-        stored?;
-        if invalidation.is_some() {
-            self.find_served_devices(input).await;
-        }
-        Ok(after)
-    }
-
-    /// The caller must hold the input's idle worker.
-    async fn find_served_devices(&self, input: &Input) {
-        let active = &input.active();
-        if active.sends_commands() {
-            // An announcement may have one of its command topics.
-            self.context.app.broker.notify_inputs(&input.queue.tenant);
-            let recorder =
-                DeclarationRecorder { app: &self.context.app, served: &self.served, queue: &input.queue, active };
-            recorder.record_earlier_messages().await;
-        }
-    }
-
-    /// Deletes an input with its messages and state. Returns `false` if it does not exist.
-    pub async fn delete(&self, user: &Principal, name: &str) -> Result<bool, ApiError> {
-        let tenant = &user.tenant;
-        let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
-        let Some(input) = self.get(tenant, name) else { return Ok(false) };
-        gate::check_change(&self.context.app, user, &input.active().powers(name), &[])?;
-        let _worker = input.lock_idle_worker().await;
-        let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
-        audit::change("input", name, || (Some(input.active().spec.audit_view()), None));
-        self.context.app.writer.delete_rows(vec![statement]).await?;
-        self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
-        // A serial port is then free for the next input.
-        self.stop_source(input.queue.id).await;
-        self.deactivate(&input);
-        self.origins.on_deleted(input.queue.id).await;
-        Ok(true)
-    }
-
     /// Stops the inputs of a removed tenant, whose rows the caller has deleted.
     pub fn remove_tenant(&self, tenant: &Tenant) {
         let removed = self.by_tenant.write().remove(tenant);
         removed.iter().flat_map(BTreeMap::values).for_each(|input| self.deactivate(input));
     }
 
-    fn loader<'a>(&'a self, tenant: &'a Tenant, mode: LoadMode) -> SubscriptionPluginLoader<'a> {
+    pub(super) fn loader<'a>(&'a self, tenant: &'a Tenant, mode: LoadMode) -> SubscriptionPluginLoader<'a> {
         SubscriptionPluginLoader { registry: &self.context.app.registry, tenant, mode }
     }
 
-    /// Checks that the tenant and the plugins still exist. The caller must hold the subscription lock.
-    async fn check_can_store(&self, tenant: &Tenant, active: &ActiveInput) -> Result<(), ApiError> {
-        if !self.context.app.auth.has_tenant(tenant) {
-            return Err(AuthError::BadCredentials.into());
-        }
-        let mut plugins = vec![&active.spec.decoder];
-        plugins.extend(active.spec.canary.as_ref().map(|canary| &canary.named));
-        Ok(self.loader(tenant, LoadMode::Strict).ensure_not_deleted(plugins).await?)
-    }
-
-    async fn load_queue(
+    pub(super) async fn load_queue(
         &self,
         identity: (u64, Tenant, Arc<str>),
         spec: &InputSpec,
@@ -417,7 +182,7 @@ impl Inputs {
         Ok(queue)
     }
 
-    async fn build(
+    pub(super) async fn build(
         &self,
         queue: Arc<InputQueue>,
         active: ActiveInput,
@@ -431,7 +196,7 @@ impl Inputs {
             self.origins.clone(),
             created_devices,
         );
-        let worker = worker.await?.into();
+        let worker = Arc::new(worker.await?.into());
         let input = Input {
             loaded: CancellationToken::new(),
             outbox: Arc::default(),
@@ -447,7 +212,7 @@ impl Inputs {
         Ok(Arc::new(input))
     }
 
-    fn activate(&self, input: Arc<Input>, must_load_plugins: bool) {
+    pub(super) fn activate(&self, input: Arc<Input>, must_load_plugins: bool) {
         self.context.app.deferred_data.register(&input.queue.tenant, &input);
         let InputQueue { tenant, name, .. } = &*input.queue;
         self.by_tenant.write().entry(tenant.clone()).or_default().insert(name.clone(), input.clone());
@@ -479,7 +244,10 @@ impl Inputs {
         }));
     }
 
-    fn deactivate(&self, input: &Input) {
+    pub(super) fn deactivate(&self, input: &Input) {
+        if let Some(inputs) = self.by_tenant.write().get_mut(&input.queue.tenant) {
+            inputs.remove(&input.queue.name);
+        }
         input.deleted.cancel();
         self.declarers.remove(input.queue.id);
         self.budget.value_writers.forget(&input.queue.tenant, &input.queue.name);
@@ -491,7 +259,7 @@ impl Inputs {
     }
 
     /// Changes the input's filter at the gateway's own broker.
-    fn update_subscription(&self, queue: &Arc<InputQueue>, before: Option<&str>, after: Option<&str>) {
+    pub(super) fn update_subscription(&self, queue: &Arc<InputQueue>, before: Option<&str>, after: Option<&str>) {
         let (broker, subscriber): (_, Arc<dyn DurableSubscriber>) = (&self.context.app.broker, queue.clone());
         if let Some(discovery) = queue.discovery.as_ref().filter(|_| after.is_some() && before != after) {
             discovery.mark_interruption();
@@ -503,7 +271,7 @@ impl Inputs {
         }
     }
 
-    fn start_source(&self, input: &Input) {
+    pub(super) fn start_source(&self, input: &Input) {
         let (active, stop) = (input.active(), self.context.stopping.child_token());
         input.queue.update_statistics(|statistics| statistics.connection_error = None);
         // A driver still has to say which of its values are unavailable.
@@ -524,26 +292,9 @@ impl Inputs {
     }
 
     /// Waits for the task, so that it cannot store a position after the change.
-    async fn stop_source(&self, input: u64) {
+    pub(super) async fn stop_source(&self, input: u64) {
         let Some(SourceTask { stop, task }) = self.source_tasks.lock().remove(&input) else { return };
         stop.cancel();
         let _ = task.await;
     }
-}
-
-fn invalidation_by(before: &ActiveInput, after: &ActiveInput) -> Option<Invalidation> {
-    let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
-    if is_other_plugin || after.spec.reads_elsewhere(&before.spec) {
-        Some(Invalidation::Devices)
-    } else if before.spec.decoder == after.spec.decoder {
-        None
-    } else if after.sends_commands() {
-        Some(Invalidation::Values)
-    } else {
-        Some(Invalidation::Devices)
-    }
-}
-
-fn conflict() -> ApiError {
-    ApiError::new(StatusCode::CONFLICT, "input/Conflict", "The input was changed by another request. Try again.")
 }

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 62] = files![
+const FILES: [(&str, &str); 64] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -77,6 +77,8 @@ const FILES: [(&str, &str); 62] = files![
     "0061_time_corrections",
     "0062_point_write_role",
     "0063_site_file_items",
+    "0064_site_file_journal",
+    "0065_reported_devices",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -112,7 +114,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 62] = [
+    const RELEASED: [(i64, &str); 64] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -175,5 +177,7 @@ mod tests {
         (61, "5b508f9aa032"),
         (62, "ddf9b99f7211"),
         (63, "c40ba11a18f8"),
+        (64, "34438e3813ea"),
+        (65, "d74c35b17153"),
     ];
 }

@@ -26,6 +26,7 @@ use tidegate_admin::api::plugins::canary;
 use tidegate_admin::jobs::retention::site_shares;
 use tidegate_admin::jobs::{full_topic_alarms, problem_alarms, store_growth};
 use tidegate_admin::monitoring::{restore_check, site_report};
+use tidegate_admin::site_file::{finish_at_startup, retry_unfinished};
 use tidegate_admin::{AdminState, login_sessions, routes};
 use tidegate_base::clock::Clock;
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
@@ -125,6 +126,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         store_admin(&app, admin.account).await?;
     }
     queues::changes::remove_leftovers(&app).await?;
+    finish_at_startup(&app).await?;
     // The site may name the administrator. The listeners do not serve yet, so it applies to every device's data.
     if let Some(site) = site {
         site_file::apply(&app, site).await?;
@@ -141,6 +143,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     app.tasks.spawn(supervised("sites", app.sites.clone().monitor()));
     tokio::spawn(supervised("disk shares of sites", site_shares::run(app.sites.clone())));
     site_report::start(&app);
+    tokio::spawn(supervised("unfinished site files", retry_unfinished(app.clone())));
     tokio::spawn(supervised("audit log", tidegate_audit::maintain(app.core.clone())));
     tokio::spawn(supervised("session cleanup", login_sessions::run_cleanup(app.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));

@@ -8,6 +8,7 @@ use tidegate_admin::AdminState;
 use tidegate_admin::site_file::{SiteFileError, apply_at_startup};
 use tidegate_base::config::OnSiteError;
 use tidegate_base::text::shorten;
+use tidegate_server::access::DEFAULT_TENANT;
 
 use super::args::ServeArgs;
 use crate::cli::site_file::apply::change_lines;
@@ -58,6 +59,11 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
     let Err(error) = try_apply(app, site).await else { return Ok(()) };
     if app.config.startup.on_site_error == OnSiteError::Stop {
         return Err(error);
+    }
+    // An interrupted file has its own problem, which ends when the gateway has applied the rest.
+    if app.unfinished_site_files.has_journal(&DEFAULT_TENANT.into()) && !error.is::<InvalidSiteFile>() {
+        tracing::error!(%error, "the site file is applied only in part");
+        return Ok(());
     }
     let reason = match error.downcast_ref::<InvalidSiteFile>().map(|site| &site.lines[..]) {
         Some([only]) => only.clone(),

@@ -164,7 +164,7 @@ pub(super) async fn start_components(
     let devices = Arc::new(GatewayDevices::new(inventory.clone(), device_settings.clone(), readers.clone()));
     plugins.set_device_directory(devices.clone());
     let table_limits = TableLimits::for_profile(config.limits.profile);
-    let tables = TableRegistry::load(readers.clone(), writer.clone(), table_limits).await.with_context(open_error)?;
+    let tables = TableRegistry::load(readers.clone(), table_limits).await.with_context(open_error)?;
     plugins.set_table_directory(tables.loaded().clone());
     quarantine_storage::load(&readers, &plugins).await?;
     let (subscription_index, routes) =
@@ -372,6 +372,7 @@ pub(super) async fn start_components(
         data_loss,
         restore_check,
         site_file_error: parking_lot::Mutex::default(),
+        unfinished_site_files: tidegate_admin::site_file::UnfinishedSiteFiles::default(),
         leftovers: tidegate_admin::site_file::Leftovers::default(),
     };
     let app = Arc::new(app);

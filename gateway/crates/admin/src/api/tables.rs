@@ -8,10 +8,12 @@ use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_engine::tables::{LookupTable, StoredTable, TableUpload, check_name};
+use tidegate_core::prepared_change;
+use tidegate_engine::tables::{LookupTable, StoredTable, TableEdit, TableUpload, check_name};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized};
@@ -192,10 +194,16 @@ async fn upload(
     reject_unknown_parameters(&query, &["key"])?;
     let key = parameter(&query, "key").map(str::to_owned);
     let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
-    let upload = TableUpload { name, key, author: principal.user.to_string(), file };
+    let upload = TableUpload { name: name.clone(), key, author: principal.user.to_string(), file };
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
-    let table = app.tables.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
+    commit(&app, &principal.tenant, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
+    let table = app.tables.loaded().get(&principal.tenant, &name).ok_or_else(not_found)?;
     Ok(ok(&TableSummary::new(&table)))
+}
+
+async fn commit(app: &AdminState, tenant: &Tenant, edit: TableEdit) -> Result<(), ApiError> {
+    let mut prepared = app.tables.prepare(tenant, edit, app.clock.now_ms()).await?;
+    prepared_change::commit(app, &mut prepared).await
 }
 
 fn body_limit(app: &AdminState) -> BodyLimit {
@@ -216,6 +224,7 @@ async fn delete(
 ) -> Result<StatusCode, ApiError> {
     let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
-    let existed = app.tables.delete(tenant, &name).await?;
-    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(not_found()) }
+    app.tables.loaded().get(tenant, &name).ok_or_else(not_found)?;
+    commit(&app, tenant, TableEdit { uploads: Vec::new(), deletions: vec![name] }).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -223,8 +223,9 @@ async fn delete(
         Some(_) => return Err(InvalidInput::new("purge", "must be true or false").into()),
     };
     let tenant = Tenant::from(name.as_str());
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    let _subscription_guard = app.subscription_lock.lock().await;
+    let subscription_guard = app.subscription_lock.lock().await;
     let statements = tenant_table(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
@@ -234,7 +235,7 @@ async fn delete(
     app.commands.remove_tenant(&tenant);
     app.inputs.remove_tenant(&tenant);
     app.device_settings.remove_tenant(&tenant);
-    app.tables.remove_tenant(&tenant).await;
+    app.unfinished_site_files.forget(&tenant);
     app.influx.remove_tenant(&tenant);
     app.broker.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);
@@ -244,8 +245,12 @@ async fn delete(
     for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
         app.plugins.quarantine().lift(&tenant, &plugin);
     }
-    app.registry.release_resources(&tenant, plugins.values().flatten()).await?;
+    let released = app.registry.release_resources(&tenant, plugins.values().flatten()).await;
     app.pipeline.remove(&tenant);
+    // A site file of another tenant can hold the lock of the tables while it waits for the subscription lock.
+    drop(subscription_guard);
+    app.tables.remove_tenant(&tenant).await;
+    released?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

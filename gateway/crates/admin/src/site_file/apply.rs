@@ -1,35 +1,58 @@
 //! Plans a site file, and runs the plan.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate::{self, Power};
 use tidegate_engine::audit;
 use tidegate_server::access::{DEFAULT_TENANT, Role};
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
-use super::hash::{ShortHash, record_file};
-use super::item_records::{ItemRecords, Occasion, described_items};
-use super::plan::{PlannedStep, Planner};
-use super::report::{ChangeAction, ReportedChange, SiteFileReport};
+use super::hash::record_file;
+use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
+use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
+use super::plan::{AttachedFile, ChangeOrder, ItemNames, PlannedStep, Planner};
+use super::report::{ChangeAction, SiteFileReport};
 use super::{
     bridges, charts, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
     subscriptions, tables, topics,
 };
 use crate::AdminState;
 
-/// How many of the completed changes the error of a failed step lists.
-const MAX_LISTED_CHANGES: usize = 20;
+/// A valid site file, with the work that is left to apply it.
+struct Plan<'a> {
+    app: &'a AdminState,
+    caller: &'a Caller,
+    options: ApplyOptions,
+    report: SiteFileReport,
+    /// In the order in which they run.
+    steps: Vec<PlannedStep<'a>>,
+    is_one_commit: bool,
+    size: PlanSize,
+    files: Vec<AttachedFile>,
+    deletions: ItemNames,
+    records: ItemRecords,
+    described: DescribedItems,
+}
 
-#[derive(Clone, Copy, Default)]
-pub(super) struct ApplyOptions {
-    pub(super) dry_run: bool,
-    pub(super) prune: bool,
-    pub(super) file_hash: Option<ShortHash>,
-    pub(super) occasion: Occasion,
+/// Returns the report that applying a site file would give, with the old and new values.
+pub(super) async fn preview(
+    app: &AdminState,
+    caller: &Caller,
+    document: Value,
+    options: ApplyOptions,
+) -> Result<SiteFileReport, DocumentError> {
+    audit::skip();
+    let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
+    let mut compiled_digests = Vec::new();
+    let report = Plan::new(app, caller, document, options, None, &mut compiled_digests).await.map(|plan| plan.report);
+    delete_unused_code(app, compiled_digests).await;
+    report
 }
 
 /// Applies a site file to the caller's tenant, and returns the report. It must run to completion.
@@ -39,75 +62,165 @@ pub(super) async fn apply(
     document: Value,
     options: ApplyOptions,
 ) -> Result<SiteFileReport, DocumentError> {
-    let mut errors = FieldErrors::default();
-    let mut items = document::split(document, &mut errors);
-    for kind in items.keys() {
-        caller.require(kind.role())?;
-    }
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
-    // The notes count waiting messages.
-    app.writer.flush_acknowledgements().await;
+    let entry = JournalEntry::new(caller, &document, options);
     let mut compiled_digests = Vec::new();
-    let mut planner = Planner::new(app, caller, options.prune, errors);
-    let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
-    let described = described_items(&items);
-    if options.occasion == Occasion::Startup {
-        records.keep_disabled(app, &mut items, &mut planner.warnings);
-    }
-    let result = plan_and_run(planner, items, options.dry_run, &mut compiled_digests).await;
+    let applying = async {
+        let plan = Plan::new(app, caller, document, options, None, &mut compiled_digests).await?;
+        Ok(plan.execute(entry).await?)
+    };
+    let report = applying.await;
+    delete_unused_code(app, compiled_digests).await;
+    report
+}
+
+/// Applies the rest of the tenant's journal, if it has one. The caller holds the setup lock.
+pub(super) async fn resume(app: &AdminState, tenant: &Tenant) -> Result<(), DocumentError> {
+    let Some((entry, journal_bytes)) = journal::load(app, tenant).await? else { return Ok(()) };
+    let caller = entry.caller(app, tenant)?;
+    audit::identify(tenant, &caller.principal.user);
+    let mut compiled_digests = Vec::new();
+    let finishing = async {
+        let plan = Plan::new(app, &caller, entry.document, entry.options, Some(entry.deletions), &mut compiled_digests)
+            .await?;
+        plan.size.admission(journal_bytes).enter(plan.run_and_delete_journal()).await?;
+        tracing::info!(%tenant, "finished an interrupted site file");
+        Ok(())
+    };
+    let result = finishing.await;
+    delete_unused_code(app, compiled_digests).await;
+    result
+}
+
+async fn delete_unused_code(app: &AdminState, compiled_digests: Vec<String>) {
     for digest in compiled_digests {
         if let Err(error) = app.registry.delete_compiled_code_if_unused(&digest).await {
             tracing::warn!(%error, "cannot delete the compiled code of a plugin that was only validated");
         }
     }
-    let report = result?;
-    if !options.dry_run
-        && caller.principal.tenant.as_str() == DEFAULT_TENANT
-        && let Err(error) = records.update(app, &described, options.occasion).await
-    {
-        tracing::warn!(%error, "cannot record the items of the site file");
-    }
-    // Operators are users of the default tenant. Other users must not hide a problem of the gateway.
-    if !options.dry_run && caller.principal.allows(Role::TidegateOperator) {
-        *app.site_file_error.lock() = None;
-        if let Some(hash) = options.file_hash
-            && let Err(error) = record_file(app, hash, !report.not_in_file.is_empty()).await
-        {
-            tracing::warn!(%error, "cannot record the hash of the site file");
-        }
-    }
-    Ok(report)
 }
 
-async fn plan_and_run(
-    mut planner: Planner<'_>,
-    items: BTreeMap<ItemKind, Vec<SiteFileItem>>,
-    dry_run: bool,
-    compiled_digests: &mut Vec<String>,
-) -> Result<SiteFileReport, DocumentError> {
-    plan(&mut planner, items, compiled_digests).await?;
-    let Planner { errors, warnings, steps, unchanged, undescribed, caller, .. } = planner;
-    errors.into_result()?;
-    let (mut deletions, mut steps): (Vec<_>, Vec<_>) =
-        steps.into_iter().partition(|step| step.change.action == ChangeAction::Delete);
-    steps.sort_by_key(|step| step.change.kind);
-    deletions.sort_by_key(|step| Reverse(step.change.kind));
-    steps.extend(deletions);
-    let (total, mut changes) = (steps.len(), Vec::new());
-    for PlannedStep { change, work } in steps {
-        let mut change = ReportedChange::from(change);
-        if !dry_run {
-            change.values.clear();
-            work.await.map_err(|error| explain_failure(error, &change, &changes, total))?;
-            let (tenant, user) = (&caller.principal.tenant, &*caller.principal.user);
-            tracing::info!(%tenant, user, change = describe(&change), "applied a change of the site file");
+impl<'a> Plan<'a> {
+    async fn new(
+        app: &'a AdminState,
+        caller: &'a Caller,
+        document: Value,
+        options: ApplyOptions,
+        accepted_deletions: Option<ItemNames>,
+        compiled_digests: &mut Vec<String>,
+    ) -> Result<Self, DocumentError> {
+        let mut errors = FieldErrors::default();
+        let mut items = document::split(document, &mut errors);
+        for kind in items.keys() {
+            let effect = format!("the section [{}]", kind.section().join("."));
+            gate::check_use(app, &caller.principal, &[Power::of_role(effect, kind.role())])?;
         }
-        changes.push(change);
+        // The notes count waiting messages.
+        app.writer.flush_acknowledgements().await;
+        let mut planner = Planner::new(app, caller, options.prune, errors);
+        planner.accepted_deletions = accepted_deletions;
+        let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
+        let described = described_items(&items);
+        if options.occasion == Occasion::Startup {
+            records.keep_disabled(app, &mut items, &mut planner.warnings);
+        }
+        plan(&mut planner, items, compiled_digests).await?;
+        let Planner { errors, warnings, mut changes, mut steps, mut control, files, unchanged, undescribed, .. } =
+            planner;
+        errors.into_result()?;
+
+        let is_one_commit = steps.is_empty() && control.is_one_commit();
+        if !control.changes.is_empty() {
+            let order = ChangeOrder::Storing(ItemKind::Input);
+            let changes = std::mem::take(&mut control.changes);
+            steps.push(PlannedStep { order, changes, work: Box::pin(control.commit(app, caller)) });
+        }
+        steps.sort_by_key(|step| step.order);
+        changes.sort_by_key(|change| ChangeOrder::of(change.action, change.kind));
+        let size = PlanSize {
+            change_count: changes.len(),
+            adds_items: changes.iter().any(|change| change.action == ChangeAction::Create)
+                || files.iter().any(|file| file.new_content.is_some()),
+        };
+        let deleted = changes.iter().filter(|change| change.action == ChangeAction::Delete);
+        let deletions = deleted.map(|change| (change.kind, change.name.clone())).collect();
+        let changes = changes.into_iter().map(Into::into).collect();
+        let report = SiteFileReport { changes, unchanged, not_in_file: undescribed, warnings: warnings.into_vec() };
+        Ok(Self { app, caller, options, report, steps, is_one_commit, size, files, deletions, records, described })
     }
-    if dry_run || changes.is_empty() {
-        audit::skip();
+
+    /// Runs the plan of a new site file, which replaces an unfinished one.
+    async fn execute(mut self, mut entry: JournalEntry) -> Result<SiteFileReport, ApiError> {
+        let app = self.app;
+        let tenant = &self.caller.principal.tenant;
+        let unfinished = &app.unfinished_site_files;
+        if self.steps.is_empty() {
+            audit::skip();
+        }
+        let report = if self.is_one_commit && !unfinished.has_journal(tenant) {
+            self.run().await.map_err(|error| add_sentence(error, "Nothing was changed."))?
+        } else {
+            if unfinished.has_journal(tenant) {
+                journal::check_replacement(app, self.caller).await?;
+            }
+            entry.files = std::mem::take(&mut self.files);
+            entry.deletions = std::mem::take(&mut self.deletions);
+            let stored = entry.store(app, tenant, self.size).await.map_err(ApiError::from);
+            let admission = stored.map_err(|error| add_sentence(error, "Nothing was changed."))?;
+            drop(entry);
+            admission.enter(self.run_and_delete_journal()).await.map_err(|error| {
+                unfinished.schedule_retry(tenant, error.to_string());
+                let outlook = if error.is_temporary() {
+                    "The gateway has stored the site file, and applies the rest as soon as it can."
+                } else {
+                    "The site file is applied only in part. Remove the cause, and apply it again."
+                };
+                add_sentence(error, outlook)
+            })?
+        };
+        unfinished.forget(tenant);
+        Ok(report)
     }
-    Ok(SiteFileReport { changes, unchanged, not_in_file: undescribed, warnings: warnings.into_vec() })
+
+    async fn run_and_delete_journal(self) -> Result<SiteFileReport, ApiError> {
+        let app = self.app;
+        let tenant = &self.caller.principal.tenant;
+        let report = self.run().await?;
+        fault_points::async_point("site-file-step").await;
+        journal::delete(app, tenant).await?;
+        Ok(report)
+    }
+
+    async fn run(self) -> Result<SiteFileReport, ApiError> {
+        let Self { app, caller, options, mut report, .. } = self;
+        let tenant = &caller.principal.tenant;
+        let user = &*caller.principal.user;
+        for PlannedStep { changes, work, .. } in self.steps {
+            fault_points::async_point("site-file-step").await;
+            work.await.map_err(|error| explain_failure(error, &changes))?;
+            for change in changes {
+                tracing::info!(%tenant, user, change, "applied a change of the site file");
+            }
+        }
+        for change in &mut report.changes {
+            change.values.clear();
+        }
+        if tenant.as_str() == DEFAULT_TENANT
+            && let Err(error) = self.records.update(app, &self.described, options.occasion).await
+        {
+            tracing::warn!(%error, "cannot record the items of the site file");
+        }
+        // Operators are users of the default tenant. Other users must not hide a problem of the gateway.
+        if caller.principal.allows(Role::TidegateOperator) {
+            *app.site_file_error.lock() = None;
+            if let Some(hash) = options.file_hash
+                && let Err(error) = record_file(app, hash, !report.not_in_file.is_empty()).await
+            {
+                tracing::warn!(%error, "cannot record the hash of the site file");
+            }
+        }
+        Ok(report)
+    }
 }
 
 /// The order of the calls matters: an item is planned after those that it can refer to, and pruned after those that can
@@ -129,14 +242,14 @@ async fn plan(
     subscriptions::plan(planner, take(ItemKind::Subscription), &catalog).await?;
     outputs::plan(planner, take(ItemKind::Output), &catalog, &file_streams, &topic_items).await?;
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
-    bridges::plan_and_prune(planner, take(ItemKind::Bridge));
+    bridges::plan_and_prune(planner, take(ItemKind::Bridge))?;
     charts::plan_and_prune(planner, take(ItemKind::Chart)).await?;
     let rule_items = take(ItemKind::Rule);
     let ranges = devices::plan_and_prune(planner, device_items, &rule_items).await?;
     rules::plan_and_prune(planner, rule_items, take(ItemKind::Site).pop(), &catalog, &ranges).await?;
     retention::plan(planner, take(ItemKind::Retention).pop()).await?;
 
-    inputs::prune(planner);
+    inputs::prune(planner).await?;
     outputs::prune(planner);
     subscriptions::prune(planner).await?;
     topics::plan_and_prune(planner, topic_items);
@@ -145,24 +258,14 @@ async fn plan(
     Ok(())
 }
 
-fn explain_failure(error: ApiError, failed: &ReportedChange, done: &[ReportedChange], total: usize) -> ApiError {
-    let mut listed: Vec<_> = done.iter().take(MAX_LISTED_CHANGES).map(describe).collect();
-    if done.len() > listed.len() {
-        listed.push(format!("and {} more", done.len() - listed.len()));
-    }
-    let progress = match done.len() {
-        0 => "No change was made".to_owned(),
-        count => format!("{count} of {total} changes were made: {}", listed.join(", ")),
-    };
-    let message = format!(
-        "Cannot {}: {}. {progress}. Remove the cause and apply the file again to complete it.",
-        describe(failed),
-        error.to_string().trim_end_matches('.')
-    );
+fn explain_failure(error: ApiError, changes: &[String]) -> ApiError {
+    let others =
+        if changes.len() > 1 { format!(" (and {} more in its commit)", changes.len() - 1) } else { String::new() };
+    let message = format!("Cannot {}{others}: {error}", changes[0]);
     error.with_message(message)
 }
 
-/// For example, `create input 'plugs'`.
-fn describe(change: &ReportedChange) -> String {
-    format!("{} {} '{}'", change.action, change.kind, change.name)
+fn add_sentence(error: ApiError, sentence: &str) -> ApiError {
+    let message = format!("{}. {sentence}", error.to_string().trim_end_matches('.'));
+    error.with_message(message)
 }

@@ -4,23 +4,24 @@ use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
 use tidegate_broker::bridge::BridgeDefinition;
+use tidegate_core::error::ApiError;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{Fields, into_fields};
 use super::plan::Planner;
 use super::secrets::SecretPath;
 use crate::AdminState;
-use crate::api::mqtt::bridges::{remove, store};
+use crate::api::mqtt::bridges::{check_rights, remove, store};
 
 const KIND: ItemKind = ItemKind::Bridge;
 
-pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>) {
+pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
     let mut undescribed = app.bridges.summaries(Some(tenant));
     undescribed.retain(|bridge| items.iter().all(|item| item.name != bridge.definition.name));
     let mut bridges = app.bridges.definitions(tenant);
     for item in items {
-        plan_item(planner, item, &mut bridges);
+        plan_item(planner, item, &mut bridges)?;
     }
     for bridge in undescribed {
         let Some(mut change) = planner.prune(KIND, &bridge.definition.name, false) else { continue };
@@ -29,6 +30,7 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>
         }
         planner.add_step(change, async move { remove(app, tenant, &bridge.definition.name).await });
     }
+    Ok(())
 }
 
 /// `bridges` are those that exist when the item's step runs.
@@ -36,16 +38,19 @@ fn plan_item(
     planner: &mut Planner<'_>,
     SiteFileItem { name, path, fields }: SiteFileItem,
     bridges: &mut Vec<Arc<BridgeDefinition>>,
-) {
+) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
     let parse = |fields: &Fields| BridgeDefinition::parse(&name, fields.clone().into(), None).map(Arc::new);
-    let Some(definition) = planner.errors.parse(&path, fields, parse) else { return };
+    let Some(definition) = planner.errors.parse(&path, fields, parse) else { return Ok(()) };
     let current = app.bridges.definition(tenant, &name).map(|current| into_fields(current.fields.clone()));
     let Some(change) = planner.compare(KIND, &name, current.as_ref(), &into_fields(definition.fields.clone())) else {
-        return;
+        return Ok(());
     };
+    let user = &planner.caller.principal;
+    check_rights(app, user, &definition)?;
     if let Err(error) = definition.check_among(bridges) {
-        return planner.errors.add_invalid(&path, error);
+        planner.errors.add_invalid(&path, error);
+        return Ok(());
     }
     if definition.is_enabled {
         for error in app.bridges.forbidden_addresses(&definition) {
@@ -54,7 +59,8 @@ fn plan_item(
     }
     bridges.retain(|bridge| bridge.name != name);
     bridges.push(definition.clone());
-    planner.add_step(change, store(app, tenant, definition));
+    planner.add_step(change, store(app, user, definition));
+    Ok(())
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {

@@ -15,7 +15,7 @@ use tokio::task::coop::consume_budget;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, FieldError, Fields, into_fields, to_text};
-use super::plan::Planner;
+use super::plan::{Planner, is_refusal};
 use super::toml_writer::format_key;
 use crate::AdminState;
 use crate::api::devices::settings_checks::{rule_conflicts, unreported_values};
@@ -51,7 +51,7 @@ pub(super) async fn plan_and_prune(
             plan.add(planner, item).await?;
             consume_budget().await;
         }
-        plan.prune(planner).await;
+        plan.prune(planner).await?;
         plan.check_kept_rules(planner, rules).await?;
     }
     let remaining = plan.remaining.iter().map(|(address, settings)| (address.as_str(), &**settings));
@@ -88,7 +88,7 @@ impl DevicePlan {
         for warning in unreported_values(app, &caller.principal, target.device, &settings).await? {
             warn(planner, &item.path, warning);
         }
-        planner.add_step(change, target.store(app, caller, settings));
+        planner.add_to_control(change).device_settings.puts.push((target, settings));
         Ok(())
     }
 
@@ -110,17 +110,18 @@ impl DevicePlan {
         Ok(None)
     }
 
-    async fn prune(&mut self, planner: &mut Planner<'_>) {
+    async fn prune(&mut self, planner: &mut Planner<'_>) -> Result<(), ApiError> {
         let app = planner.app;
         let user = &planner.caller.principal;
         for (address, settings) in std::mem::take(&mut self.remaining) {
-            let must_stay = planner.prune && changes::check_removal(app, user, &address).await.is_err();
+            let must_stay = planner.prune && is_refusal(changes::check_removal(app, user, &address).await)?;
             if let Some(change) = planner.prune(KIND, &address, must_stay) {
-                planner.add_step(change, changes::remove(app, user, address));
+                planner.add_to_control(change).device_settings.deletions.push(address);
             } else {
                 self.remaining.insert(address, settings);
             }
         }
+        Ok(())
     }
 
     /// Checks the rules that stay without being in the site file. The others are checked when they are planned.

@@ -14,8 +14,8 @@ use super::field_errors::{DocumentPath, FieldErrors, Fields};
 pub(super) const SETTINGS_NAME: &str = "settings";
 
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
-/// what sends them, so that no message gets past. Rules come last, because they need the inputs for their commands.
-/// Deletions run in the reverse order.
+/// what sends them, so that no message gets past. Deletions run in the reverse order. Tables, device settings, `[site]`
+/// and rules change together with the inputs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]

@@ -18,16 +18,17 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
-use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
+use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_with_reservation, too_large};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::apply::{ApplyOptions, apply};
+use super::apply::{apply, preview};
 use super::document::ItemKind;
 use super::export::export;
 use super::field_errors::with_field_errors;
 use super::hash::ShortHash;
 use super::item_records::Occasion;
+use super::journal::ApplyOptions;
 use super::report::SiteFileReport;
 use super::toml_writer::format_site_file;
 use super::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
@@ -147,16 +148,15 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap
 fn describe_put() -> Operation {
     let operation = site_operation("Apply a site")
         .description(
-            "Needs the role of each section in the body. The site is validated before anything is changed. If a change \
-             then fails, the response has its status and lists the changes that were made; repeating the request makes \
-             the rest.",
+            "Needs the role of each section in the body. The site is applied whole or not at all. An error says that \
+             nothing was changed, or that the gateway has stored the site and will finish it.",
         )
         .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
         .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
         .parameter(Parameter::flag("keep", "Ends the problem of the items that have left the startup file, and keeps them. Needs `ROLE_TIDEGATE_OPERATOR`."))
         .parameter(Parameter::query("fileHash", "12 hexadecimal digits that identify the file to a central gateway."))
         .body(schema::<SiteFileOutline>())
-        .response(200, "The changes, in the order in which they are made.", schema::<SiteFileReport>())
+        .response(200, "The changes.", schema::<SiteFileReport>())
         .errors(&[404, 409, 507]);
     with_field_errors(operation)
 }
@@ -174,17 +174,20 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
         caller.require(Role::TidegateOperator)?;
     }
     let occasion = if keeps_leftovers { Occasion::RequestToKeep } else { Occasion::Request };
-    let options = ApplyOptions {
-        dry_run: parse_flag(&query, "dryRun")?,
-        prune: parse_flag(&query, "prune")?,
-        file_hash,
-        occasion,
-    };
-    let body = read_body(&app, &headers, body, body_limit(&app, &caller)).await?;
+    let is_dry_run = parse_flag(&query, "dryRun")?;
+    let options = ApplyOptions { prune: parse_flag(&query, "prune")?, file_hash, occasion };
+    let (body, _reservation) = read_with_reservation(&app, &headers, body, body_limit(&app, &caller)).await?;
     check_body(&app, &body)?;
-    let body = app.json_trees.admit(body).await?;
+    let _tree_permit = app.json_trees.reserve(&body, 0).await?;
     let document = json::parse(&body)?;
-    match apply(&app, &caller, document, options).await {
+    // Free the text now, because planning makes two more copies of each plugin.
+    drop(body);
+    let result = if is_dry_run {
+        preview(&app, &caller, document, options).await
+    } else {
+        apply(&app, &caller, document, options).await
+    };
+    match result {
         Ok(report) => Ok(ok(&report)),
         Err(error) => Ok(error.into_response_with_prefix("The site is invalid, and nothing was changed: ")),
     }

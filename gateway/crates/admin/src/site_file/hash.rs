@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
@@ -22,7 +23,7 @@ const DIGITS: usize = 12;
 const NO_MATCH: i64 = -1;
 
 /// The beginning of a SHA-256 digest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShortHash(i64);
 
 impl ShortHash {

@@ -1,6 +1,7 @@
 //! `[inputs.NAME]`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidegate_base::json::JsonFields;
@@ -8,14 +9,17 @@ use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
 use tidegate_input::sources::{GeneratedSecret, SpecOrigin};
-use tidegate_input::{Input, InputSpec, replace_secrets};
+use tidegate_input::{Input, InputDefinition, InputEdit, InputSpec, replace_secrets};
 use tidegate_plugin::World;
+use tidegate_server::access::Principal;
 use tidegate_server::http::request::json_limits;
+use tokio::time::timeout;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
-use super::plan::{Planner, SiteFileChange};
-use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::plan::{Planner, SiteFileChange, is_refusal};
+use super::planned_plugin::PlannedPluginRef;
+use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::secrets::SecretPath;
 use super::streams::SiteFileStreams;
 use crate::AdminState;
@@ -23,6 +27,7 @@ use crate::api::inputs::handlers::check_quota;
 use crate::api::inputs::serial_ports::PortClaims;
 
 const KIND: ItemKind = ItemKind::Input;
+const SAFE_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn plan(
     planner: &mut Planner<'_>,
@@ -50,6 +55,7 @@ pub(super) async fn plan(
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
         let mut command_topics = Vec::new();
+        let mut reads_announcements = None;
         let mut secret_names: Vec<_> = previous.iter().flat_map(|previous| previous.secrets.keys().cloned()).collect();
         let is_other_world = previous.as_ref().is_some_and(|previous| previous.world() != world);
         if let Some(decoder) = &decoder
@@ -59,6 +65,7 @@ pub(super) async fn plan(
             if let Some((_, instance)) = catalog.check_ref(planner, world, decoder).await? {
                 command_topics = instance.command_topics().to_vec();
                 secret_names = instance.secret_settings().to_vec();
+                reads_announcements = Some(instance.reads_announcements());
             } else {
                 // The driver's error is reported, and its secrets are unknown.
                 secret_names.extend(secrets.keys().cloned());
@@ -85,6 +92,9 @@ pub(super) async fn plan(
         if let Some(Err(error)) = previous.as_ref().map(|previous| spec.check_replaces(previous)) {
             planner.errors.add_invalid(&path, error);
         }
+        if let Some(Err(error)) = reads_announcements.map(|reads| spec.check_discovery(reads)) {
+            planner.errors.add_invalid(&path, error);
+        }
         if let Err(error) = spec.check_command_topics(&command_topics) {
             planner.errors.add_invalid(&path, error);
             command_topics.clear();
@@ -100,6 +110,9 @@ pub(super) async fn plan(
             planner.errors.add_invalid(&path, error);
         }
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
+        if let Some(input) = &existing {
+            input.check_rights(&caller.principal).await?;
+        }
         let before = existing.as_ref().map(|input| input.active().powers(&name)).unwrap_or_default();
         gate::check_change(app, &caller.principal, &before, &spec.powers(&name, &command_topics))?;
         if let Some(stream) = spec.source.stream_name() {
@@ -113,11 +126,7 @@ pub(super) async fn plan(
             planner.changing_ids.insert(input.queue.id);
             prepare_update(app, input, &mut spec, &mut change);
         }
-        planner.add_step(change, async move {
-            spec.decoder = decoder.resolve(app, tenant).await?;
-            app.inputs.put(&caller.principal, &name, spec, previous.as_ref()).await?;
-            Ok(())
-        });
+        planner.add_to_control(change).inputs.push((InputDefinition { name, spec, previous }, decoder));
     }
     Ok(())
 }
@@ -191,21 +200,42 @@ fn prepare_update(app: &AdminState, input: &Input, spec: &mut InputSpec, change:
     }
 }
 
-pub(super) fn prune(planner: &mut Planner<'_>) {
+/// A rule that ends switches its equipment to the safe state, so an input with
+/// commands outlasts the commit of the rules.
+pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
+    let user = &planner.caller.principal;
+    let mut later_changes = Vec::new();
+    let mut later_names = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         if planner.described_ids.contains(&input.queue.id) {
             continue;
         }
-        let user = &planner.caller.principal;
-        let must_stay = gate::check_change(app, user, &input.active().powers(&input.queue.name), &[]).is_err();
+        let must_stay = planner.prune && is_refusal(input.check_rights(user).await)?;
         let Some(mut change) = planner.prune(KIND, &input.queue.name, must_stay) else { continue };
         let statistics = input.queue.statistics();
         change.note_deletion(statistics.waiting_messages as u64, "waiting message");
         change.note_deletion(statistics.held_messages as u64, "held message");
         planner.changing_ids.insert(input.queue.id);
-        planner.add_step(change, async move { app.inputs.delete(user, &input.queue.name).await.map(drop) });
+        let name = input.queue.name.to_string();
+        let active = input.active();
+        if active.sends_commands() || active.spec.discovery.is_some() {
+            change.add_note("rules and users can no longer set values through it");
+            later_changes.push(change);
+            later_names.push(name);
+        } else {
+            planner.add_to_control(change).deleted_inputs.push(name);
+        }
     }
+    planner.add_shared_step(later_changes, delete_after_safe_commands(app, user, later_names));
+    Ok(())
+}
+
+async fn delete_after_safe_commands(app: &AdminState, user: &Principal, names: Vec<String>) -> Result<(), ApiError> {
+    app.rules.release_commands(&user.tenant).await?;
+    // A device that is away must not hold up the file. Its rule raises an alarm for the command.
+    let _ = timeout(SAFE_COMMAND_TIMEOUT, app.commands.wait_for_safe_commands(&user.tenant, &names)).await;
+    app.inputs.prepare(user, InputEdit { puts: Vec::new(), deletions: names }).await?.commit().await
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {

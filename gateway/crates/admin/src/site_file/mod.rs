@@ -2,17 +2,21 @@
 //! streams, MQTT permissions, bridges, device settings and rules. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
-//! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
+//! document ─▶ plan: validate, compare with the current state ─▶ store the journal ─▶ run the steps ─▶ delete it
 //! ```
 //!
 //! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
-//! Planning changes nothing. A step is not undone if a later one fails, but the next plan contains only what is left.
-//! The gateway does this and not the command, because only the gateway can compare secrets, and validate settings
-//! against a plugin that is not uploaded yet. Receivers are changed before senders, each in its own commit.
+//! Planning changes nothing. The gateway does it and not the command, because only the gateway can compare secrets, and
+//! validate settings against a plugin that is not uploaded yet.
+//!
+//! All that rules depend on is one step and one commit (`control.rs`). The other items have a step each, receivers
+//! before senders. A step is never undone, because that could delete messages that have arrived since. The journal lets
+//! the gateway finish the file instead (`journal.rs`).
 
 mod apply;
 mod bridges;
 mod charts;
+mod control;
 mod destinations;
 mod devices;
 mod document;
@@ -22,10 +26,12 @@ pub(super) mod handlers;
 mod hash;
 mod inputs;
 mod item_records;
+mod journal;
 mod mqtt_permissions;
 mod output_queues;
 mod outputs;
 mod plan;
+mod planned_plugin;
 mod plugin_refs;
 mod plugins;
 pub(crate) mod queue_policy;
@@ -44,6 +50,7 @@ mod subscriptions;
 mod tables;
 pub mod toml_writer;
 mod topics;
+mod unfinished;
 
 use std::sync::Arc;
 
@@ -54,7 +61,6 @@ use tidegate_engine::audit::Actor;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
-use self::apply::ApplyOptions;
 pub use self::document::ItemKind;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{DocumentErrors, FieldError};
@@ -62,8 +68,10 @@ pub use self::hash::ShortHash;
 pub(crate) use self::hash::setup_hash;
 pub use self::item_records::Leftovers;
 use self::item_records::Occasion;
+use self::journal::ApplyOptions;
 pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteFileReport, UndescribedItem};
+pub use self::unfinished::{UnfinishedSiteFiles, finish_at_startup, retry_unfinished};
 use crate::AdminState;
 
 /// The path of the tenant's site file.
@@ -78,7 +86,7 @@ pub const FILE_SECTIONS: [&str; 2] = ["plugins", "tables"];
 pub enum SiteFileError {
     /// Nothing was changed.
     Invalid(Vec<FieldError>),
-    /// The text says what was changed, if anything.
+    /// The text says whether nothing was changed, or the gateway will finish the file.
     Failed(String),
 }
 
@@ -92,12 +100,8 @@ pub fn apply_at_startup(
         let tenant = Tenant::from(DEFAULT_TENANT);
         let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
         caller.principal.roles = Roles::all_for_tenant(&tenant);
-        let applying = apply::apply(
-            app,
-            &caller,
-            document,
-            ApplyOptions { file_hash, occasion: Occasion::Startup, ..ApplyOptions::default() },
-        );
+        let applying =
+            apply::apply(app, &caller, document, ApplyOptions { prune: false, file_hash, occasion: Occasion::Startup });
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
             DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),

@@ -10,7 +10,8 @@ use tidegate_engine::subscription_extension::PluginRef;
 
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::plan::{Planner, SiteFileChange};
-use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::planned_plugin::PlannedPluginRef;
+use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::queue_policy::{policy_of, site_file_defaults};
 use super::subscriptions::{
     PluginLists, add_plugin_lists, check_built_in_plugins, check_plugins, check_update, resolve_plugins,

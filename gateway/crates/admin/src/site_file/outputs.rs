@@ -50,6 +50,7 @@ pub(super) async fn plan(
         items.windows(2).filter(|pair| pair[0].name == pair[1].name).map(|pair| pair[0].name.clone()).collect();
     let described_topics: BTreeSet<_> = topic_items.iter().map(|item| planner.topic_key(&item.name, false)).collect();
     let mut new_home_assistant_outputs = 0;
+    let mut new_consumers = NewConsumers::default();
     let (mut count, mut seen) = (existing.len(), BTreeSet::new());
     for SiteFileItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, check_extended_name("", &name));
@@ -112,6 +113,9 @@ pub(super) async fn plan(
             planner.changing_ids.insert(output.id);
         } else {
             planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
+            if consumer_statistics(app, &topic, &name).is_none() {
+                new_consumers.count(planner, &path, &topic);
+            }
             check_takeover(planner, &path, &topic, &name, &mut change);
             if target.home_assistant().is_some() {
                 new_home_assistant_outputs += 1;
@@ -133,6 +137,29 @@ pub(super) async fn plan(
         });
     }
     Ok(())
+}
+
+/// The consumers that new outputs add to their topics.
+#[derive(Default)]
+struct NewConsumers {
+    /// The number of consumers, including the existing ones.
+    by_topic: BTreeMap<Arc<TopicKey>, usize>,
+    new_topic_count: usize,
+}
+
+impl NewConsumers {
+    fn count(&mut self, planner: &mut Planner<'_>, path: &DocumentPath, topic: &Arc<TopicKey>) {
+        let app = planner.app;
+        let limits = &app.config.limits;
+        let statistics = app.topics.topic_statistics(topic);
+        if statistics.is_none() && !self.by_topic.contains_key(topic) {
+            let mut topic_count = app.topics.count(&topic.tenant) + self.new_topic_count;
+            planner.count_new(path, &mut topic_count, limits.topics_per_tenant, "limits.topics_per_tenant");
+            self.new_topic_count += 1;
+        }
+        let count = self.by_topic.entry(topic.clone()).or_insert(statistics.map_or(0, |known| known.consumers.len()));
+        planner.count_new(path, count, limits.consumers_per_topic, "limits.consumers_per_topic");
+    }
 }
 
 /// Removes the fields `subscription` and `nonPersistent`. Without them, the topic is the output's own queue.
@@ -198,7 +225,7 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         if planner.described_ids.contains(&output.id) {
             continue;
         }
-        let must_stay = gate::check_change(app, user, &active_powers(app, &output), &[]).is_err();
+        let must_stay = gate::check_use(app, user, &active_powers(app, &output)).is_err();
         // The site file may have an output of the same name for another topic.
         let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), must_stay)
         else {

@@ -1,24 +1,44 @@
 //! The plan for a site file: the changes that it needs, each with the work that makes it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
+use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit::{FieldChange, View};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::open_enum::OpenEnum;
 
+use super::control::ControlPlan;
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
+
+/// The kinds and names of items, as a report has them.
+pub(super) type ItemNames = BTreeSet<(ItemKind, String)>;
+
+/// The file of a plugin or a lookup table in a site file.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AttachedFile {
+    pub(super) kind: ItemKind,
+    pub(super) item: String,
+    pub(super) digest: String,
+    /// `None` if the gateway has already stored the file.
+    #[serde(skip)]
+    pub(super) new_content: Option<Bytes>,
+}
 
 /// A planned change to one item.
 pub(super) struct SiteFileChange {
@@ -34,6 +54,11 @@ pub(super) struct SiteFileChange {
 impl SiteFileChange {
     pub(super) fn new(action: ChangeAction, kind: ItemKind, name: &str) -> Self {
         Self { action, kind, name: name.to_owned(), fields: Vec::new(), values: Vec::new(), note: None }
+    }
+
+    /// For example, `create input 'plugs'`.
+    fn describe(&self) -> String {
+        format!("{} {} '{}'", OpenEnum::from(self.action), OpenEnum::from(self.kind), self.name)
     }
 
     pub(super) fn add_note(&mut self, note: &str) {
@@ -66,8 +91,31 @@ fn visible_fields(kind: ItemKind, fields: &Fields) -> View {
     }
 }
 
+/// Whether a check of rights has refused. A store that cannot be read is an error instead.
+pub(super) fn is_refusal(checked: Result<(), ApiError>) -> Result<bool, ApiError> {
+    match checked {
+        Err(error) if error.is_temporary() => Err(error),
+        checked => Ok(checked.is_err()),
+    }
+}
+
+/// Sorts changes: first the new and updated items by kind, and then the deletions in reverse.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ChangeOrder {
+    Storing(ItemKind),
+    Deleting(Reverse<ItemKind>),
+}
+
+impl ChangeOrder {
+    pub(super) fn of(action: ChangeAction, kind: ItemKind) -> Self {
+        if action == ChangeAction::Delete { Self::Deleting(Reverse(kind)) } else { Self::Storing(kind) }
+    }
+}
+
 pub(super) struct PlannedStep<'a> {
-    pub(super) change: SiteFileChange,
+    pub(super) order: ChangeOrder,
+    /// The descriptions of its changes. Never empty.
+    pub(super) changes: Vec<String>,
     /// Does nothing until it is awaited.
     pub(super) work: BoxFuture<'a, Result<(), ApiError>>,
 }
@@ -78,10 +126,16 @@ pub(super) struct Planner<'a> {
     pub(super) caller: &'a Caller,
     pub(super) tenant: &'a Tenant,
     pub(super) prune: bool,
+    /// Present for the rest of an interrupted file: the deletions of its first plan. Items may have been created since.
+    pub(super) accepted_deletions: Option<ItemNames>,
     pub(super) errors: FieldErrors,
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
+    /// Each of them either has a step, or is a part of `control`.
+    pub(super) changes: Vec<SiteFileChange>,
     pub(super) steps: Vec<PlannedStep<'a>>,
+    pub(super) control: ControlPlan,
+    pub(super) files: Vec<AttachedFile>,
     pub(super) unchanged: usize,
     pub(super) undescribed: Vec<UndescribedItem>,
     /// The ids of the existing inputs, subscriptions and outputs that the site file describes.
@@ -92,6 +146,8 @@ pub(super) struct Planner<'a> {
     pub(super) used: BTreeSet<(ItemKind, String)>,
     /// The destinations that the plan allows.
     pub(super) new_destinations: BTreeSet<Destination>,
+    /// The devices that subscriptions create.
+    pub(super) new_devices: BTreeSet<ExternalId>,
     /// The topics of the site file's subscriptions.
     pub(super) subscription_topics: BTreeSet<Arc<TopicKey>>,
     /// The topics of the site file's outputs.
@@ -109,15 +165,20 @@ impl<'a> Planner<'a> {
             caller,
             tenant: &caller.principal.tenant,
             prune,
+            accepted_deletions: None,
             errors,
             warnings: FieldErrors::default(),
             commands: PlannedCommands::default(),
+            changes: Vec::new(),
             steps: Vec::new(),
+            control: ControlPlan::default(),
+            files: Vec::new(),
             unchanged: 0,
             undescribed: Vec::new(),
             described_ids: BTreeSet::new(),
             changing_ids: BTreeSet::new(),
             new_destinations: BTreeSet::new(),
+            new_devices: BTreeSet::new(),
             used: BTreeSet::new(),
             subscription_topics: BTreeSet::new(),
             output_topics: BTreeSet::new(),
@@ -153,7 +214,8 @@ impl<'a> Planner<'a> {
         if !self.caller.principal.allows(kind.role()) {
             return None;
         }
-        if self.prune && !must_stay {
+        let is_accepted = self.accepted_deletions.as_ref().is_none_or(|names| names.contains(&(kind, name.to_owned())));
+        if self.prune && is_accepted && !must_stay {
             return Some(SiteFileChange::new(ChangeAction::Delete, kind, name));
         }
         self.undescribed.push(UndescribedItem { kind: kind.into(), name: name.to_owned() });
@@ -173,7 +235,26 @@ impl<'a> Planner<'a> {
         change: SiteFileChange,
         work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
     ) {
-        self.steps.push(PlannedStep { change, work: Box::pin(work) });
+        self.add_shared_step(vec![change], work);
+    }
+
+    /// Adds one step for several changes of the same kind, unless there are none.
+    pub(super) fn add_shared_step(
+        &mut self,
+        changes: Vec<SiteFileChange>,
+        work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
+    ) {
+        let Some(order) = changes.first().map(|change| ChangeOrder::of(change.action, change.kind)) else { return };
+        let descriptions = changes.iter().map(SiteFileChange::describe).collect();
+        self.steps.push(PlannedStep { order, changes: descriptions, work: Box::pin(work) });
+        self.changes.extend(changes);
+    }
+
+    /// Lists a change, and returns the plan to which the caller adds it.
+    pub(super) fn add_to_control(&mut self, change: SiteFileChange) -> &mut ControlPlan {
+        self.control.changes.push(change.describe());
+        self.changes.push(change);
+        &mut self.control
     }
 
     /// Counts a new item, and adds an error if that exceeds the limit of the configuration setting `setting`.
@@ -194,7 +275,7 @@ impl<'a> Planner<'a> {
         self.check_limit(path, self.topic_count, self.app.config.limits.topics_per_tenant, "limits.topics_per_tenant");
     }
 
-    fn check_limit(&mut self, path: &DocumentPath, count: usize, limit: usize, setting: &str) {
+    pub(super) fn check_limit(&mut self, path: &DocumentPath, count: usize, limit: usize, setting: &str) {
         if count > limit {
             self.errors.add(path, format!("would exceed the limit of {limit} ({setting})"));
         }

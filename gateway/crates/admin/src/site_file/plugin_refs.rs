@@ -2,25 +2,21 @@
 //!
 //! Version numbers differ between gateways, so a site file identifies a version by its content.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tidegate_base::json;
-use tidegate_base::json::{compare_numbers, find_numbers, parse_tree};
-use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_engine::plugin_registry::{PluginVersion, RegistryError};
+use tidegate_engine::plugin_registry::PluginVersion;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
-use tidegate_input::mask_settings;
 use tidegate_plugin::{Plugin, TrialRunner, World};
 
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, to_text};
 use super::plan::Planner;
-use crate::AdminState;
+use super::planned_plugin::{PlannedPluginRef, render_ref};
 
 /// The plugins that a site file can refer to, besides the built-in ones.
 pub(super) struct PluginCatalog {
@@ -36,15 +32,6 @@ pub(super) struct PluginFile {
     pub(super) digest: String,
     /// The loaded plugin, if no stored version has this content.
     pub(super) candidate: Option<Plugin>,
-}
-
-/// A reference whose version may not be stored yet.
-#[derive(Clone)]
-pub(super) struct PlannedPluginRef {
-    pub(super) named: PluginRef,
-    /// `None` if the plugin is built in or unknown.
-    digest: Option<String>,
-    pub(super) path: DocumentPath,
 }
 
 impl PluginCatalog {
@@ -126,35 +113,6 @@ impl PluginCatalog {
     }
 }
 
-impl PlannedPluginRef {
-    pub(super) fn canonical(&self) -> Value {
-        // A version that does not exist must differ from every stored reference, so that it is checked.
-        let missing_version = self.named.version.filter(|_| self.digest.is_none()).map(|version| version.to_string());
-        json!([render_ref(&self.named.plugin, &self.named), self.digest.clone().or(missing_version)])
-    }
-
-    /// Returns a copy that has `***` for the secret settings `names`, like a stored reference.
-    pub(super) fn masked(&self, names: &[String]) -> Self {
-        let mut masked = self.clone();
-        (masked.named.settings, _) = mask_settings(&self.named.settings, names);
-        masked
-    }
-
-    /// Fills in the version, which an earlier step may have uploaded.
-    pub(super) async fn resolve(&self, app: &AdminState, tenant: &Tenant) -> Result<PluginRef, RegistryError> {
-        let named = self.with_version_from(&app.registry.versions_of(tenant, &self.named.plugin).await?);
-        if self.digest.is_some() && named.version.is_none() {
-            return Err(RegistryError::Missing { name: named.plugin, version: None });
-        }
-        Ok(named)
-    }
-
-    fn with_version_from(&self, versions: &[PluginVersion]) -> PluginRef {
-        let with_same_content = versions.iter().rfind(|row| self.digest.as_ref() == Some(&row.digest));
-        PluginRef { version: self.named.version.or(with_same_content.map(|row| row.version)), ..self.named.clone() }
-    }
-}
-
 /// The name of the table in an export for each plugin name and version.
 #[derive(Default)]
 pub(super) struct PluginLabels(pub(super) BTreeMap<(String, u32), String>);
@@ -181,37 +139,5 @@ fn resembles_file_reference(value: &Value) -> bool {
         Value::Object(fields) => fields.values().any(resembles_file_reference),
         Value::Array(elements) => elements.iter().any(resembles_file_reference),
         _ => false,
-    }
-}
-
-/// Settings with more values stay JSON text in an export, because a tree of them would take too much memory.
-const MAX_SETTINGS_NODES: usize = 2_000;
-
-/// Settings that TOML cannot represent exactly are written as JSON text.
-fn render_ref(label: &str, named: &PluginRef) -> Value {
-    let (mut rendered, text) = (json!({"plugin": label}), named.settings.as_str());
-    let has_exact_numbers = find_numbers(text).iter().all(|number| is_exact(number.text));
-    match parse_tree(text, MAX_SETTINGS_NODES) {
-        Ok(Value::Object(settings)) if settings.is_empty() => {}
-        Ok(settings) if has_exact_numbers && fits_toml(&settings) => rendered["settings"] = settings,
-        _ => rendered["settingsJson"] = text.into(),
-    }
-    rendered
-}
-
-/// Whether a number keeps its value as a 64-bit integer or float.
-fn is_exact(text: &str) -> bool {
-    serde_json::from_str::<serde_json::Number>(text).is_ok_and(|number| {
-        (number.is_i64() || number.is_f64()) && compare_numbers(text, &number.to_string()) == Ordering::Equal
-    })
-}
-
-/// TOML has no null.
-fn fits_toml(value: &Value) -> bool {
-    match value {
-        Value::Null => false,
-        Value::Array(elements) => elements.iter().all(fits_toml),
-        Value::Object(fields) => fields.values().all(fits_toml),
-        _ => true,
     }
 }

@@ -13,7 +13,7 @@ use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields};
-use super::plan::{Planner, SiteFileChange};
+use super::plan::{AttachedFile, Planner, SiteFileChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
 use super::report::ChangeAction;
 use crate::AdminState;
@@ -45,7 +45,10 @@ pub(super) async fn plan(
                 && row.language == upload.language
                 && upload.world.is_none_or(|world| world == row.world)
         };
-        if versions.iter().any(is_same) {
+        let is_stored = versions.iter().any(is_same);
+        let new_content = (!is_stored).then(|| upload.body.clone());
+        planner.files.push(AttachedFile { kind: KIND, item: label.clone(), digest: digest.clone(), new_content });
+        if is_stored {
             planner.unchanged += 1;
             *entry = Some(PluginFile { name, digest, candidate: None });
             continue;

@@ -13,7 +13,7 @@ use super::field_errors::FieldError;
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "SiteReport")]
 pub struct SiteFileReport {
-    /// The changes, in the order in which they are made.
+    /// The changes, sorted by kind, with the deletions last.
     pub changes: Vec<ReportedChange>,
     /// The number of items that were already as described.
     pub unchanged: usize,

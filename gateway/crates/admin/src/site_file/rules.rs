@@ -1,7 +1,4 @@
 //! `[rules.NAME]`.
-//!
-//! All changes of rules are one commit, deletions included. So thousands of rules share one flush, and a renamed rule
-//! never runs twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +6,17 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::World;
 use tidegate_rules::spec::{Name, Rule, RuleSpec, check_name};
 use tokio::task::coop::consume_budget;
 
+use super::control::ControlPlan;
 use super::document::{ItemKind, SiteFileItem};
-use super::field_errors::{Fields, into_fields, to_text};
-use super::plan::{Planner, SiteFileChange};
-use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::plan::Planner;
+use super::planned_plugin::PlannedPluginRef;
+use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::settings;
 use crate::AdminState;
 use crate::api::rules::range_checks::ValueRanges;
@@ -30,9 +30,6 @@ struct RulePlan {
     remaining: BTreeMap<Name, Arc<RuleSpec>>,
     capacity: usize,
     candidates: Vec<Candidate>,
-    changes: Vec<SiteFileChange>,
-    puts: Vec<(String, RuleSpec, Option<PlannedPluginRef>)>,
-    deletions: Vec<String>,
 }
 
 /// Call this after the inputs are planned, because their decoders say what can be set.
@@ -52,17 +49,33 @@ pub(super) async fn plan_and_prune(
         consume_budget().await;
     }
     plan.prune(planner);
+    check_size(planner);
     let running = app.rules.compiled(tenant);
     let kept: Vec<&Rule> =
         running.iter().map(Arc::as_ref).filter(|rule| plan.remaining.contains_key(&rule.name)).collect();
     let has_rules = !plan.candidates.is_empty() || !plan.remaining.is_empty();
-    if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules)? {
+    let calendar = settings::plan_and_prune(planner, settings_item, &kept, has_rules)?;
+    // An interrupted file has passed these checks. They depend on the devices, which its own steps may have changed.
+    if let Some(calendar) = calendar.as_ref().filter(|_| planner.accepted_deletions.is_none()) {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
         validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;
     }
-    plan.add_steps(planner);
     Ok(())
+}
+
+fn check_size(planner: &mut Planner<'_>) {
+    let ControlPlan { rules, deleted_rules, .. } = &planner.control;
+    let puts = rules.iter().map(|(name, spec, plugin)| {
+        let mut spec = spec.clone();
+        // The plugin gets its version when it is stored.
+        spec.plugin = plugin.as_ref().map(|plugin| PluginRef { version: Some(u32::MAX), ..plugin.named.clone() });
+        (name.as_str(), spec)
+    });
+    if let Err(max_bytes) = planner.app.rules.check_size(planner.tenant, puts, deleted_rules) {
+        let message = format!("would exceed the limit of {max_bytes} bytes of rules (rules.max_rules)");
+        planner.errors.add(&DocumentPath::default().join("rules"), message);
+    }
 }
 
 impl RulePlan {
@@ -98,8 +111,7 @@ impl RulePlan {
         let is_changed = change.as_ref().is_some_and(|change| spec.enabled || change.fields != ["enabled"]);
         self.candidates.push(Candidate { path: item.path, rule, is_changed });
         if let Some(change) = change {
-            self.changes.push(change);
-            self.puts.push((item.name, spec, plugin));
+            planner.add_to_control(change).rules.push((item.name, spec, plugin));
         }
         Ok(())
     }
@@ -108,36 +120,13 @@ impl RulePlan {
         for (name, spec) in std::mem::take(&mut self.remaining) {
             let must_stay = planner.app.rules.check_rights(&planner.caller.principal, &name, None).is_err();
             if let Some(change) = planner.prune(KIND, &name, must_stay) {
-                self.changes.push(change);
-                self.deletions.push(name.to_string());
+                planner.add_to_control(change).deleted_rules.push(name.to_string());
                 continue;
             }
             if let Some(named) = &spec.plugin {
                 planner.used.insert((ItemKind::Plugin, named.plugin.clone()));
             }
             self.remaining.insert(name, spec);
-        }
-    }
-
-    /// The first step makes all changes. The others follow it directly, because rules are the last kind of item.
-    fn add_steps(self, planner: &mut Planner<'_>) {
-        let app = planner.app;
-        let caller = planner.caller;
-        let tenant = planner.tenant;
-        let mut changes = self.changes.into_iter();
-        let Some(first) = changes.next() else { return };
-        planner.add_step(first, async move {
-            let mut puts = Vec::with_capacity(self.puts.len());
-            for (name, mut spec, plugin) in self.puts {
-                if let Some(plugin) = plugin {
-                    spec.plugin = Some(plugin.resolve(app, tenant).await?);
-                }
-                puts.push((name, spec));
-            }
-            app.rules.apply(&caller.principal, puts, self.deletions).await
-        });
-        for change in changes {
-            planner.add_step(change, async { Ok(()) });
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn plan_and_prune(
         if !current.is_empty()
             && let Some(change) = planner.prune(KIND, SETTINGS_NAME, has_rules)
         {
-            planner.add_step(change, app.rules.set_site_settings(user, SiteSettings::default()));
+            planner.add_to_control(change).site = Some(SiteSettings::default());
         }
         return Ok(Some(app.rules.calendar(tenant)));
     };
@@ -48,7 +48,7 @@ pub(super) fn plan_and_prune(
         planner.errors.add_invalid(&path, error);
     }
     if let Some(change) = planner.compare(KIND, SETTINGS_NAME, Some(&current), &into_fields(json!(settings))) {
-        planner.add_step(change, app.rules.set_site_settings(user, settings));
+        planner.add_to_control(change).site = Some(settings);
     }
     Ok(Some(calendar))
 }

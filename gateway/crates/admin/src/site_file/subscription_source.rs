@@ -85,8 +85,11 @@ impl SubscriptionSource {
     ) -> Result<(), ApiError> {
         planner.caller.require(Role::InventoryCreate).or_else(|_| planner.caller.require(Role::InventoryAdmin))?;
         let (app, limit) = (planner.app, planner.app.config.limits.objects_per_tenant);
-        let mut count = app.inventory.counts(planner.tenant).objects;
-        planner.count_new(&path.join("device"), &mut count, limit, "limits.objects_per_tenant");
+        if let Self::Device(id) = self {
+            planner.new_devices.insert(id.clone());
+        }
+        let count = app.inventory.counts(planner.tenant).objects + planner.new_devices.len();
+        planner.check_limit(&path.join("device"), count, limit, "limits.objects_per_tenant");
         change.add_note("creates the device");
         Ok(())
     }

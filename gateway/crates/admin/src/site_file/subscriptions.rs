@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::output_powers::check_readers;
+use tidegate_core::output_powers::{check_readers, check_subscription_change};
 use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_plugins::build_route;
@@ -19,7 +19,8 @@ use tidegate_plugin::{BuiltInPlugin, World};
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::plan::{Planner, SiteFileChange};
-use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::planned_plugin::PlannedPluginRef;
+use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::subscription_source::SubscriptionSource;
 use crate::AdminState;
 
@@ -67,7 +68,7 @@ pub(super) async fn plan(
         });
         let label = label(&name, &source, non_persistent);
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
-        check_readers(app, &caller.principal, &name, non_persistent, None)?;
+        check_subscription_change(app, &caller.principal, &name, non_persistent)?;
         check_built_in_plugins(planner, &path, &subscription, &lists[1]).await?;
         if let Some((current, route)) = current {
             subscription.id = current.id;

@@ -12,7 +12,7 @@ use tidegate_server::http::caller::Caller;
 use super::PLUGIN_CONTENT;
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields};
-use super::plan::{Planner, SiteFileChange};
+use super::plan::{AttachedFile, Planner, SiteFileChange};
 use super::plugins::PluginForm;
 use crate::AdminState;
 
@@ -31,8 +31,12 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         undescribed.remove(&name);
         planner.errors.check_name(&path, check_name(&name));
         let Some(upload) = parse(planner, &path, name, fields) else { continue };
-        let Some(change) = compare(planner, &upload) else { continue };
-        // The step reads the file again, so that a plan does not keep all its tables in memory.
+        let digest = tidegate_plugin::digest(&upload.file);
+        let change = compare(planner, &upload, &digest);
+        let new_content = change.is_some().then(|| upload.file.clone());
+        planner.files.push(AttachedFile { kind: KIND, item: upload.name.clone(), digest, new_content });
+        let Some(change) = change else { continue };
+        // The commit reads the file again, so that a dry run does not keep all its tables in memory.
         let checked = app.tables.measure(&upload).await.and_then(|size| {
             planned_sizes.insert(upload.name.clone(), size);
             app.tables.check_capacity(tenant, &planned_sizes)
@@ -40,17 +44,11 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         if let Err(reason) = checked {
             planner.errors.add(&path.join("file"), reason);
         }
-        planner.add_step(change, async move {
-            app.tables.upload(tenant, upload, app.clock.now_ms()).await?;
-            Ok(())
-        });
+        planner.add_to_control(change).tables.uploads.push(upload);
     }
     for name in undescribed {
         let Some(change) = planner.prune(KIND, &name, !has_section) else { continue };
-        planner.add_step(change, async move {
-            app.tables.delete(tenant, &name).await?;
-            Ok(())
-        });
+        planner.add_to_control(change).tables.deletions.push(name);
     }
 }
 
@@ -72,13 +70,13 @@ fn parse(planner: &mut Planner<'_>, path: &DocumentPath, name: String, mut field
     Some(TableUpload { name, key, author: planner.caller.principal.user.to_string(), file: content.into() })
 }
 
-fn compare(planner: &mut Planner<'_>, upload: &TableUpload) -> Option<SiteFileChange> {
+fn compare(planner: &mut Planner<'_>, upload: &TableUpload, digest: &str) -> Option<SiteFileChange> {
     let current = planner.app.tables.loaded().get(planner.tenant, &upload.name).map(|table| {
         // A damaged table differs from every file.
         let digest = table.content.as_ref().map(|_| &table.digest);
         into_fields(json!({"file": digest, "key": table.requested_key}))
     });
-    let desired = into_fields(json!({"file": tidegate_plugin::digest(&upload.file), "key": upload.key}));
+    let desired = into_fields(json!({"file": digest, "key": upload.key}));
     planner.compare(KIND, &upload.name, current.as_ref(), &desired)
 }
 

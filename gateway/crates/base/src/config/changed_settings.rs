@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Config;
 use super::allowed_values::{ValueRule, rule_for};
-use super::secret::REDACTED;
+use crate::secret::REDACTED;
 
 impl Config {
     /// The keys that differ from the defaults of the profile, and the profile unless it is the standard one. Values are

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Secret;
+use crate::secret::Secret;
 
 /// The `kafka` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +30,7 @@ pub struct KafkaConfig {
     pub username: Option<String>,
     /// The SASL password. Requires `kafka.sasl_mechanism`. The gateway never prints it. If it is in the configuration
     /// file, make that file unreadable for other users.
+    #[serde(serialize_with = "Secret::serialize_redacted")]
     pub password: Option<Secret>,
     /// File with further [librdkafka properties](../compatibility/dsh/kafka.md#tls-and-authentication), one
     /// `name=value` per line. They override the keys above.
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn credentials_from_the_environment_keep_their_text() {
         for text in ["007", "1.50", "1e3", "+5", "99999999999999999999999", "TRUE", " a,b ", "pässwörd"] {
-            assert_eq!(from_env("PASSWORD", text).unwrap().kafka.password.unwrap().expose(), text);
+            assert_eq!(from_env("PASSWORD", text).unwrap().kafka.password.as_deref(), Some(text));
             assert_eq!(from_env("USERNAME", text).unwrap().kafka.username.unwrap(), text);
         }
     }

@@ -13,7 +13,6 @@ mod profile;
 #[cfg(test)]
 mod reference_page;
 mod rules;
-mod secret;
 mod settings;
 mod startup;
 
@@ -22,7 +21,6 @@ pub use influx::InfluxConfig;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use profile::Profile;
 pub(crate) use rules::{CommandsConfig, RulesConfig};
-pub(crate) use secret::Secret;
 pub use settings::*;
 pub use startup::{OnSiteError, StartupConfig};
 

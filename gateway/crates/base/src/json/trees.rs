@@ -122,14 +122,22 @@ impl TreeBudget {
 
     /// Like [`TreeBudget::admit`], for a caller that builds `extra_nodes` more than the JSON has.
     pub async fn admit_with(&self, body: Bytes, extra_nodes: usize) -> Result<Bytes, TreeError> {
-        let nodes = count_nodes(&body).saturating_add(extra_nodes);
+        Ok(match self.reserve(&body, extra_nodes).await? {
+            Some(permit) => Bytes::from_owner(AdmittedBody { body, _permit: permit }),
+            None => body,
+        })
+    }
+
+    /// Like [`TreeBudget::admit_with`], for a caller that drops the text before the tree. A small tree needs no permit.
+    pub async fn reserve(&self, text: &[u8], extra_nodes: usize) -> Result<Option<OwnedSemaphorePermit>, TreeError> {
+        let nodes = count_nodes(text).saturating_add(extra_nodes);
         let permits = u32::try_from(nodes).ok().filter(|_| nodes <= self.limit);
         let permits = permits.ok_or(TreeError::TooLarge { nodes, limit: self.limit })?;
         if nodes <= SMALL_TREE_NODES {
-            return Ok(body);
+            return Ok(None);
         }
         match tokio::time::timeout(self.timeout, self.nodes.clone().acquire_many_owned(permits)).await {
-            Ok(Ok(permit)) => Ok(Bytes::from_owner(AdmittedBody { body, _permit: permit })),
+            Ok(Ok(permit)) => Ok(Some(permit)),
             _ => Err(TreeError::Busy),
         }
     }

@@ -9,8 +9,8 @@ const ENABLED: bool = cfg!(debug_assertions);
 /// every pass.
 ///
 /// With `TIDEGATE_FAULT_SWITCHES=DIRECTORY`, the thread first waits here for as long as the file `hold-<name>` exists
-/// in that directory. It writes to the file to show that it has arrived. Each pass also appends a byte to the file
-/// `count-<name>`, if that exists.
+/// in that directory. It writes to the file to show that it has arrived. Each byte in the file `skip-<name>` lets
+/// one pass ignore the hold. Each pass also appends a byte to the file `count-<name>`, if that exists.
 #[inline]
 pub fn point(name: &str) {
     if ENABLED {
@@ -65,6 +65,12 @@ mod injected {
     /// Marks the hold on this point as reached. Returns false if there is none.
     pub(crate) fn arrive_at_hold(name: &str) -> bool {
         let Some(directory) = &*SWITCHES else { return false };
+        if let Ok(skips) = OpenOptions::new().write(true).open(directory.join(format!("skip-{name}")))
+            && let Some(remaining) = skips.metadata().ok().and_then(|file| file.len().checked_sub(1))
+        {
+            let _ = skips.set_len(remaining);
+            return false;
+        }
         let hold = OpenOptions::new().write(true).open(directory.join(format!("hold-{name}")));
         hold.and_then(|mut file| file.write_all(b"reached")).is_ok()
     }

@@ -117,6 +117,8 @@ pub struct RefusalSummary {
     pub reason: RefusalReason,
     /// How many publications or rows were refused.
     pub count: u64,
+    /// How many of them came from clients without a login.
+    pub anonymous_count: u64,
     /// When the refusal in `example` happened.
     pub latest_at: Instant,
     /// A description of the latest refusal: one line, escaped and without secrets. It still contains the tenant's data.
@@ -126,6 +128,15 @@ pub struct RefusalSummary {
 impl RefusedPublication<'_> {
     /// Counts `count` refusals, with this one as their example.
     pub fn record(&self, count: u64) {
+        self.add_to_summary(count, 0);
+    }
+
+    /// Counts the refusal of a client without a login.
+    pub fn record_anonymous(&self) {
+        self.add_to_summary(1, 1);
+    }
+
+    fn add_to_summary(&self, count: u64, anonymous_count: u64) {
         let tenant = self.tenant.cloned();
         let reason = self.reason;
         let example = self.example();
@@ -133,7 +144,9 @@ impl RefusedPublication<'_> {
         let mut summaries = SUMMARIES.lock();
         let key = (tenant.clone(), reason);
         let count = count + summaries.get(&key).map_or(0, |previous| previous.count);
-        summaries.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
+        let anonymous_count = anonymous_count + summaries.get(&key).map_or(0, |previous| previous.anonymous_count);
+        summaries
+            .insert(key, RefusalSummary { tenant, reason, count, anonymous_count, latest_at: Instant::now(), example });
     }
 
     fn example(&self) -> String {

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::Secret;
 use tidegate_base::spec;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
@@ -37,8 +38,7 @@ struct BridgeSpec {
     /// The user at the other broker.
     user: Option<String>,
     /// The password at the other broker. Responses show it as `***`.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     #[serde(flatten)]
     routes: RouteFields,
     /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. Default: `false`.
@@ -160,6 +160,12 @@ impl BridgeDefinition {
     pub fn schema() -> &'static Value {
         static SCHEMA: LazyLock<Value> = LazyLock::new(spec::schema::<BridgeSpec>);
         &SCHEMA
+    }
+
+    /// Whether the other broker can publish at the gateway through this bridge, once it is enabled.
+    #[must_use]
+    pub fn has_incoming_routes(&self) -> bool {
+        !self.routes.incoming.is_empty()
     }
 
     /// A secret that is given as `***` is taken from `previous`.

@@ -8,6 +8,7 @@ use hyper::http::uri::PathAndQuery;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::Secret;
 
 use super::sas_token::SasSigner;
 use super::strings::{MAX_STRING_BYTES, is_disallowed};
@@ -36,8 +37,8 @@ pub struct LoginFields {
     web_socket: Option<String>,
     /// The key of an Azure IoT Hub device, in Base64. Each connection then logs in with a new SAS token instead of a
     /// password. `clientId` must be the device's ID, and `qos` 0 or 1. Responses show the key as `***`.
-    #[schemars(length(max = 256), extend("writeOnly" = true))]
-    pub sas_key: Option<String>,
+    #[schemars(length(max = 256))]
+    pub sas_key: Option<Secret>,
     /// The lifetime of each SAS token, up to a year. Only with `sasKey`. Default: 3600.
     #[schemars(range(min = 4, max = 31_536_000))]
     sas_token_seconds: Option<u64>,

@@ -23,12 +23,13 @@ pub fn bind<'a>(
     id: &'a ExternalId,
 ) -> BoxFuture<'a, Result<(), ApiError>> {
     Box::pin(async move {
-        store_binding(app, &caller.principal.tenant, object_id, id).await?;
+        store_binding(app, &caller.principal, object_id, id).await?;
         apply_name_setting(app, caller, object_id).await
     })
 }
 
-async fn store_binding(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+async fn store_binding(app: &App, user: &Principal, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+    let tenant = &user.tenant;
     let _object_lock = app.object_locks.lock(object_id).await;
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
     if !app.inventory.exists(tenant, object_id) {
@@ -45,6 +46,7 @@ async fn store_binding(app: &App, tenant: &Tenant, object_id: u64, id: &External
         return Err(external_id::limit_error(limit));
     }
     app.inventory.site_prefixes().check(tenant, &id.value).map_err(ApiError::unprocessable)?;
+    rule_use::check_address_settings(app, user, object_id, &id.value).await?;
     let mut contested = ContestedAddresses::default();
     contested.check(app, tenant, &id.value).await?;
     let mut statements = contested.statements(tenant);
@@ -74,7 +76,8 @@ pub fn not_found() -> ApiError {
 pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), ApiError> {
     let tenant = &user.tenant;
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
+    let device = external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
+    rule_use::check_address_settings(app, user, device, &id.value).await?;
     rule_use::check_unbinding(app, user, &id.value)?;
     let statement = Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",

@@ -23,7 +23,7 @@ pub mod pinned_charts;
 pub mod pins;
 pub mod relation;
 pub mod replacement;
-mod rule_use;
+pub mod rule_use;
 pub mod settings;
 pub mod site_prefixes;
 pub mod sort_key;

@@ -53,8 +53,41 @@ pub(super) fn check_unbinding(app: &App, user: &Principal, address: &str) -> Res
     gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &action, &|named, _| named == address))
 }
 
+/// Checks that the user may give a device the settings of an address, or take them away. A device without readings can
+/// register itself under any address.
+pub(super) async fn check_address_settings(
+    app: &App,
+    user: &Principal,
+    device: u64,
+    address: &str,
+) -> Result<(), ApiError> {
+    let Some(settings) = app.device_settings.get(&user.tenant, address).filter(|_| !user.is_internal()) else {
+        return Ok(());
+    };
+    let addresses = DeviceAddresses::load(app, Some(device), None).await?;
+    let action = format!("changing which device has the settings of '{address}'");
+    for (name, _) in value_names::of_device(&app.store, device).await? {
+        let value = settings.values.get(&name);
+        if value.is_some_and(|value| value.min.or(value.max).is_some() || value.from_influx.is_some()) {
+            gate::check_use(app, user, &addresses.powers_over_value(app, &user.tenant, &action, &name))?;
+        }
+    }
+    Ok(())
+}
+
 /// Checks that the user may take these devices away from the rules that use them.
 pub(super) async fn check_deletion(app: &App, user: &Principal, devices: &BTreeSet<u64>) -> Result<(), ApiError> {
+    let describe = |id| format!("deleting the device '{}'", app.inventory.audit_name(id));
+    check_influence(app, user, devices, &describe).await
+}
+
+/// Checks that the user may change all that these devices report. `describe` names the change for one device.
+pub async fn check_influence(
+    app: &App,
+    user: &Principal,
+    devices: &BTreeSet<u64>,
+    describe: &(dyn Fn(u64) -> String + Sync),
+) -> Result<(), ApiError> {
     // This saves two queries for each device.
     if gate::check_use(app, user, &powers_of_rules(app, &user.tenant, "", &|_, _| true)).is_ok() {
         return Ok(());
@@ -65,8 +98,7 @@ pub(super) async fn check_deletion(app: &App, user: &Principal, devices: &BTreeS
         let has_value = |value: &str| names.iter().any(|(name, _)| name == value);
         let selects =
             |address: &str, value: &str| addresses.contains(address) || (address == EVERY_DEVICE && has_value(value));
-        let action = format!("deleting the device '{}'", app.inventory.audit_name(*id));
-        gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &action, &selects))?;
+        gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &describe(*id), &selects))?;
     }
     Ok(())
 }

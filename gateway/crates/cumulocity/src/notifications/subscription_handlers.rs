@@ -149,7 +149,12 @@ impl NewSubscription {
     /// See [`subscription_changes::SubscriptionError`].
     pub async fn create(self, app: &App, caller: &Caller) -> Result<Response, ApiError> {
         let Self { subscription, extension, headers } = self;
-        check_outputs(app, caller, &subscription)?;
+        output_powers::check_subscription_change(
+            app,
+            &caller.principal,
+            &subscription.subscription,
+            subscription.non_persistent,
+        )?;
         let (subscription, extension) =
             subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
         let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
@@ -214,7 +219,7 @@ async fn update(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let old = find_by_name(&app, tenant, &id)?;
-    check_outputs(&app, &caller, &old)?;
+    output_powers::check_subscription_change(&app, &caller.principal, &old.subscription, old.non_persistent)?;
     let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
@@ -223,7 +228,7 @@ async fn update(
 }
 
 /// A subscription decides what the outputs of its topic send.
-fn check_outputs(app: &App, caller: &Caller, subscription: &Subscription) -> Result<(), ApiError> {
+fn check_deletion(app: &App, caller: &Caller, subscription: &Subscription) -> Result<(), ApiError> {
     output_powers::check_readers(app, &caller.principal, &subscription.subscription, subscription.non_persistent, None)
 }
 
@@ -285,7 +290,7 @@ pub(crate) async fn get(
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let found = find(&app, tenant, id)?;
-    check_outputs(&app, &caller, &found)?;
+    check_deletion(&app, &caller, &found)?;
     let id = found.id;
     match subscription_changes::delete(&app, tenant, |subscription| subscription.id == id).await? {
         0 => Err(not_found()),
@@ -306,7 +311,7 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
         _ => {
             let tenant = &caller.principal.tenant;
             for subscription in app.subscription_index.list(tenant, |subscription| selector.matches(subscription)) {
-                check_outputs(&app, &caller, &subscription)?;
+                check_deletion(&app, &caller, &subscription)?;
             }
             subscription_changes::delete(&app, tenant, |subscription| selector.matches(subscription)).await?;
             Ok(StatusCode::NO_CONTENT.into_response())

@@ -59,7 +59,7 @@ pub(crate) fn from_config(config: &KafkaConfig) -> anyhow::Result<Properties> {
         ("ssl.key.location", path(&config.client_key)),
         ("sasl.mechanism", mechanism.map(str::to_owned)),
         ("sasl.username", config.username.clone()),
-        ("sasl.password", config.password.as_ref().map(|password| password.expose().to_owned())),
+        ("sasl.password", config.password.as_deref().map(str::to_owned)),
     ];
     let mut properties: Properties =
         settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();

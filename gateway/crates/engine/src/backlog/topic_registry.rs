@@ -107,7 +107,7 @@ impl TopicRegistry {
 
     /// How many topics the tenant has.
     #[must_use]
-    pub(crate) fn count(&self, tenant: &Tenant) -> usize {
+    pub fn count(&self, tenant: &Tenant) -> usize {
         self.0.topics.read().keys().filter(|key| key.tenant == *tenant).count()
     }
 

@@ -98,7 +98,9 @@ impl PipelineState {
     async fn apply_change(&self, change: SubscriptionChange) {
         // The caller may have stopped waiting.
         match change {
-            SubscriptionChange::Route((change, reply)) => drop(reply.send(self.apply_route_change(change).await)),
+            SubscriptionChange::Route((change, admission, reply)) => {
+                drop(reply.send(admission.enter(self.apply_route_change(change)).await));
+            }
             SubscriptionChange::ResetState((reset, reply)) => drop(reply.send(self.apply_reset(reset).await)),
         }
     }

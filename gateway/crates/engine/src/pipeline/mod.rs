@@ -315,7 +315,7 @@ impl Pipeline {
 
     /// Adds the caller's audit entries, and counts the messages that it waits for.
     fn admit(&self, PipelineRequest { messages, change, .. }: &mut PipelineRequest) {
-        change.attach_audit_entries();
+        change.adopt_task_context();
         // A producer with late rows counts its own messages, and one that updates an object holds its lock meanwhile.
         if change.defer_until.is_none() && change.late_rows.is_none() && !change.updates_in_place() {
             change.awaited_messages = messages.len().max(change.measurements.len() + change.events.len());

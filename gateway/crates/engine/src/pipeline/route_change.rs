@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::{Pipeline, PipelineState, SubscriptionChange};
 use crate::audit;
 use crate::routing_table::SubscriptionRoute;
+use crate::store_admission::StoreAdmission;
 use crate::subscription_extension::PluginRef;
 use crate::subscription_state::{StateTransaction, TransactionKind};
 use crate::writer::{Change, WriteError};
@@ -58,7 +59,7 @@ pub enum RouteChangeError {
     Refused(#[from] WriteError),
 }
 
-pub(super) type QueuedRouteChange = (RouteChange, oneshot::Sender<Result<(), RouteChangeError>>);
+pub(super) type QueuedRouteChange = (RouteChange, StoreAdmission, oneshot::Sender<Result<(), RouteChangeError>>);
 
 impl Pipeline {
     /// Stores a changed subscription and activates its route. Each message takes either the old or the new route. The
@@ -71,7 +72,7 @@ impl Pipeline {
         let (reply, result) = oneshot::channel();
         let changes = self.queue(&change.route.topic.tenant).changes.clone();
         // If the queue is closed, dropping the request also drops its reply channel.
-        drop(changes.send(SubscriptionChange::Route((change, reply))).await);
+        drop(changes.send(SubscriptionChange::Route((change, StoreAdmission::current(), reply))).await);
         result.await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 

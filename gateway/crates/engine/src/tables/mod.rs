@@ -14,5 +14,5 @@ mod tests;
 
 pub use self::directory::{LoadedTables, LocalTables, StoredTable};
 pub use self::limits::{TableLimits, check_name};
-pub use self::registry::{TableError, TableRegistry, TableUpload};
+pub use self::registry::{PreparedTables, TableEdit, TableError, TableRegistry, TableUpload};
 pub use self::table::{LookupTable, TableFormat};

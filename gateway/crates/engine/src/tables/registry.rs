@@ -15,7 +15,7 @@ use super::limits::{TableLimits, check_name};
 use super::reader::read_table;
 use super::table::LookupTable;
 use crate::audit::{self, View};
-use crate::writer::{WriteError, Writer};
+use crate::writer::Change;
 
 /// A stored table is loaded even if the limit has been lowered since its upload.
 const MAX_STORED_BYTES: usize = 1 << 30;
@@ -32,6 +32,55 @@ pub struct TableUpload {
     pub file: Bytes,
 }
 
+/// Changes of a tenant's tables that take effect together.
+#[derive(Default)]
+pub struct TableEdit {
+    /// The tables to create or replace.
+    pub uploads: Vec<TableUpload>,
+    /// The names of the tables to delete.
+    pub deletions: Vec<String>,
+}
+
+/// A [`TableEdit`] that only has to be committed and activated.
+pub struct PreparedTables<'a> {
+    loaded: &'a LoadedTables,
+    tenant: Tenant,
+    uploads: Vec<(Arc<StoredTable>, Bytes)>,
+    deletions: Vec<String>,
+    _change_guard: Option<tokio::sync::MutexGuard<'a, ()>>,
+}
+
+impl PreparedTables<'_> {
+    /// Returns the rows for the task's next commit, and describes them to the audit log.
+    #[must_use]
+    pub fn audit_and_build_rows(&self) -> Change {
+        let tenant = &self.tenant;
+        let stored_view = |name: &str| self.loaded.get(tenant, name).as_deref().map(audit_view);
+        let mut change = Change::default();
+        for name in &self.deletions {
+            audit::change("table", name, || (stored_view(name), None));
+            let sql = "DELETE FROM lookup_table WHERE tenant = ? AND name = ?";
+            let values = vec![Value::Text(tenant.to_string()), Value::Text(name.clone())];
+            change.join_rows(Change::deleting_rows(vec![Statement { sql, values }]));
+        }
+        for (table, file) in &self.uploads {
+            audit::change("table", &table.name, || (stored_view(&table.name), Some(audit_view(table))));
+            change.join_rows(Change::writing_rows(vec![insert_statement(tenant, table, file.clone())]));
+        }
+        change
+    }
+
+    /// Shows the committed tables to plugins.
+    pub fn activate(&self) {
+        for (table, _) in &self.uploads {
+            self.loaded.insert(&self.tenant, table.clone());
+        }
+        for name in &self.deletions {
+            self.loaded.remove(&self.tenant, name);
+        }
+    }
+}
+
 /// Why a table could not be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
@@ -41,9 +90,6 @@ pub enum TableError {
     /// The database could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The database could not be written.
-    #[error(transparent)]
-    Refused(#[from] WriteError),
 }
 
 /// The tenant, name, key column, digest, author, upload time and file.
@@ -52,7 +98,6 @@ type TableRow = (String, String, Option<String>, String, String, i64, Vec<u8>);
 /// The lookup tables of all tenants.
 pub struct TableRegistry {
     readers: SqlitePool,
-    writer: Writer,
     limits: TableLimits,
     loaded: Arc<LoadedTables>,
     /// Shared by all tenants, because one limit applies to their sum, and reading a file takes much memory.
@@ -64,7 +109,7 @@ impl TableRegistry {
     ///
     /// # Errors
     /// Fails if the database cannot be read. A damaged file only affects its own table.
-    pub async fn load(readers: SqlitePool, writer: Writer, limits: TableLimits) -> Result<Self, StoreError> {
+    pub async fn load(readers: SqlitePool, limits: TableLimits) -> Result<Self, StoreError> {
         let loaded = Arc::new(LoadedTables::default());
         let sql = "SELECT tenant, name, key_column, digest, author, uploaded, file FROM lookup_table WHERE rowid = ?";
         // One query for all rows would read the next files ahead, and keep them in memory at the same time.
@@ -74,7 +119,7 @@ impl TableRegistry {
             let (tenant, table) = read_stored(row);
             loaded.insert(&tenant, Arc::new(table));
         }
-        Ok(Self { readers, writer, limits, loaded, change_lock: tokio::sync::Mutex::default() })
+        Ok(Self { readers, limits, loaded, change_lock: tokio::sync::Mutex::default() })
     }
 
     /// The tables in memory, which are also the plugins' directory.
@@ -89,36 +134,45 @@ impl TableRegistry {
         self.limits
     }
 
-    /// Creates or replaces a table. `now_ms` is the time since the epoch.
+    /// Reads and checks the uploads. Until the result is dropped, no table of any tenant can change.
     ///
     /// # Errors
-    /// Fails if the upload is invalid, a limit is reached, or the commit fails. The old table then stays in use.
-    pub async fn upload(
+    /// Fails if an upload is invalid, or a limit is reached.
+    pub async fn prepare(
         &self,
         tenant: &Tenant,
-        upload: TableUpload,
+        TableEdit { uploads, deletions }: TableEdit,
         now_ms: i64,
-    ) -> Result<Arc<StoredTable>, TableError> {
-        check_name(&upload.name)?;
-        let _guard = self.change_lock.lock().await;
-        self.require_tenant(tenant).await?;
-        let (content, digest) = self.read(&upload).await.map_err(unusable_error)?;
-        let TableUpload { name, key, author, file } = upload;
-        self.check_capacity(tenant, &BTreeMap::from([(name.clone(), content.size())])).map_err(unusable_error)?;
-        let table =
-            StoredTable { name, requested_key: key, digest, author, uploaded_ms: now_ms, content: Some(content) };
-        let previous = self.loaded.get(tenant, &table.name);
-        if let Some(previous) = &previous
-            && previous.is_from(&table.digest, table.requested_key.as_deref())
-        {
-            // A job that uploads the same file every hour should not wear the disk.
-            return Ok(previous.clone());
+    ) -> Result<PreparedTables<'_>, TableError> {
+        let mut prepared = PreparedTables {
+            loaded: &self.loaded,
+            tenant: tenant.clone(),
+            uploads: Vec::new(),
+            deletions,
+            _change_guard: None,
+        };
+        if uploads.is_empty() && prepared.deletions.is_empty() {
+            return Ok(prepared);
         }
-        audit::change("table", &table.name, || (previous.as_deref().map(audit_view), Some(audit_view(&table))));
-        self.writer.commit_rows(vec![insert_statement(tenant, &table, file)]).await?;
-        let table = Arc::new(table);
-        self.loaded.insert(tenant, table.clone());
-        Ok(table)
+        let change_guard = self.change_lock.lock().await;
+        self.require_tenant(tenant).await?;
+        prepared.deletions.retain(|name| self.loaded.get(tenant, name).is_some());
+        let mut sizes = BTreeMap::new();
+        for upload in uploads {
+            check_name(&upload.name)?;
+            let (content, digest) = self.read(&upload).await.map_err(unusable_error)?;
+            let TableUpload { name, key, author, file } = upload;
+            sizes.insert(name.clone(), content.size());
+            self.check_capacity(tenant, &sizes).map_err(unusable_error)?;
+            // A job that uploads the same file every hour should not wear the disk.
+            if self.loaded.get(tenant, &name).is_some_and(|previous| previous.is_from(&digest, key.as_deref())) {
+                continue;
+            }
+            let table =
+                StoredTable { name, requested_key: key, digest, author, uploaded_ms: now_ms, content: Some(content) };
+            prepared.uploads.push((Arc::new(table), file));
+        }
+        Ok(PreparedTables { _change_guard: Some(change_guard), ..prepared })
     }
 
     /// Reads the file of an upload without storing it, and returns the size that the table would have.
@@ -148,21 +202,6 @@ impl TableRegistry {
         let query = sqlx::query_scalar("SELECT file FROM lookup_table WHERE tenant = ? AND name = ?");
         let file: Option<Vec<u8>> = query.bind(tenant.as_str()).bind(name).fetch_optional(&self.readers).await?;
         Ok(file)
-    }
-
-    /// Deletes a table, and returns whether it existed.
-    ///
-    /// # Errors
-    /// Fails if the commit fails.
-    pub async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, WriteError> {
-        let _guard = self.change_lock.lock().await;
-        let Some(table) = self.loaded.get(tenant, name) else { return Ok(false) };
-        audit::change("table", name, || (Some(audit_view(&table)), None));
-        let sql = "DELETE FROM lookup_table WHERE tenant = ? AND name = ?";
-        let values = vec![Value::Text(tenant.to_string()), Value::Text(name.to_owned())];
-        self.writer.delete_rows(vec![Statement { sql, values }]).await?;
-        self.loaded.remove(tenant, name);
-        Ok(true)
     }
 
     /// Forgets the tables of a removed tenant. A trigger has deleted their rows.

@@ -8,6 +8,7 @@ use super::chain::ChainLink;
 use crate::audit;
 use crate::backlog::{QuotaExceeded, ReplayBatch, TopicMessage};
 use crate::consumer::JoinError;
+use crate::store_admission::StoreAdmission;
 use crate::subscription_state::StateTransaction;
 
 /// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
@@ -16,6 +17,8 @@ use crate::subscription_state::StateTransaction;
 pub struct Change {
     /// Decides whether a full store refuses the change.
     pub effect: WriteEffect,
+    /// See [`tidegate_store::Transaction::extra_reserve_bytes`].
+    pub extra_reserve_bytes: u64,
     /// See [`tidegate_store::Transaction::invalidates_series`].
     pub invalidates_series: bool,
     /// See [`tidegate_store::Transaction::changes_history`].
@@ -195,10 +198,21 @@ impl Change {
         Self { defer_until: Some(Instant::now()), ..Self::default() }
     }
 
-    /// Takes along the audit entries that the current task has described.
-    pub(crate) fn attach_audit_entries(&mut self) {
+    /// Adds the rows of another change of the set-up.
+    pub fn join_rows(&mut self, other: Self) {
+        if other.has_rows() {
+            self.effect = if self.has_rows() { self.effect.max(other.effect) } else { other.effect };
+            self.statements.extend(other.statements);
+        }
+    }
+
+    /// Takes along the audit entries that the current task has described, and its [`StoreAdmission`].
+    pub(crate) fn adopt_task_context(&mut self) {
         if self.has_rows() {
             audit::attach(&mut self.statements, self.effect);
+            let admission = StoreAdmission::current();
+            self.effect = admission.effect_of(self.effect);
+            self.extra_reserve_bytes = admission.extra_bytes();
         }
     }
 

@@ -79,6 +79,7 @@ use super::backlog::{
 };
 use super::consumer::GroupLimits;
 use crate::audit;
+use crate::store_admission::StoreAdmission;
 use crate::subscription_state::{StatePool, StateTransaction};
 
 /// When the queue is full, senders wait.
@@ -110,6 +111,7 @@ enum WriterCommand {
     Acknowledge(AckBatch),
     Attach {
         request: AttachRequest,
+        admission: StoreAdmission,
         reply: oneshot::Sender<Result<ConsumerConnection, AttachError>>,
     },
     Unsubscribe {
@@ -122,6 +124,7 @@ enum WriterCommand {
         scope: SettingsScope,
         settings: TopicSettings,
         statements: Vec<Statement>,
+        admission: StoreAdmission,
         reply: CommitReply,
     },
     Release {
@@ -295,7 +298,7 @@ impl Writer {
     /// Commits one change.
     pub fn commit(&self, mut change: Change) -> BoxFuture<'_, Result<(), WriteError>> {
         Box::pin(async move {
-            change.attach_audit_entries();
+            change.adopt_task_context();
             let (reply, result) = oneshot::channel();
             self.submit(vec![(change, reply)], None).await;
             result.await.unwrap_or(Err(WriteError::Stopping))
@@ -341,7 +344,8 @@ impl Writer {
     /// Attaches a connection to a consumer, creating the consumer on its first connection.
     pub async fn attach(&self, request: AttachRequest) -> Result<ConsumerConnection, AttachError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::Attach { request, reply }).await;
+        let admission = StoreAdmission::current();
+        let _ = self.commands.send(WriterCommand::Attach { request, admission, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
@@ -359,7 +363,9 @@ impl Writer {
         let (reply, result) = oneshot::channel();
         let mut statements = Vec::new();
         audit::attach(&mut statements, WriteEffect::Grows);
-        let _ = self.commands.send(WriterCommand::StoreSettings { scope, settings, statements, reply }).await;
+        let admission = StoreAdmission::current();
+        let _ =
+            self.commands.send(WriterCommand::StoreSettings { scope, settings, statements, admission, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 

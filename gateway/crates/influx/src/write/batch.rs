@@ -60,7 +60,8 @@ pub(super) async fn write_lines(
         if batch.is_empty() {
             return Ok(writer.refused);
         }
-        let _permit = budget.admit(bytes).await?;
+        let _permit = budget.admit(&caller.principal, bytes).await?;
+        app.write_admission.disk.admit(&app.core, bytes).await?;
         batch = writer.write(&batch).await?;
     }
 }
@@ -155,7 +156,7 @@ impl BatchWriter<'_> {
         let budget = &self.app.write_admission.points;
         while !specs.is_empty() {
             let (count, bytes) = fitting_prefix(specs, budget.total_bytes);
-            let _permit = budget.admit(bytes).await?;
+            let _permit = budget.admit(&self.caller.principal, bytes).await?;
             let mut points = Vec::with_capacity(count);
             for spec in &specs[..count] {
                 points.push(NewPoint::new(spec));

@@ -55,7 +55,7 @@ async fn write(
         Err(error) if error.status.is_server_error() => return Err(error),
         Err(error) => (error, 1),
     };
-    error.record_refused_write(&caller.principal.tenant, &caller.principal.user, count);
+    error.to_refusal(&caller.principal.tenant, &caller.principal.user).record(count as u64);
     Err(error)
 }
 

@@ -9,6 +9,7 @@
 
 mod admission;
 mod batch;
+mod disk_share;
 mod handlers;
 mod mappings;
 mod new_point;

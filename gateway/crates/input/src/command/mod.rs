@@ -166,6 +166,20 @@ impl Commands {
         });
     }
 
+    /// Waits until these inputs have no pending command for a safe state.
+    pub async fn wait_for_safe_commands(&self, tenant: &Tenant, inputs: &[String]) {
+        let mut new_results = self.outbox.new_results.subscribe();
+        let has_pending = || {
+            let mut outbox = self.outbox.state.lock();
+            outbox.pending_ids(tenant).into_iter().any(|id| {
+                let Some(pending) = outbox.get_mut(id) else { return false };
+                let body = &pending.command.body;
+                body.policy.is_safe && inputs.iter().any(|name| body.input.as_deref() == Some(name))
+            })
+        };
+        while has_pending() && new_results.changed().await.is_ok() {}
+    }
+
     /// The values whose device has refused to start its timer, each with the id of that device. It covers all tenants.
     pub fn refused_timers(&self) -> Vec<(u64, String)> {
         self.outbox.state.lock().memory.refused_timers()

@@ -7,7 +7,7 @@
 //! | `#[schemars(…)]` | in a request | in a response | in an exported site |
 //! |---|---|---|---|
 //! | none | checked | shown | unless it has its default |
-//! | `extend("writeOnly" = true)`, for a secret | checked | hidden | as a reference to a variable |
+//! | `extend("writeOnly" = true)`, which the type `Secret` has | checked | hidden | as a reference to a variable |
 //! | `extend("readOnly" = true)` | ignored | shown | no |
 //! | `skip`, for the kind's own state | refused | hidden | no |
 //!

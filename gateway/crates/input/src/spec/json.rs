@@ -39,6 +39,9 @@ pub fn schema() -> Value {
     schema
 }
 
+/// These settings of a built-in driver decide which peer it trusts, so the audit log shows their values.
+const AUDITED_DRIVER_SETTINGS: [&str; 2] = ["security", "trust"];
+
 impl InputSpec {
     /// Parses a definition that replaces `previous`.
     pub fn parse(
@@ -115,8 +118,14 @@ impl InputSpec {
         let complete = self.to_site();
         let mut redacted = complete.clone();
         replace_secrets(&mut redacted, &SCHEMA, &[], |_| Value::Null);
-        View::connection(complete, redacted)
-            .with_public("enabled", self.enabled)
+        let mut view = View::connection(complete, redacted);
+        if self.source.has_driver() && self.decoder.version.is_none() {
+            let settings: Value = serde_json::from_str(self.decoder.settings.as_str()).unwrap_or_default();
+            for name in AUDITED_DRIVER_SETTINGS {
+                view = view.with_public(&format!("driver.settings.{name}"), settings[name].clone());
+            }
+        }
+        view.with_public("enabled", self.enabled)
             .with_plugin(self.world().name(), Some(&self.decoder))
             .with_canary(self.canary.as_ref())
             .with_secret("driver.secrets", (!self.secrets.is_empty()).then(|| json!(self.secrets)))

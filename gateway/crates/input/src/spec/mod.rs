@@ -137,6 +137,15 @@ fn max_quota_bytes() -> u64 {
 }
 
 impl InputSpec {
+    /// Checks that the field `discovery` suits a decoder that reads announcements, or one that does not.
+    pub fn check_discovery(&self, reads_announcements: bool) -> Result<(), InvalidInput> {
+        match (self.discovery, reads_announcements) {
+            (Some(_), false) => Err(InvalidInput::new("decoder", "reads no announcements; omit it with discovery")),
+            (None, true) => Err(InvalidInput::new("discovery", "is required for a decoder that reads announcements")),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks what the schema cannot.
     pub(super) fn check(&self) -> Result<(), InvalidInput> {
         if let Some(template) = &self.source_key {
@@ -295,12 +304,8 @@ impl ActiveInput {
 
     /// Checks that the decoder suits the field `discovery`, and that the definition may replace `previous`.
     pub(super) fn check_discovery(&self, previous: Option<&InputSpec>) -> Result<(), InvalidInput> {
-        let reads_announcements = !self.decoder.announcement_filters().is_empty();
-        match (self.spec.discovery, reads_announcements) {
-            (Some(_), false) => Err(InvalidInput::new("decoder", "reads no announcements; omit it with discovery")),
-            (None, true) => Err(InvalidInput::new("discovery", "is required for a decoder that reads announcements")),
-            _ => previous.map_or(Ok(()), |previous| self.spec.check_replaces(previous)),
-        }
+        self.spec.check_discovery(!self.decoder.announcement_filters().is_empty())?;
+        previous.map_or(Ok(()), |previous| self.spec.check_replaces(previous))
     }
 
     /// The decoder's settings, if it is a built-in one.
@@ -323,7 +328,8 @@ impl ActiveInput {
         self.source_key.as_ref().unwrap_or(&self.decoder_key)
     }
 
-    pub(super) fn sends_commands(&self) -> bool {
+    /// Whether it has a driver, or a decoder with commands of its own. Announced commands do not count.
+    pub fn sends_commands(&self) -> bool {
         self.spec.source.has_driver() || !self.decoder.command_topics().is_empty()
     }
 

@@ -27,6 +27,7 @@ use crate::queue::InputQueue;
 use crate::queue::handovers::{PendingHandover, reply_to_all};
 use crate::queue::ownership::Readiness;
 use crate::queue::state::QueueState;
+use crate::reported_devices::{self, ReportedDevices};
 use crate::status::notices::reports_dropped_data;
 use crate::status::out_of_range;
 
@@ -42,6 +43,7 @@ pub(crate) struct BatchCommitter {
     pub(crate) queue: Arc<InputQueue>,
     pub(crate) served: Arc<ServedDevices>,
     pub(crate) origins: Arc<ValueOrigins>,
+    pub(crate) reported_devices: ReportedDevices,
     pub(crate) caller: Caller,
 }
 
@@ -90,6 +92,11 @@ impl BatchCommitter {
         // Without objects, stored messages only move or disappear, which must also work in a full store.
         change.effect = WriteEffect::Bookkeeping;
         let unsaved_devices = self.served.take_unsaved(queue.id, &mut change.statements);
+        let devices = objects.iter().map(|(id, _)| *id).chain(reports.iter().map(|(id, _)| *id));
+        let new_devices = self.reported_devices.unrecorded(devices);
+        change
+            .statements
+            .extend(new_devices.iter().map(|device| reported_devices::insert_statement(queue.id, *device)));
         let (late_rows, request) = oneshot::channel();
         change.late_rows = Some(late_rows);
         let can_be_delayed = change.defer_until.is_some() || app.config.store.max_commit_delay_ms > 0;
@@ -122,6 +129,7 @@ impl BatchCommitter {
             }
         };
         fault_points::async_point("input-committed").await;
+        self.reported_devices.mark_recorded(new_devices);
         queue.notices.record_unwritten(&stored.unwritten, missing_device.as_deref(), now_ms);
         queue.notices.record_decoded(&outcomes, now_ms);
         queue.budget.value_writers.record(&queue.tenant, &queue.name, &outcomes, now_ms);

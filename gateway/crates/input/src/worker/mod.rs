@@ -60,6 +60,7 @@ use super::queue::retries::{ReleasePass, RetrySchedule};
 use super::queue::rows::DELETE_HELD;
 use super::spec::ActiveInput;
 use super::status::loop_detection;
+use crate::reported_devices::ReportedDevices;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
 const MAX_BATCH_MESSAGES: usize = 1_024;
@@ -111,8 +112,14 @@ impl InputWorker {
     ) -> Result<Self, StoreError> {
         let config = &context.app.config;
         let caller = Caller::internal(&queue.tenant, &context.base_url);
-        let committer =
-            Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), served, origins, caller });
+        let committer = Arc::new(BatchCommitter {
+            context: context.clone(),
+            queue: queue.clone(),
+            served,
+            origins,
+            reported_devices: ReportedDevices::default(),
+            caller,
+        });
         let states = StateTable::load(&context.app.store, queue.id).await?;
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
         Ok(Self {

@@ -94,6 +94,12 @@ impl TrialRunner {
         &self.commands.topics
     }
 
+    /// Whether it has [`PluginInstance::announcement_filters`].
+    #[must_use]
+    pub fn reads_announcements(&self) -> bool {
+        !self.commands.announcement_filters.is_empty()
+    }
+
     /// See [`PluginInstance::secret_settings`].
     #[must_use]
     pub fn secret_settings(&self) -> &[String] {

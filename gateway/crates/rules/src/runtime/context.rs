@@ -23,7 +23,7 @@ pub(super) struct RuleContext {
     pub(super) commands: Arc<Commands>,
     pub(super) inputs: Arc<Inputs>,
     pub(super) rules: TenantQuota,
-    rule_bytes: TenantQuota,
+    pub(super) rule_bytes: TenantQuota,
     pub(super) instances: TenantQuota,
     pub(super) timers: TenantQuota,
 }

@@ -4,24 +4,47 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
+use tidegate_core::prepared_change::{self, PreparedChange};
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_store::WriteEffect;
+use tokio::sync::oneshot;
 
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
 use super::uncommitted::ControlledValues;
 use crate::spec::{Name, Rule, RuleSpec};
 
+/// Changes of a tenant's rules and site settings that take effect together.
+#[derive(Default)]
+pub struct RuleEdit {
+    /// The rules to create or replace, by name.
+    pub puts: Vec<(String, RuleSpec)>,
+    /// The names of the rules to delete.
+    pub deletions: Vec<String>,
+    /// The new site settings, if they change.
+    pub settings: Option<SiteSettings>,
+}
+
 impl TenantRules {
-    pub(super) async fn edit_rules(&self, puts: Vec<(String, RuleSpec)>, deletes: Vec<String>) -> Result<(), ApiError> {
+    pub(super) async fn edit(
+        &self,
+        RuleEdit { puts, deletions, settings }: RuleEdit,
+        others: &mut dyn PreparedChange,
+    ) -> Result<(), ApiError> {
         let _edit_guard = self.edit_lock.lock().await;
         let mut set = RuleSet::clone(&self.committed());
+        let changes_settings = settings.is_some();
+        if let Some(settings) = settings {
+            set.calendar = Calendar::new(&settings)?;
+            set.settings = settings;
+        }
         let mut changed = Vec::new();
-        for name in deletes {
+        for name in deletions {
             if let Some((name, _)) = set.definitions.remove_entry(name.as_str()) {
                 changed.push(name);
             }
@@ -38,23 +61,31 @@ impl TenantRules {
             changed.push(rule.name.clone());
             set.definitions.insert(rule.name.clone(), Definition::new(spec, Ok(rule)));
         }
-        if changed.is_empty() { Ok(()) } else { self.replace(Arc::new(set), &changed).await }
+        if changed.is_empty() && !changes_settings {
+            return prepared_change::commit(&self.context.app, others).await;
+        }
+        self.replace(Arc::new(set), &changed, others).await
     }
 
-    pub(super) async fn edit_settings(&self, settings: SiteSettings) -> Result<(), ApiError> {
-        let _edit_guard = self.edit_lock.lock().await;
-        let calendar = Calendar::new(&settings)?;
-        let definitions = self.committed().definitions.clone();
-        self.replace(Arc::new(RuleSet { settings, calendar, definitions }), &[]).await
-    }
-
-    async fn replace(&self, after: Arc<RuleSet>, changed: &[Name]) -> Result<(), ApiError> {
+    async fn replace(
+        &self,
+        after: Arc<RuleSet>,
+        changed: &[Name],
+        others: &mut dyn PreparedChange,
+    ) -> Result<(), ApiError> {
         let before = self.committed();
         self.reserve(&before, &after, changed).await?;
         // New rules start from the stored values, and are not shown the readings that the old rules have seen.
         self.context.app.deferred_data.commit(self.tenant()).await;
+        // Pausing an input waits for its readings, which need the lock.
+        let mut result = others.pause().await;
         let mut steps = self.steps.lock().await;
-        let result = self.commit_edit(&mut steps, &before, &after, changed).await;
+        let (activation, activated) = oneshot::channel();
+        if result.is_ok() {
+            result = self.commit_edit(&mut steps, [&before, &after], changed, others, activated).await;
+        }
+        others.finish(result.is_ok());
+        drop(activation);
         let committed = if result.is_ok() { after } else { before };
         if !self.stop.is_cancelled() {
             self.context.count_rules(self.tenant(), &committed);
@@ -83,12 +114,14 @@ impl TenantRules {
         let _previous = std::mem::replace(&mut *self.published.write(), published);
     }
 
+    /// The commands of the edit wait for `activated`, so that they leave through the new inputs.
     async fn commit_edit(
         &self,
         steps: &mut StepState,
-        before: &RuleSet,
-        after: &RuleSet,
+        [before, after]: [&RuleSet; 2],
         changed: &[Name],
+        others: &mut dyn PreparedChange,
+        activated: oneshot::Receiver<()>,
     ) -> Result<(), ApiError> {
         // New rules start from the stored values, which must include those that were queued while nobody watched them.
         self.flush(steps).await?;
@@ -113,8 +146,11 @@ impl TenantRules {
         if after.definitions.len() > before.definitions.len() {
             request.change.effect = WriteEffect::Grows;
         }
+        steps.delay_commands(activated);
         let reaction = self.finish_step(steps, live, after, rows, &mut request, Vec::new()).await?;
+        request.change.join_rows(others.audit_and_build_rows());
         audit_edit(before, after, changed);
+        fault_points::async_point("rules-edited").await;
         let stored = store_reaction(&self.context.app, &self.caller, request, reaction).await;
         if stored.is_err() {
             steps.live = None;

@@ -13,7 +13,7 @@
 //!   [`CommitChain`](tidegate_engine::writer::CommitChain): if one fails, so do those behind it, and the next step
 //!   loads the committed states again, as after a restart.
 //! - Values that no rule uses never wait for that lock (`watched.rs`).
-//! - The order of locks is: edits, steps, objects. The subscription lock is taken only outside a step.
+//! - The order of locks is: edits, the workers of inputs, steps, objects. The subscription lock is taken only outside a step.
 //! - An action that cannot be done is recorded in its firing, and fails neither the step nor the reading.
 //! - While the store is full or failing, steps run in memory and their commands leave at once. States and alarms are
 //!   saved as soon as the store takes them (`unstored.rs`).
@@ -45,6 +45,7 @@ mod uncommitted;
 mod unstored;
 mod watched;
 
+pub use self::edits::RuleEdit;
 pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::manual_run::RuleRun;
 pub use self::registry::Rules;

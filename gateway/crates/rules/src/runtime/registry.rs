@@ -11,6 +11,7 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
+use tidegate_core::prepared_change::{self, PreparedChange};
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::writer::WriteError;
@@ -19,12 +20,14 @@ use tidegate_input::command::{Commands, delete_statements};
 use tidegate_plugin::PluginId;
 use tidegate_server::access::{AuthError, Principal};
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::context::RuleContext;
-use super::rule_set::RuleSet;
+use super::edits::RuleEdit;
+use super::rule_set::{Definition, RuleSet};
 use super::tenant::{Notification, TenantRules};
 use crate::spec::{Name, Rule, RuleSpec};
 
@@ -121,6 +124,18 @@ impl Rules {
         }
     }
 
+    /// Waits until the tenant's steps so far have passed on their commands. Fails before the start, when no device can
+    /// receive one.
+    pub async fn release_commands(&self, tenant: &Tenant) -> Result<(), ApiError> {
+        if !self.started.initialized() {
+            return Err(Problem::unavailable("the gateway is still starting").into());
+        }
+        if let Some(rules) = self.of_tenant(tenant) {
+            rules.settle().await;
+        }
+        Ok(())
+    }
+
     /// Call this under the subscription lock, after the tenant's removal has deleted its rows.
     pub fn remove_tenant(&self, tenant: &Tenant) {
         if let Some(rules) = self.tenants.write().remove(tenant) {
@@ -160,6 +175,23 @@ impl Rules {
     /// How many more rules the tenant may have.
     pub fn remaining_capacity(&self, tenant: &Tenant) -> usize {
         self.context.rules.allowance(tenant).saturating_sub(self.committed(tenant).definitions.len())
+    }
+
+    /// Checks the size of the tenant's rules after an edit. The error is the limit in bytes.
+    pub fn check_size<'a>(
+        &self,
+        tenant: &Tenant,
+        puts: impl Iterator<Item = (&'a str, RuleSpec)>,
+        deletions: &[String],
+    ) -> Result<(), usize> {
+        let before = self.committed(tenant);
+        let stored_bytes = |name: &str| before.definitions.get(name).map_or(0, |definition| definition.bytes);
+        let mut bytes = before.bytes() - deletions.iter().map(|name| stored_bytes(name)).sum::<usize>();
+        for (name, spec) in puts {
+            bytes = bytes + Definition::bytes_of(&spec) - stored_bytes(name);
+        }
+        let max_bytes = self.context.rule_bytes.allowance(tenant);
+        if bytes > max_bytes.max(before.bytes()) { Err(max_bytes) } else { Ok(()) }
     }
 
     /// The tenant's rules, sorted by name.
@@ -234,38 +266,34 @@ impl Rules {
         Ok(())
     }
 
-    /// Writes and deletes rules in one commit. The caller has checked for loops.
-    pub fn apply<'a>(
-        &'a self,
-        principal: &'a Principal,
-        puts: Vec<(String, RuleSpec)>,
-        deletes: Vec<String>,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(async move {
-            if puts.is_empty() && deletes.is_empty() {
-                return Ok(());
-            }
-            for (name, spec) in &puts {
-                if self.get(&principal.tenant, name).as_deref() != Some(spec) {
-                    self.check_rights(principal, name, Some(&Rule::new(name, spec)?))?;
-                }
-            }
-            for name in &deletes {
-                self.check_rights(principal, name, None)?;
-            }
-            self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
-        })
+    /// Makes the changes in one commit. The caller has checked for loops.
+    pub async fn edit(&self, user: &Principal, edit: RuleEdit) -> Result<(), ApiError> {
+        self.edit_with(user, edit, &mut []).await
     }
 
-    /// Validates and stores the time zone and location, which the tenant's rules then use.
-    pub fn set_site_settings<'a>(
+    /// Like [`Rules::edit`], with `others` in the same commit. No step runs between their activation and the rules'.
+    pub fn edit_with<'a>(
         &'a self,
         user: &'a Principal,
-        settings: SiteSettings,
+        edit: RuleEdit,
+        others: &'a mut dyn PreparedChange,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         Box::pin(async move {
-            self.check_calendar_rights(user, &Calendar::new(&settings)?)?;
-            self.for_edit(&user.tenant).await?.edit_settings(settings).await
+            if edit.puts.is_empty() && edit.deletions.is_empty() && edit.settings.is_none() {
+                return prepared_change::commit(&self.context.app, others).await;
+            }
+            if let Some(settings) = &edit.settings {
+                self.check_calendar_rights(user, &Calendar::new(settings)?)?;
+            }
+            for (name, spec) in &edit.puts {
+                if self.get(&user.tenant, name).as_deref() != Some(spec) {
+                    self.check_rights(user, name, Some(&Rule::new(name, spec)?))?;
+                }
+            }
+            for name in &edit.deletions {
+                self.check_rights(user, name, None)?;
+            }
+            self.for_edit(&user.tenant).await?.edit(edit, others).await
         })
     }
 }

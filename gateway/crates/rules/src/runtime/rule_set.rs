@@ -23,12 +23,16 @@ pub(super) struct Definition {
     /// An error if the stored rule is no longer valid. It can then still be read, replaced and deleted.
     pub(super) rule: Result<Arc<Rule>, Arc<str>>,
     /// The size of its JSON.
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Definition {
     pub(super) fn new(spec: RuleSpec, rule: Result<Arc<Rule>, Arc<str>>) -> Self {
-        Self { bytes: json(&spec).len(), spec: Arc::new(spec), rule }
+        Self { bytes: Self::bytes_of(&spec), spec: Arc::new(spec), rule }
+    }
+
+    pub(super) fn bytes_of(spec: &RuleSpec) -> usize {
+        json(spec).len()
     }
 
     /// The rule, if it is valid and enabled.

@@ -404,6 +404,17 @@ fn deliver(notifications: &[Notification], live: &mut LiveRules) {
 }
 
 impl StepState {
+    /// Holds back the commands of all further steps until the sender of `released` is dropped.
+    pub(super) fn delay_commands(&mut self, released: oneshot::Receiver<()>) {
+        let previous = self.last_commit.take();
+        self.last_commit = Some(tokio::spawn(supervised("rule commands", async move {
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            let _ = released.await;
+        })));
+    }
+
     fn plan_wakeup(&mut self, now_ms: i64) -> i64 {
         let next_timer_ms = self.live.as_ref().and_then(|live| live.engine.next_wake_ms());
         self.wake_ms = next_timer_ms.unwrap_or(i64::MAX).clamp(now_ms + 1, now_ms + POLL_INTERVAL_MS);

@@ -304,7 +304,6 @@ impl From<TableError> for Problem {
         match error {
             TableError::Invalid(invalid) => invalid.into(),
             TableError::Store(error) => error.into(),
-            TableError::Refused(error) => error.into(),
         }
     }
 }

@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 87] = [
+pub(super) const TABLES: [TableSpec; 89] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -100,6 +100,9 @@ pub(super) const TABLES: [TableSpec; 87] = [
     TableSpec { recognizes: |_| false, ..table("source_clock", "", "abs(error) < 1 << 50") },
     TableSpec { recognizes: |_| false, ..table("time_correction", "", "abs(ifnull(ahead, 0)) < 1 << 50") },
     TableSpec { recognizes: |_| false, ..table("site_file_item", "", "enabled IN (0, 1) AND at_startup IN (0, 1)") },
+    TableSpec { recognizes: |_| false, ..table("site_file_journal", "parts of an unfinished site file", ANY) },
+    // An input records its devices again with their next messages.
+    TableSpec { recognizes: |_| false, ..table("input_reported_device", "", ANY) },
     // Indistinguishable from several indexes.
     TableSpec { recognizes: |_| false, ..table("kept_address", "owners of shared addresses", ANY) },
     table("discrete_value", "on/off and text values", DISCRETE_JSON),

@@ -138,6 +138,8 @@ pub enum WriteEffect {
 pub struct Transaction {
     /// Decides whether the limits of the store apply.
     pub effect: WriteEffect,
+    /// How far a write that a full store allows may exceed the usual reserve.
+    pub extra_reserve_bytes: u64,
     /// The statements invalidate rows of `measurement_series`, so the writer must forget which series it has recorded.
     pub invalidates_series: bool,
     /// The statements seal or delete measurements, so their current numbers must be saved first.

@@ -21,6 +21,9 @@ pub(super) fn escape(value: &Value, before: &str, position: TextPosition) -> Res
     if position != TextPosition::Secret && text.contains(['{', '}']) {
         return Err("has a brace, which could become a placeholder; such a variable must be the whole value");
     }
+    if position == TextPosition::Permission && text.contains(['+', '#']) {
+        return Err("has a wildcard, which would widen the permission; such a variable must be the whole value");
+    }
     Ok(text)
 }
 
@@ -34,8 +37,11 @@ fn plain_text(value: &Value) -> Result<String, &'static str> {
 
 /// `{device} is hot` and `[north] Pump` are not JSON.
 fn starts_as_json(text: &str) -> bool {
-    let content = text.trim_start_matches(|char: char| "[{".contains(char) || char.is_whitespace());
-    text.trim_start().starts_with(['[', '{']) && content.starts_with('"')
+    let Some((start, _)) = text.trim_start().split_once('"') else { return false };
+    let is_literal = |token: &str| token.is_empty() || token.parse::<Value>().is_ok();
+    start.starts_with(['[', '{'])
+        && start.trim_end().ends_with(['[', '{', ','])
+        && start.split(['[', ']', '{', '}', ',']).map(str::trim).all(is_literal)
 }
 
 /// What follows `SCHEME://`, if the text is a URL so far.

@@ -15,7 +15,9 @@ pub(in crate::cli::site_file) enum TextPosition {
     Name,
     /// A field that the API and exports show.
     Field,
-    /// A field that they hide.
+    /// A topic filter that a user may or may not use.
+    Permission,
+    /// A field that the API and exports hide.
     Secret,
     /// JavaScript in a rule.
     Expression,
@@ -44,6 +46,7 @@ impl TextPosition {
         match path[..] {
             ["site" | "retention", _] => Self::Field,
             [_] | [_, _] | ["mqtt", _, _] => Self::Outline,
+            ["mqtt", "permissions", ..] => Self::Permission,
             ["rules", _, "when" | "until"] | ["rules", _, "then" | "else" | "actions", _, "compute"] => {
                 Self::Expression
             }

@@ -150,7 +150,8 @@ impl Variables {
                     (TextPosition::Expression, Value::String(_)) => {
                         return Err(format!("the variable {name} is a string, which is never run as code").into());
                     }
-                    (TextPosition::Field | TextPosition::Secret, _) | (_, Value::String(_)) => {
+                    (TextPosition::Field | TextPosition::Permission | TextPosition::Secret, _)
+                    | (_, Value::String(_)) => {
                         return Ok(Substituted { value, has_secret, warnings });
                     }
                     _ => {}

@@ -75,6 +75,7 @@ fn only_the_text_of_a_file_with_variables_is_substituted() {
 fn values_are_escaped_for_their_position() {
     for (path, text, value, expected) in [
         ("outputs.a.body", "$$ $${v} $$${v} {name}$", json!(5), "$$ ${v} $5 {name}$"),
+        ("outputs.a.body", r#"[1, [true], "${v}"]"#, json!("a\"b"), r#"[1, [true], "a\u0022b"]"#),
         ("outputs.a.body", "[${v}] {text}", json!("a\"b"), "[a\"b] {text}"),
         ("outputs.a.body", r#"{"a":"it's ${v}","b":${v}}"#, json!("\""), r#"{"a":"it's \u0022","b":"\""}"#),
         ("outputs.a.uri", "${v}", json!("mqtt://h/{device}"), "mqtt://h/{device}"),
@@ -97,6 +98,7 @@ fn values_that_would_change_the_structure_are_refused() {
     for (path, text, value, reason) in [
         ("outputs.a.uri", "http://${v}.example/", json!("other/"), "is used in the host"),
         ("outputs.a.body", "At ${v}", json!("{text}"), "could become a placeholder"),
+        ("mqtt.permissions.a.publish", "sites/${v}/#", json!("+"), "would widen the permission"),
         ("outputs.a.body", "At ${v}", json!([1]), "is a list"),
         ("outputs.a.body", "`${v + 1}`", json!(1), "write $${ for a literal ${"),
         ("outputs.a.body", "${v", json!(1), "write $${ for a literal ${"),

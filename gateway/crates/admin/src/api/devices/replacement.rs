@@ -11,7 +11,7 @@ use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::address_of;
 use tidegate_core::devices::listing;
 use tidegate_core::devices::replacement::Replacement;
-use tidegate_core::devices::settings::changes;
+use tidegate_core::devices::settings::changes::SettingsEdit;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_address;
@@ -99,7 +99,7 @@ async fn replace(
     app.rules.replace_device(&caller, &replacement).await?;
     // A device has one set of settings. Errors are ignored, because those under its usual address take precedence.
     for address in displaced {
-        let _ = changes::remove(&app, &caller.principal, address).await;
+        let _ = SettingsEdit::deleting(vec![address]).commit(&app, &caller).await;
     }
     Ok(ok(&ReplacedDevice {
         device: address_of(&app, tenant, old).await?,

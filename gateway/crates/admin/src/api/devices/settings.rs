@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::devices::address::{address_of, candidates};
 use tidegate_core::devices::settings::DeviceSettings;
-use tidegate_core::devices::settings::changes::{self, SettingsTarget};
+use tidegate_core::devices::settings::changes::{SettingsEdit, SettingsTarget};
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_server::access::Role;
@@ -141,7 +141,7 @@ async fn put(
     warnings.extend(conflicts.into_iter().map(|(_, warning)| warning));
 
     let response = StoredDeviceSettings::new(&app, tenant, target.address.clone(), &settings).await?;
-    target.store(&app, &caller, settings).await?;
+    SettingsEdit::storing(target, settings).commit(&app, &caller).await?;
     Ok(ok(&StoredDeviceSettings { warnings, ..response }))
 }
 
@@ -162,10 +162,9 @@ async fn delete(
     app.device_settings.get(tenant, &address).ok_or_else(no_settings)?;
     let target = SettingsTarget::find(&app, tenant, &address).await.ok();
     // Otherwise, settings under another address of the device would take over.
-    for other in target.into_iter().flat_map(|target| target.replaced) {
-        changes::remove(&app, &caller.principal, other).await?;
-    }
-    changes::remove(&app, &caller.principal, address).await?;
+    let mut addresses = target.map(|target| target.replaced).unwrap_or_default();
+    addresses.push(address);
+    SettingsEdit::deleting(addresses).commit(&app, &caller).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -184,7 +183,8 @@ pub(super) async fn rename(app: &AdminState, caller: &Caller, device: u64, name:
     let renamed = DeviceSettings { name: Some(name.to_owned()), ..DeviceSettings::clone(&stored) };
     // What is stored must be valid at the next start.
     let renamed = DeviceSettings::parse(&renamed.to_json())?;
-    SettingsTarget::find(app, tenant, &address).await?.store(app, caller, renamed).await?;
+    let target = SettingsTarget::find(app, tenant, &address).await?;
+    SettingsEdit::storing(target, renamed).commit(app, caller).await?;
     Ok(true)
 }
 

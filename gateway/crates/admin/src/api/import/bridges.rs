@@ -30,6 +30,7 @@ pub(super) async fn import(
     if let Err(error) = app.bridges.check(tenant, &definition) {
         return Ok(ImportOutcome::Refused.with_note(error.to_string()));
     }
+    bridges::check_rights(app, &caller.principal, &definition)?;
     // The addresses come first, because a repeated import skips a bridge that exists.
     let mut notes = Vec::new();
     for refusal in app.bridges.forbidden_addresses(&definition) {
@@ -37,7 +38,7 @@ pub(super) async fn import(
     }
     let note = (!notes.is_empty()).then(|| notes.join("; "));
     if !is_dry_run {
-        bridges::store(app, tenant, definition).await?;
+        bridges::store(app, &caller.principal, definition).await?;
     }
     Ok(ItemResult { outcome: ImportOutcome::Created, note })
 }

@@ -12,7 +12,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_input::sources::SpecOrigin;
-use tidegate_input::{HeldMessage, InputSpec};
+use tidegate_input::{HeldMessage, InputDefinition, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
@@ -143,7 +143,8 @@ async fn put(
     if spec.source.serial_port().is_some() {
         PortClaims::of(app.inputs.list(Some(&principal.tenant))).claim(&name, &spec)?;
     }
-    let (input, is_new) = app.inputs.put(principal, &name, spec, previous).await?;
+    let definition = InputDefinition { name, spec, previous: previous.cloned() };
+    let (input, is_new) = app.inputs.put(principal, definition).await?;
     let mut rendered = InputResponse::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
         rendered.definition[kind.name][secret.field] = secret.value.into();

@@ -13,6 +13,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::bridge::{BridgeDefinition, BridgeState, BridgeStatus, BridgeSummary, Bridges};
 use tidegate_core::error::ApiError;
+use tidegate_core::gate::{self, Power, Right};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
@@ -133,7 +135,7 @@ async fn put(
     {
         return Err(error.into());
     }
-    store(&app, tenant, definition).await?;
+    store(&app, &caller.principal, definition).await?;
     let bridge = find(&app, tenant, &name)?;
     if previous.is_some() {
         return Ok(ok(&bridge));
@@ -166,12 +168,29 @@ fn no_such_bridge() -> ApiError {
     ApiError::not_found("bridge", "there is no such bridge")
 }
 
+/// Checks that the user may create or replace a bridge with this definition.
+pub(crate) fn check_rights(app: &AdminState, user: &Principal, after: &BridgeDefinition) -> Result<(), ApiError> {
+    let before = app.bridges.definition(&user.tenant, &after.name);
+    gate::check_change(app, user, &before.as_deref().map(powers).unwrap_or_default(), &powers(after))
+}
+
+/// An incoming route can reach the command topics of equipment.
+fn powers(bridge: &BridgeDefinition) -> Vec<Power> {
+    if !bridge.is_enabled || !bridge.has_incoming_routes() {
+        return Vec::new();
+    }
+    let effect = format!("the bridge '{}', which lets another broker publish here", bridge.name);
+    vec![Power { effect, right: Right::Password(bridge.fields.to_string()) }]
+}
+
 pub(crate) async fn store(
     app: &AdminState,
-    tenant: &Tenant,
+    user: &Principal,
     definition: impl Into<Arc<BridgeDefinition>>,
 ) -> Result<(), ApiError> {
     let definition: Arc<BridgeDefinition> = definition.into();
+    let tenant = &user.tenant;
+    check_rights(app, user, &definition)?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     // The tenant may have been deleted since the request was authenticated.
     let removed = sqlx::query("SELECT 1 FROM tenant WHERE name = ? AND removed IS NOT NULL").bind(tenant.as_str());

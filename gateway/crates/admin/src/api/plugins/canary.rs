@@ -18,6 +18,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::canaries_rolled_back;
 use tidegate_core::error::ApiError;
+use tidegate_core::output_powers::check_subscription_change;
 use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
@@ -105,7 +106,7 @@ async fn update(
     let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let old_route = find_route(&app, &caller, &id)?;
+    let old_route = find_route_to_change(&app, &caller, &id)?;
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.into_canary(&old_route.extension, app.clock.now_ms())?;
     // Load the plugin before taking the lock, so that other requests do not wait for it.
@@ -139,7 +140,7 @@ async fn delete(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let _subscription_guard = app.subscription_lock.lock().await;
-    let route = find_route(&app, &caller, &id)?;
+    let route = find_route_to_change(&app, &caller, &id)?;
     if route.canary.is_none() {
         return Err(no_canary());
     }
@@ -164,7 +165,7 @@ async fn promote(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let _subscription_guard = app.subscription_lock.lock().await;
-    let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
+    let route = find_route_to_change(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = store_and_activate(&app, tenant, route).await?;
     release_held_messages(&app, &route);
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -187,7 +188,7 @@ async fn undo_promotion(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let old_route = find_route(&app, &caller, &id)?;
+    let old_route = find_route_to_change(&app, &caller, &id)?;
     let extension = &old_route.extension;
     let state = RolloutState {
         api: "reliable-notification",
@@ -282,6 +283,13 @@ fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<Subscri
     let tenant = &caller.principal.tenant;
     let route = lookup::find_route(app, tenant, id)?;
     check_output_access(app, &caller.principal, route.id)?;
+    Ok(route)
+}
+
+/// A canary decides what the outputs of the subscription's topic send.
+fn find_route_to_change(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
+    let route = find_route(app, caller, id)?;
+    check_subscription_change(app, &caller.principal, &route.topic.name, route.topic.non_persistent)?;
     Ok(route)
 }
 

@@ -232,6 +232,7 @@ async fn delete(
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let _subscription_guard = app.subscription_lock.lock().await;
     let versions = app.registry.versions_of(tenant, &name).await?;
     if versions.is_empty() {
@@ -253,6 +254,7 @@ async fn delete_version(
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let _subscription_guard = app.subscription_lock.lock().await;
     let version = find_version(&app, tenant, names).await?;
     delete_versions(&app, tenant, &[version]).await?;

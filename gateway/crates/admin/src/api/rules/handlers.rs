@@ -16,7 +16,7 @@ use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
-use tidegate_rules::runtime::RuleStatus;
+use tidegate_rules::runtime::{RuleEdit, RuleStatus};
 use tidegate_rules::spec::{Rule, RuleSpec, SafeState};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -217,7 +217,7 @@ async fn put(
         audit::skip();
         return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings, safe })));
     }
-    app.rules.apply(principal, vec![(name.clone(), spec)], Vec::new()).await?;
+    app.rules.edit(principal, RuleEdit { puts: vec![(name.clone(), spec)], ..RuleEdit::default() }).await?;
     let mut rule = find(&app, &caller, &name).await?;
     rule.warnings = Some(warnings);
     if stored.is_some() {
@@ -264,7 +264,7 @@ async fn delete(
     let principal = &caller.principal;
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
     app.rules.get(&principal.tenant, &name).ok_or_else(no_such_rule)?;
-    app.rules.apply(principal, Vec::new(), vec![name]).await?;
+    app.rules.edit(principal, RuleEdit { deletions: vec![name], ..RuleEdit::default() }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -290,6 +290,6 @@ async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: 
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     let settings = settings.replacing(&app.rules.site_settings(tenant));
-    app.rules.set_site_settings(&caller.principal, settings.clone()).await?;
+    app.rules.edit(&caller.principal, RuleEdit { settings: Some(settings.clone()), ..RuleEdit::default() }).await?;
     Ok(ok(&settings))
 }

@@ -66,7 +66,8 @@ pub(super) fn collect_status(
     let (own_tenant, sees_all_tenants) = (&principal.tenant, sees_all_tenants(principal));
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
-    let mut sections = vec![StatusSection::new(Component::Gateway, check_gateway(app, shared.is_some()))];
+    let mut sections =
+        vec![StatusSection::new(Component::Gateway, check_gateway(app, tenant_filter, shared.is_some()))];
     if let Some(local_ca) = app.local_ca.as_ref().filter(|_| shared.is_some()) {
         sections.push(StatusSection::new(Component::Tls, check_local_ca(local_ca)));
     }

@@ -1,6 +1,7 @@
 //! The `gateway` line of the status: readiness, the clock and lost data.
 
 use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
 use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
@@ -13,13 +14,19 @@ use crate::monitoring::health;
 /// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_WARNING_MS: i64 = 24 * 3_600_000;
 
-pub(super) fn check_gateway(app: &AdminState, has_shared_checks: bool) -> (String, StatusProblems) {
+pub(super) fn check_gateway(
+    app: &AdminState,
+    tenant_filter: Option<&Tenant>,
+    has_shared_checks: bool,
+) -> (String, StatusProblems) {
     let mut problems: StatusProblems =
         health::unready_reason(app).map(|reason| (Condition::Unready, reason)).into_iter().collect();
     problems.extend(check_clock(&app.clock));
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.monotonic_ms() < DATA_LOSS_WARNING_MS) {
         problems.push((Condition::Lost, loss.to_string()));
     }
+    let unfinished = app.unfinished_site_files.describe(tenant_filter);
+    problems.extend(unfinished.into_iter().map(|details| (Condition::Unapplied, details)));
     let mut summary = "accepting requests".to_owned();
     if has_shared_checks {
         problems.extend(app.site_file_error.lock().clone().map(|error| (Condition::Unapplied, error)));

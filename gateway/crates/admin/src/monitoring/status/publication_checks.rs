@@ -11,6 +11,9 @@ use tidegate_server::access::{Principal, Role};
 use super::display_names::DisplayNames;
 use super::{REFUSAL_WARNING_PERIOD, StatusProblem, abbreviate_list};
 
+/// Anyone can send a request without a login. A client that lacks its login keeps trying.
+const MIN_ANONYMOUS_REFUSALS: u64 = 3;
+
 /// Reports refused MQTT publications. Recent refusals are problems, and older ones appear only in the summary.
 pub(super) fn check_publications(
     mut refusals: Vec<RefusalSummary>,
@@ -36,7 +39,8 @@ pub(super) fn check_publications(
     };
     // A warning is not a problem, because its row was stored.
     let is_problem = |summary: &&RefusalSummary| {
-        age(summary) < REFUSAL_WARNING_PERIOD && summary.reason != RefusalReason::RowWarning
+        let is_stray = summary.count == summary.anonymous_count && summary.count < MIN_ANONYMOUS_REFUSALS;
+        !is_stray && age(summary) < REFUSAL_WARNING_PERIOD && summary.reason != RefusalReason::RowWarning
     };
     let to_problem = |summary: &RefusalSummary| {
         let subject = (summary.reason == RefusalReason::TopicFull).then_some(Subject::MissedPublications);
@@ -84,7 +88,7 @@ mod tests {
         let principal = Principal { roles: Roles::all_for_tenant(&tenant), ..Caller::internal(&tenant, "").principal };
         let status_after = |reason, after| {
             let (tenant, example) = (Some(tenant.clone()), "example".to_owned());
-            let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };
+            let summary = RefusalSummary { tenant, reason, count: 3, anonymous_count: 0, latest_at: start, example };
             check_publications(vec![summary], &principal, &DisplayNames::for_tests(), start + after)
         };
         let description = "3 invalid_row since startup, most recently 5 s ago: example".to_owned();

@@ -17,7 +17,7 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
     Some(match (component, condition) {
         (Gateway, Condition::Clock) => "Set the machine's clock, or let it reach a time server.",
         (Gateway, Condition::Restored) => "Apply the site file, or enter the missing settings again.",
-        (Gateway, Condition::Unapplied) => "Correct the site file, and apply it again.",
+        (Gateway, Condition::Unapplied) => "Remove the cause, and apply the site file again.",
         (Gateway, Condition::Leftover) => "Delete the items, or apply the site file with --prune or --keep.",
         (Disk, Condition::Evicting) => {
             "Give the database more space, store less, or choose a retention time that fits."

@@ -8,6 +8,7 @@ use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_engine::audit::{self, View};
+use tidegate_engine::writer::Change;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
@@ -23,6 +24,7 @@ use crate::devices::update::apply_name_setting;
 use crate::error::ApiError;
 use crate::fields::parse_id_address;
 use crate::gate::{self, Power};
+use crate::prepared_change::{self, PreparedChange};
 
 /// Where the settings of one device are stored.
 pub struct SettingsTarget {
@@ -101,37 +103,109 @@ impl SettingsTarget {
         }
         Ok(())
     }
+}
 
-    /// Commits the settings, and then gives the device their name.
-    pub fn store<'a>(
-        self,
-        app: &'a App,
-        caller: &'a Caller,
-        settings: DeviceSettings,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(async move {
-            let tenant = &caller.principal.tenant;
-            self.check_rights(app, &caller.principal, &settings).await?;
-            let counted = self.count(app, tenant, &settings, &mut app.device_settings.usage(tenant));
+/// Changes of the settings of a tenant's devices that take effect together.
+#[derive(Default)]
+pub struct SettingsEdit {
+    /// The settings to store.
+    pub puts: Vec<(SettingsTarget, DeviceSettings)>,
+    /// The addresses whose settings are deleted. Their devices keep their current names.
+    pub deletions: Vec<String>,
+}
+
+/// A [`SettingsEdit`] that has passed the gate.
+pub struct PreparedSettings<'a> {
+    app: &'a App,
+    caller: &'a Caller,
+    /// By address. `None` deletes the settings.
+    changes: Vec<(String, Option<DeviceSettings>)>,
+}
+
+impl SettingsEdit {
+    /// Stores the settings of one device.
+    pub fn storing(target: SettingsTarget, settings: DeviceSettings) -> Self {
+        Self { puts: vec![(target, settings)], deletions: Vec::new() }
+    }
+
+    /// Deletes the settings under these addresses.
+    pub fn deleting(deletions: Vec<String>) -> Self {
+        Self { puts: Vec::new(), deletions }
+    }
+
+    /// Checks the caller's rights and the limits.
+    pub async fn prepare<'a>(self, app: &'a App, caller: &'a Caller) -> Result<PreparedSettings<'a>, ApiError> {
+        let user = &caller.principal;
+        let mut usage = app.device_settings.usage(&user.tenant);
+        let mut changes = Vec::new();
+        for address in self.deletions {
+            check_removal(app, user, &address).await?;
+            changes.push((address, None));
+        }
+        for (target, settings) in self.puts {
+            target.check_rights(app, user, &settings).await?;
+            let counted = target.count(app, &user.tenant, &settings, &mut usage);
             counted.map_err(|reason| ApiError::unprocessable(format!("These settings {reason}.")))?;
-            let mut statements: Vec<_> = self.replaced.iter().map(|other| delete_statement(tenant, other)).collect();
-            statements.push(insert_statement(tenant, &self.address, &settings));
-            for other in &self.replaced {
-                audit_change(app, tenant, other, None);
-            }
-            audit_change(app, tenant, &self.address, Some(&settings));
-            app.writer.commit_rows(statements).await?;
-            app.device_settings.insert(tenant, &self.address, settings);
-            for other in &self.replaced {
-                app.device_settings.remove(tenant, other);
-            }
-            // An input may be creating the device without these settings. It holds this lock until it has finished.
-            drop(app.external_id_locks.lock((tenant.clone(), ExternalId::new(SERIAL_TYPE, &self.address)?)).await);
-            for device in candidates(app, tenant, &self.address).await? {
-                apply_name_setting(app, caller, device).await?;
+            changes.push((target.address, Some(settings)));
+            changes.extend(target.replaced.into_iter().map(|other| (other, None)));
+        }
+        Ok(PreparedSettings { app, caller, changes })
+    }
+
+    /// Makes the changes in a commit of their own. The future must run to completion.
+    pub fn commit<'a>(self, app: &'a App, caller: &'a Caller) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let mut prepared = self.prepare(app, caller).await?;
+            prepared_change::commit(app, &mut prepared).await?;
+            prepared.rename_devices().await
+        })
+    }
+}
+
+impl PreparedSettings<'_> {
+    /// Gives the devices the names of their committed settings.
+    pub fn rename_devices(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let app = self.app;
+            let tenant = &self.caller.principal.tenant;
+            let has_name = |settings: &DeviceSettings| settings.name.is_some();
+            for (address, _) in self.changes.iter().filter(|(_, settings)| settings.as_ref().is_some_and(has_name)) {
+                // An input may be creating the device without these settings. It holds this lock until it has finished.
+                drop(app.external_id_locks.lock((tenant.clone(), ExternalId::new(SERIAL_TYPE, address)?)).await);
+                for device in candidates(app, tenant, address).await? {
+                    apply_name_setting(app, self.caller, device).await?;
+                }
             }
             Ok(())
         })
+    }
+}
+
+impl PreparedChange for PreparedSettings<'_> {
+    fn audit_and_build_rows(&self) -> Change {
+        let tenant = &self.caller.principal.tenant;
+        let mut rows = Change::default();
+        for (address, settings) in &self.changes {
+            audit_change(self.app, tenant, address, settings.as_ref());
+            rows.join_rows(match settings {
+                Some(settings) => Change::writing_rows(vec![insert_statement(tenant, address, settings)]),
+                None => Change::deleting_rows(vec![delete_statement(tenant, address)]),
+            });
+        }
+        rows
+    }
+
+    fn finish(&mut self, is_committed: bool) {
+        if !is_committed {
+            return;
+        }
+        let tenant = &self.caller.principal.tenant;
+        for (address, settings) in &self.changes {
+            match settings {
+                Some(settings) => self.app.device_settings.insert(tenant, address, settings.clone()),
+                None => self.app.device_settings.remove(tenant, address),
+            }
+        }
     }
 }
 
@@ -145,16 +219,6 @@ pub async fn check_removal(app: &App, user: &Principal, address: &str) -> Result
     let device = candidates(app, &user.tenant, address).await?.first().copied();
     let target = SettingsTarget { address: address.to_owned(), device, replaced: Vec::new() };
     target.check_rights(app, user, &DeviceSettings::default()).await
-}
-
-/// Deletes the settings under this address. The device keeps its current name.
-pub async fn remove(app: &App, user: &Principal, address: String) -> Result<(), ApiError> {
-    let tenant = &user.tenant;
-    check_removal(app, user, &address).await?;
-    audit_change(app, tenant, &address, None);
-    app.writer.delete_rows(vec![delete_statement(tenant, &address)]).await?;
-    app.device_settings.remove(tenant, &address);
-    Ok(())
 }
 
 fn insert_statement(tenant: &Tenant, address: &str, settings: &DeviceSettings) -> Statement {

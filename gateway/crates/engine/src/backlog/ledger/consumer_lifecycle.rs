@@ -12,6 +12,7 @@ use crate::backlog::topic_key::TopicKey;
 use crate::backlog::topic_log::TopicLog;
 use crate::backlog::{AttachRequest, ConsumerConnection, staged_batch};
 use crate::consumer::{Cursor, GroupLimits, JoinError};
+use crate::store_admission::StoreAdmission;
 
 impl Ledger {
     /// Unparks a consumer that connects, so that it gets every message from now on.
@@ -57,6 +58,7 @@ impl Ledger {
         key: &Arc<TopicKey>,
         name: &str,
         now_ms: i64,
+        admission: StoreAdmission,
     ) -> Result<(), StoreError> {
         if key.non_persistent {
             self.topics.add_non_persistent(key, name, self.next_non_persistent_id);
@@ -81,7 +83,7 @@ impl Ledger {
                 },
                 id_watermark_statement(self.next_id),
             ],
-            ..Transaction::default()
+            ..admission.transaction(WriteEffect::Grows)
         };
         write_connection.commit(&transaction).await?;
         fault_points::point("consumer-create");

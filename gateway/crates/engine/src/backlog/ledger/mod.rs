@@ -25,6 +25,7 @@ use super::topic_settings::{SettingsScope, TopicSettings};
 use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
 use crate::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 use crate::consumer::Slot;
+use crate::store_admission::StoreAdmission;
 
 /// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
 const MAX_GARBAGE_PER_COMMIT: usize = 1000;
@@ -367,10 +368,11 @@ impl Ledger {
         scope: SettingsScope,
         settings: TopicSettings,
         mut statements: Vec<Statement>,
+        admission: StoreAdmission,
     ) -> Result<(), StoreError> {
         statements.push(topic_settings::save_statement(&scope, settings));
         let effect = if settings == TopicSettings::default() { WriteEffect::Frees } else { WriteEffect::Grows };
-        write_connection.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
+        write_connection.commit(&Transaction { statements, ..admission.transaction(effect) }).await?;
         self.topics.apply_settings(scope, settings);
         Ok(())
     }

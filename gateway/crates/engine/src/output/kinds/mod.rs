@@ -2,7 +2,7 @@
 //!
 //! To add a kind, create a folder with a struct that implements [`KindConfig`], and add the struct to [`KINDS`]. The
 //! struct is the only list of the kind's fields: the API, the site file, the schemas and the reference page all follow
-//! from it. Write its doc comments for users, and mark each secret with `#[schemars(extend("writeOnly" = true))]`.
+//! from it. Write its doc comments for users, and give each secret the type `Secret`.
 //!
 //! The struct must not have `deny_unknown_fields`, because the same JSON object also holds the fields of the format.
 //! [`OutputKind::select`] checks the names instead, and can say which kind a misplaced field belongs to.

@@ -26,6 +26,7 @@ use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
 use crate::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
+use crate::store_admission::StoreAdmission;
 use crate::subscription_state::{StatePool, StateTransaction, TransactionKind};
 
 /// Interval for retrying failed acknowledgements and checkpoints, and for checking whether the store still rejects
@@ -79,17 +80,19 @@ impl CommitLoop {
             self.batch_permits.clear();
             self.run_busy_maintenance().await;
             match self.exclusive_command.take() {
-                Some(WriterCommand::Attach { request, reply }) => {
-                    let _ = reply.send(self.attach(&request).await);
+                Some(WriterCommand::Attach { request, admission, reply }) => {
+                    let _ = reply.send(self.attach(&request, admission).await);
                 }
                 Some(WriterCommand::Unsubscribe { key, consumer, statements, reply }) => {
                     let removed =
                         self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer, statements).await;
                     let _ = reply.send(removed.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::StoreSettings { scope, settings, statements, reply }) => {
-                    let stored =
-                        self.ledger.store_settings(&mut self.write_connection, scope, settings, statements).await;
+                Some(WriterCommand::StoreSettings { scope, settings, statements, admission, reply }) => {
+                    let stored = self
+                        .ledger
+                        .store_settings(&mut self.write_connection, scope, settings, statements, admission)
+                        .await;
                     let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
                 Some(WriterCommand::Release { topic, releases, statements, states, reply }) => {
@@ -361,6 +364,7 @@ impl CommitLoop {
                 if change.has_rows() || transaction.messages.len() > messages_before {
                     transaction.effect = transaction.effect.max(change.effect);
                 }
+                transaction.extra_reserve_bytes = transaction.extra_reserve_bytes.max(change.extra_reserve_bytes);
                 transaction.invalidates_series |= change.invalidates_series;
                 transaction.changes_history |= change.changes_history;
                 transaction.statements.extend_from_slice(&change.statements);
@@ -376,7 +380,11 @@ impl CommitLoop {
         }
     }
 
-    pub(super) async fn attach(&mut self, request: &AttachRequest) -> Result<ConsumerConnection, AttachError> {
+    pub(super) async fn attach(
+        &mut self,
+        request: &AttachRequest,
+        admission: StoreAdmission,
+    ) -> Result<ConsumerConnection, AttachError> {
         self.ledger.unpark(&mut self.write_connection, request).await.map_err(|error| to_write_error(&error))?;
         if let Some(attached) = self.ledger.attach(request, self.limits.group) {
             return Ok(attached?);
@@ -392,7 +400,7 @@ impl CommitLoop {
             _ => {}
         }
         let now_ms = self.clock.now_ms();
-        let created = self.ledger.create_consumer(&mut self.write_connection, key, consumer, now_ms).await;
+        let created = self.ledger.create_consumer(&mut self.write_connection, key, consumer, now_ms, admission).await;
         created.map_err(|error| to_write_error(&error))?;
         Ok(self.ledger.attach(request, self.limits.group).expect("invariant: the consumer was just created")?)
     }

@@ -47,7 +47,8 @@ impl RemoteConnection {
         let limit = Duration::from_secs(app.config.push.timeout_seconds);
         let endpoint =
             spec.endpoint().map_err(|error| ClientFailure::new(ClientFailureKind::Refused, error.to_string()))?;
-        let login = BrokerLogin::new(endpoint, spec.version, spec.user.clone(), spec.password.clone());
+        let login =
+            BrokerLogin::new(endpoint, spec.version, spec.user.clone(), spec.password.as_deref().map(str::to_owned));
         let options = ClientOptions {
             client_id: spec.client_id().to_owned(),
             session_seconds: Some(ClientOptions::LONG_SESSION_SECONDS),

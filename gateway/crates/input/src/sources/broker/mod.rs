@@ -4,11 +4,14 @@ mod connection;
 mod reader;
 mod session;
 
+use std::ops::Deref;
+
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::Secret;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
 use tidegate_client::mqtt::random_client_id;
@@ -36,8 +39,7 @@ struct RemoteBrokerSpec {
     user: Option<String>,
     /// The password, which the gateway stores and never shows. An empty one removes it. A change without it keeps the
     /// password only if `url` and `user` stay the same; a site file without it removes it.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     /// Names the session at the broker. No other client or input may use it. Defaults to a random id.
     client_id: Option<String>,
     // Kept apart from `client_id`, so that a copy of the rendered input gets a session of its own.
@@ -146,7 +148,7 @@ impl RemoteBrokerSpec {
 }
 
 /// Checks that MQTT can carry the text, and turns an empty one into `None`.
-fn normalize_mqtt_string(field: &str, text: &mut Option<String>) -> Result<(), InvalidInput> {
+fn normalize_mqtt_string(field: &str, text: &mut Option<impl Deref<Target = str>>) -> Result<(), InvalidInput> {
     text.take_if(|text| text.is_empty());
     if text.as_ref().is_some_and(|text| text.len() > MAX_STRING_BYTES || text.contains(char::is_control)) {
         let reason = format!("must have at most {MAX_STRING_BYTES} bytes, and no control characters");

@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::Secret;
 use tidegate_client::connection_options::{ConnectionOptions, TlsOptions};
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::parse_headers;
@@ -53,11 +54,10 @@ struct PollSpec {
     /// The user for HTTP Basic authentication, without a colon. Cannot be combined with the header `Authorization`.
     user: Option<String>,
     /// The password of `user`. An empty one removes it.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     /// A secret that replaces `{token}` in the URL.
-    #[schemars(length(max = 1024), extend("writeOnly" = true))]
-    token: Option<String>,
+    #[schemars(length(max = 1024))]
+    token: Option<Secret>,
     /// Headers to add to each request, with the same limits as those of an output. Their values are secrets. `{}`
     /// removes them.
     #[schemars(extend("writeOnly" = true))]

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::Secret;
 use tidegate_server::access::generate_password;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -30,8 +31,8 @@ struct WebhookSource {
     /// What a sender passes as `Authorization: Bearer SECRET`, or as `?secret=SECRET`: 16 to 256 printable ASCII
     /// characters without spaces. If you omit it, an existing webhook keeps its secret. A new one gets a generated
     /// secret, except in a site file. That secret is shown once, because the gateway stores only a hash.
-    #[schemars(length(min = 16, max = 256), extend("writeOnly" = true, "x-error" = INVALID_SECRET))]
-    secret: Option<String>,
+    #[schemars(length(min = 16, max = 256), extend("x-error" = INVALID_SECRET))]
+    secret: Option<Secret>,
     /// In Base64. It replaces `secret` before the source is stored.
     #[serde(default, rename = "secret_sha256")]
     #[schemars(skip)]
@@ -75,12 +76,12 @@ impl InputSource for WebhookSource {
     }
 
     fn to_site(&self) -> Value {
-        json!(Self { secret: Some(self.secret_sha256.clone()), ..self.clone() })
+        json!(Self { secret: Some(self.secret_sha256.as_str().into()), ..self.clone() })
     }
 
     fn setup_lines(&self) -> Vec<String> {
         let url = self.url.iter().map(|url| format!("webhook URL: {url}"));
-        let secret = self.secret.iter().map(|secret| format!("webhook secret: {secret} (it is not shown again)"));
+        let secret = self.secret.as_deref().map(|secret| format!("webhook secret: {secret} (it is not shown again)"));
         url.chain(secret).collect()
     }
 }

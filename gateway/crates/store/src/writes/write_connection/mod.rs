@@ -182,7 +182,17 @@ impl WriteConnection {
             // A full store must still delete. The numbers then stay in memory.
             let _ = self.save_current_numbers().await;
         }
-        self.commit_rows(transaction).await
+        self.commit_rows(transaction).await?;
+        if transaction.extra_reserve_bytes > 0 && transaction.effect == WriteEffect::Frees {
+            // Release the freed pages of the reserve before new data takes them. An error does not undo the commit.
+            let _ = self.return_reserve().await;
+        }
+        Ok(())
+    }
+
+    async fn return_reserve(&mut self) -> Result<(), StoreError> {
+        self.vacuum_excess().await?;
+        self.limit_pages(self.max_pages).await
     }
 
     async fn commit_rows(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
@@ -245,7 +255,7 @@ impl WriteConnection {
     /// Commits a transaction that a full store must not refuse.
     async fn commit_using_reserve(&mut self, transaction: &Transaction, reserve_pages: u64) -> Result<(), StoreError> {
         let available = self.measure_free_space(transaction.max_disk_bytes());
-        let mut max_pages = self.max_pages + reserve_pages;
+        let mut max_pages = self.max_pages + reserve_pages + transaction.extra_reserve_bytes / PAGE_BYTES;
         if let Some(available) = available.filter(|_| self.disk_is_low) {
             // Pages that no checkpoint can write would keep the WAL from restarting, and so block all later commits.
             max_pages = max_pages.min((self.database_length() + available) / PAGE_BYTES);
@@ -370,8 +380,7 @@ impl WriteConnection {
             SpaceRequest::KeepFree(bytes) => {
                 self.kept_free_pages = bytes / PAGE_BYTES;
                 // Pages of the reserve are never kept: new data would fill them, and leave no reserve for next time.
-                self.vacuum_excess().await?;
-                self.limit_pages(self.max_pages).await?;
+                self.return_reserve().await?;
                 Ok(true)
             }
             SpaceRequest::Vacuum => {

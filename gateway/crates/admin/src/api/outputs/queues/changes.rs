@@ -144,7 +144,7 @@ pub(crate) async fn delete(
 ) -> Result<bool, ApiError> {
     let outputs = app.outputs.list(&topic.tenant);
     if let Some(output) = outputs.iter().find(|output| output.topic == *topic && *output.consumer == *consumer) {
-        gate::check_change(app, user, &active_powers(app, output), &[])?;
+        gate::check_use(app, user, &active_powers(app, output))?;
         let target = output.settings().target.audit_view(output.settings().paused);
         audit::change("output", consumer, || (Some(audit_view(app, output.id, topic, target)), None));
     }

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::Secret;
 use tidegate_client::connector::ClientConnector;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::failure::ClientFailure;
@@ -66,8 +67,7 @@ pub struct HomeAssistantConfig {
     /// The user at that broker.
     user: Option<String>,
     /// The password at that broker. Responses show it as `***`.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     /// The protocol version of that broker. Default: `mqtt5.0`.
     mqtt_version: Option<BrokerProtocolVersion>,
     /// The ids of the devices to announce. Default: all except InfluxDB series. Of a device that Home Assistant

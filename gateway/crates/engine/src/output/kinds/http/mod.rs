@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::Secret;
 use tidegate_client::connection_options::{ConnectionFields, ConnectionOptions};
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::http::RequestOptions;
@@ -41,13 +42,12 @@ pub(super) struct HttpConfig {
     #[schemars(extend("pattern" = "^[hH][tT][tT][pP][sS]?://[^#]+$"))]
     uri: String,
     /// A secret that replaces `{token}` in the URL, such as the token of a Telegram bot. Responses show it as `***`.
-    #[schemars(length(min = 1, max = 1024), extend("writeOnly" = true))]
-    token: Option<String>,
+    #[schemars(length(min = 1, max = 1024))]
+    token: Option<Secret>,
     /// The user for HTTP Basic authentication, without a colon. Cannot be combined with the header `Authorization`.
     user: Option<String>,
     /// The password of `user`. Responses show it as `***`.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     /// Sends several messages per request; `{}` uses the defaults. The formats `influx`, `cumulocity` and `tidegate`
     /// always send batches. If the URL has placeholders, a batch ends where the URL changes.
     batch: Option<BatchFields>,

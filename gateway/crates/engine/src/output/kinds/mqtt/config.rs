@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::Secret;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::default_qos;
 use tidegate_client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
@@ -35,8 +36,7 @@ pub(crate) struct MqttConfig {
     /// `HOST/CLIENT_ID/?api-version=2021-04-12`.
     user: Option<String>,
     /// The password at the broker, unless it is in the URI. Responses show it as `***`.
-    #[schemars(extend("writeOnly" = true))]
-    password: Option<String>,
+    password: Option<Secret>,
     /// The protocol version. A broker without MQTT 5 refuses the connection unless this is `mqtt3.1.1`. Default:
     /// `mqtt5.0`, or `mqtt3.1.1` with `sasKey`.
     mqtt_version: Option<BrokerProtocolVersion>,

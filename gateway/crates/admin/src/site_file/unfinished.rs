@@ -1,0 +1,114 @@
+//! Finishes the site files that a kill or a failed write has interrupted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_engine::audit::Actor;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::apply::resume;
+use super::field_errors::DocumentError;
+use super::journal;
+use crate::AdminState;
+
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The tenants whose last site file is applied only in part.
+#[derive(Default)]
+pub struct UnfinishedSiteFiles {
+    by_tenant: Mutex<BTreeMap<Tenant, Interruption>>,
+    retry: Notify,
+}
+
+struct Interruption {
+    reason: String,
+    /// False if the file is no longer valid, and its journal has been deleted.
+    is_retried: bool,
+}
+
+impl UnfinishedSiteFiles {
+    pub(super) fn schedule_retry(&self, tenant: &Tenant, reason: String) {
+        self.by_tenant.lock().insert(tenant.clone(), Interruption { reason, is_retried: true });
+        self.retry.notify_one();
+    }
+
+    pub(crate) fn forget(&self, tenant: &Tenant) {
+        self.by_tenant.lock().remove(tenant);
+    }
+
+    /// Whether the gateway is still trying to finish a file of the tenant.
+    pub fn has_journal(&self, tenant: &Tenant) -> bool {
+        self.by_tenant.lock().get(tenant).is_some_and(|interruption| interruption.is_retried)
+    }
+
+    /// The details of the problems of one tenant, or of all.
+    pub(crate) fn describe(&self, only: Option<&Tenant>) -> Vec<String> {
+        let describe = |(tenant, Interruption { reason, is_retried }): (&Tenant, &Interruption)| {
+            let outlook = if *is_retried { "and the gateway keeps trying" } else { "so apply it again" };
+            format!("the site file of the tenant '{tenant}' is applied only in part, {outlook}: {reason}")
+        };
+        self.by_tenant
+            .lock()
+            .iter()
+            .filter(|(tenant, _)| only.is_none_or(|only| only == *tenant))
+            .map(describe)
+            .collect()
+    }
+
+    fn to_retry(&self) -> Vec<Tenant> {
+        let by_tenant = self.by_tenant.lock();
+        by_tenant.iter().filter(|(_, interruption)| interruption.is_retried).map(|(tenant, _)| tenant.clone()).collect()
+    }
+}
+
+/// Finishes the files that the last run has left. Call it before clients can connect.
+pub fn finish_at_startup(app: &AdminState) -> BoxFuture<'_, sqlx::Result<()>> {
+    Box::pin(async move {
+        for tenant in journal::tenants(app).await? {
+            finish(app, &tenant).await;
+        }
+        Ok(())
+    })
+}
+
+/// Retries the interrupted files, until the gateway stops.
+pub fn retry_unfinished(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let files = &app.unfinished_site_files;
+        let stopping = &app.inputs.context.stopping;
+        while stopping.run_until_cancelled(files.retry.notified()).await.is_some() {
+            let mut backoff = ExponentialBackoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+            while !files.to_retry().is_empty() && stopping.run_until_cancelled(sleep(backoff.delay())).await.is_some() {
+                for tenant in files.to_retry() {
+                    finish(&app, &tenant).await;
+                }
+                backoff.grow();
+            }
+        }
+    })
+}
+
+async fn finish(app: &AdminState, tenant: &Tenant) {
+    let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    let files = &app.unfinished_site_files;
+    let Err(error) = app.audited(Actor::gateway(tenant), resume(app, tenant)).await else {
+        return files.forget(tenant);
+    };
+    let reason = error.to_string();
+    let is_temporary = matches!(&error, DocumentError::Failed(error) if error.is_temporary());
+    if is_temporary {
+        return files.schedule_retry(tenant, reason);
+    }
+    if let Err(error) = journal::delete(app, tenant).await {
+        return files.schedule_retry(tenant, error.to_string());
+    }
+    tracing::error!(%tenant, reason, "cannot finish an interrupted site file");
+    files.by_tenant.lock().insert(tenant.clone(), Interruption { reason, is_retried: false });
+}
