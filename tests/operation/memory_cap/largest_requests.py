@@ -7,6 +7,7 @@ import base64
 import gzip
 import itertools
 import json
+import re
 import time
 from dataclasses import dataclass, field
 
@@ -25,11 +26,12 @@ class Limits:
     rules: int
     table_bytes: int
     plugin_bytes: int
+    site_file_bytes: int
 
 
 PROFILES = {
-    "small": Limits(2 * MIB - 4096, 190_000, 1900, 16 * MIB, 4 * MIB),
-    "standard": Limits(16 * MIB - 4096, 1_450_000, 19_000, 32 * MIB, 32 * MIB),
+    "small": Limits(2 * MIB - 4096, 190_000, 1900, 16 * MIB, 4 * MIB, 24 * MIB),
+    "standard": Limits(16 * MIB - 4096, 1_450_000, 19_000, 32 * MIB, 32 * MIB, 60 * MIB),
 }
 
 
@@ -159,13 +161,20 @@ def wide_webhook(_):
     return post("/tidegate/v1/webhooks/edge/hook", body, Authorization=f"Bearer {WEBHOOK_SECRET}")
 
 
+# With a digit, it is as long as a time in milliseconds.
+TIME_MARK = "@" * 12
+
+
 def points(text):
-    return Request("POST", "/influx/write?db=load", gzip.compress(text.encode(), 1), {"Content-Encoding": "gzip"})
+    """Replaces each `TIME_MARK` and the number after it with a time of its own."""
+    now_ms = int(time.time() * 1000)
+    text = re.sub(TIME_MARK + r"(\d+)", lambda match: str(now_ms - int(match[1])), text)
+    return Request("POST", "/influx/write?db=load&precision=ms", gzip.compress(text.encode(), 1), {"Content-Encoding": "gzip"})
 
 
 def wide_points(sender):
     line = f"{'名' * 255},s={sender.number} " + ",".join(f"f{number}=t" for number in range(1000))
-    return points(fill(f"{line} {int(time.time())}000#", sender.limits.bulk_bytes, "\n"))
+    return points(fill(f"{line} {TIME_MARK}#", sender.limits.bulk_bytes, "\n"))
 
 
 def points_of_one_time(sender):
@@ -178,7 +187,7 @@ def points_of_new_series(sender):
 
 
 def mapped_points(_):
-    return points(fill(f"mapped v=1 {int(time.time())}000#", 120_000, "\n"))
+    return points(fill(f"mapped v=1 {TIME_MARK}#", 120_000, "\n"))
 
 
 def wide_query(_):
@@ -233,7 +242,8 @@ def script(sender, size):
 
 def site_with_large_plugins(sender):
     content = base64.b64encode(script(sender, 250_000).encode()).decode()
-    plugins = {f"p{number}": {"file": "a.js", "contentBase64": content} for number in range(240)}
+    count = sender.limits.site_file_bytes // 251_000
+    plugins = {f"p{number}": {"file": "a.js", "contentBase64": content} for number in range(count)}
     return post("/tidegate/v1/site", dump({"plugins": plugins}), "PUT")
 
 

@@ -9,6 +9,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Value, json};
+use tidegate_base::config::Profile;
 use tidegate_base::json;
 use tidegate_base::json::{JsonFields, for_each_field};
 use tidegate_core::error::ApiError;
@@ -98,6 +99,9 @@ fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
         _ => named_items(json!({"type": "object"})),
     }
 }
+
+/// Applying a site file takes about four times the size of its files in memory.
+const SMALL_PROFILE_FILE_BYTES: u64 = 24 << 20;
 
 /// Each section also needs its own role. Clients that only send data often have the role for charts and devices, so it
 /// does not open this route by itself.
@@ -198,9 +202,15 @@ fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
     if !caller.principal.allows(Role::TidegatePluginAdmin) {
         return app.bulk_limit();
     }
-    let plugin_bytes = usize::try_from(app.config.plugins.tenant_bytes / 3 * 4).unwrap_or(usize::MAX);
-    let bytes = app.config.limits.bulk_bytes.saturating_add(plugin_bytes);
-    BodyLimit { bytes, setting: Some("limits.bulk_bytes plus plugins.tenant_bytes") }
+    let tenant_bytes = app.config.plugins.tenant_bytes;
+    let (file_bytes, setting) =
+        if app.config.limits.profile == Profile::Small && tenant_bytes > SMALL_PROFILE_FILE_BYTES {
+            (SMALL_PROFILE_FILE_BYTES, "limits.bulk_bytes plus 24 MiB of plugins and tables in the small profile")
+        } else {
+            (tenant_bytes, "limits.bulk_bytes plus plugins.tenant_bytes")
+        };
+    let encoded_bytes = usize::try_from(file_bytes / 3 * 4).unwrap_or(usize::MAX);
+    BodyLimit { bytes: app.config.limits.bulk_bytes.saturating_add(encoded_bytes), setting: Some(setting) }
 }
 
 fn check_body(app: &AdminState, body: &[u8]) -> Result<(), ApiError> {
