@@ -244,6 +244,26 @@ impl Gateway {
         self.start_process().await;
     }
 
+    /// Waits until the gateway is ready again, also if it restarts itself for that.
+    pub(crate) async fn wait_until_ready(&self) {
+        eventually("the gateway is ready", async || {
+            let response = self.get("/health/ready").anonymous().send().await.ok()?;
+            (response.status == 200).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until a part of the status has this state, and returns its text.
+    pub(crate) async fn wait_for_status(&self, part: &str, state: &str) -> String {
+        eventually(&format!("the status has {part} {state}"), async || {
+            let status = self.get("/tidegate/v1/status").send().await.ok()?.json();
+            let line =
+                status["parts"].as_array()?.iter().find(|line| line["part"] == part && line["state"] == state)?;
+            line["about"].as_str().map(str::to_owned)
+        })
+        .await
+    }
+
     /// Sends SIGKILL, so the process cannot write anything more.
     pub(crate) fn kill9(&mut self) {
         self.assert_not_shared();

@@ -36,10 +36,14 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount_over(gateway: &Gateway, options: &str) -> Self {
+        Self::mount(gateway.data_dir(), options)
+    }
+
+    fn mount(directory: PathBuf, options: &str) -> Self {
         let mut mount = as_root("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("mode=0777,{options}"), "tmpfs"]).arg(gateway.data_dir());
+        mount.args(["-t", "tmpfs", "-o", &format!("mode=0777,{options}"), "tmpfs"]).arg(&directory);
         run(mount);
-        Self(gateway.data_dir())
+        Self(directory)
     }
 
     fn remount(&self, options: &str) {
@@ -286,19 +290,48 @@ async fn plugin_upload_to_a_full_disk_leaves_nothing_behind() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn startup_fails_on_a_read_only_disk() {
-    let (mut gateway, disk, _) = start_on_small_disk("", "size=64m").await;
-    gateway.stop().await;
-    disk.remount("ro");
-    let (succeeded, _, stderr) = gateway
-        .command(&gateway.serve_arguments().iter().map(String::as_str).collect::<Vec<_>>(), &[], "read-only")
-        .await;
-    // The mount is world-writable so that any user can run this test, which causes a warning.
-    assert!(!succeeded && stderr.lines().filter(|line| !line.contains(" WARN ")).count() == 1, "{stderr}");
-    assert!(
-        stderr.contains("cannot write to the data directory") && stderr.contains("Read-only file system"),
-        "{stderr}"
-    );
+async fn gateway_starts_degraded_on_a_read_only_or_full_disk_and_returns_by_itself() {
+    let run = async |is_read_only: bool| {
+        let (mut gateway, disk, device) = start_on_small_disk("", "size=64m").await;
+        gateway.consumer("Sub1", "reader").await.close().await;
+        gateway.measure(&device, "t", 1).await;
+        let (status, reason) = if is_read_only {
+            gateway.kill9();
+            disk.remount("ro");
+            (503, "read-only")
+        } else {
+            gateway.stop().await;
+            fs::remove_file(gateway.data_dir().join("start-reserve")).unwrap();
+            disk.fill();
+            (507, "is full")
+        };
+        gateway.start_process().await;
+        assert!(gateway.wait_for_status("gateway", "degraded").await.contains(reason));
+        gateway.post_measurement(&measurement(&device, "t", 2)).await.expect_error(status, reason);
+        receive_all(&mut gateway.reconnect("Sub1", "reader").await, &[1]).await;
+        let mut client = Mqtt5Login::new("panel").connect(gateway.listener_addr("mqtt")).await;
+        client.subscribe("button", 0).await;
+        client.publish("button", 0, "pressed").await;
+        assert_eq!(client.receive().await.payload, b"pressed");
+
+        disk.remount("rw,size=128m");
+        gateway.wait_until_ready().await;
+        gateway.measure(&device, "t", 3).await;
+        receive_all(&mut gateway.reconnect("Sub1", "reader").await, &[3]).await;
+        gateway.wait_for_status("gateway", "ok").await;
+    };
+    tokio::join!(run(true), run(false));
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_backup_directory_whose_mount_is_gone_is_a_problem() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(directory.path().to_owned(), "size=64m");
+    let gateway = Gateway::with_config(&format!("[backup]\ndirectory = {:?}", directory.path())).await;
+    eventually("the first backup", async || gateway.wait_for_status("backup", "ok").await.find("-00001-")).await;
+    drop(disk);
+    assert!(gateway.wait_for_status("backup", "failing").await.contains("is no longer mounted"));
 }
 
 #[tokio::test]
@@ -322,22 +355,6 @@ async fn gateway_starts_on_a_full_disk_and_delivers_its_backlog() {
         receive_all(&mut reader, &(0..100).collect::<Vec<_>>()).await;
         gateway.wait_for_backlog("Sub1", "reader", 0).await;
     }
-}
-
-#[tokio::test]
-#[ignore = "needs programs that .ci/run installs"]
-async fn startup_without_any_space_reports_a_full_disk() {
-    let (mut gateway, disk, device) = start_on_small_disk("", "size=64m").await;
-    gateway.stop().await;
-    let _ = fs::remove_file(gateway.data_dir().join("start-reserve"));
-    let filler = disk.fill();
-    let arguments = gateway.serve_arguments();
-    let (started, _, log) =
-        gateway.command(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[], "full").await;
-    assert!(!started && log.contains("the disk is full: free a few megabytes"), "{log}");
-    fs::remove_file(filler).unwrap();
-    gateway.start_process().await;
-    gateway.measure(&device, "t", 1).await;
 }
 
 /// strace attached to a running gateway until this is dropped.
@@ -501,10 +518,10 @@ async fn disk_filled_during_an_external_read_recovers() {
     gateway.stop().await;
 }
 
-// The disk becomes read-only while commits wait for their flush. As with `durability = "commit"`, this is not fatal.
+// The disk becomes read-only while commits wait for their flush.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn flush_on_a_read_only_disk_is_retried() {
+async fn unflushed_commits_survive_a_disk_that_becomes_read_only() {
     let mut gateway = Gateway::with_config("[store]\ndurability = 'second'").await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
@@ -517,19 +534,20 @@ async fn flush_on_a_read_only_disk_is_retried() {
     let is_unready = async || (ready().await.status == 503).then_some(());
     eventually("the gateway is not ready", is_unready).await;
     receive_all(&mut reader, &[1]).await;
+    gateway.wait_for_backlog("Sub1", "reader", 0).await;
     read_only.detach().await;
-    wait_until_accepted(&gateway, &device, 2).await;
-    receive_all(&mut reader, &[2]).await;
-    ready().await.expect(200);
+    gateway.wait_until_ready().await;
+    gateway.measure(&device, "t", 2).await;
+    receive_all(&mut gateway.reconnect("Sub1", "reader").await, &[2]).await;
     assert_no_redelivery(&mut gateway, &["reader"]).await;
 }
 
 // A failed fsync must not be ignored: after it, the contents of the disk are unknown.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn failed_flush_exits_without_losing_accepted_data() {
-    for durability in ["commit", "second"] {
-        let mut gateway = Gateway::with_config(&format!("[store]\ndurability = '{durability}'")).await;
+async fn failed_flush_degrades_without_losing_accepted_data() {
+    let run = async |durability: &str| {
+        let gateway = Gateway::with_config(&format!("[store]\ndurability = '{durability}'")).await;
         let device = gateway.device("pump").await;
         gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
         gateway.consumer("Sub1", "reader").await.close().await;
@@ -542,17 +560,14 @@ async fn failed_flush_exits_without_losing_accepted_data() {
             }
         }
         assert!(accepted.len() < 1_000 && (durability == "second" || accepted.is_empty()), "{accepted:?}");
-        let (code, stderr) = gateway.wait_for_failure().await;
-        assert_eq!(code, Some(1), "{stderr}");
-        assert!(
-            stderr.contains("tidegate: the disk failed (") && stderr.contains("check the disk, then start again"),
-            "{stderr}"
-        );
-        drop(failing);
-        gateway.start_process().await;
-        let mut reader = gateway.reconnect("Sub1", "reader").await;
-        receive_all(&mut reader, &accepted).await;
-    }
+        assert!(gateway.wait_for_status("gateway", "degraded").await.contains("the disk has failed"));
+        failing.detach().await;
+        gateway.wait_until_ready().await;
+        gateway.measure(&device, "t", 1_000).await;
+        accepted.push(1_000);
+        receive_all(&mut gateway.reconnect("Sub1", "reader").await, &accepted).await;
+    };
+    tokio::join!(run("commit"), run("second"));
 }
 
 /// A system call from the trace. Flushes are ordered by their end, writes by their start.

@@ -36,6 +36,7 @@ mod ngsi;
 mod ngsi_clients;
 mod node_red;
 mod opcua;
+mod openssl;
 mod output_connections;
 mod pandas;
 mod plugin_templates;

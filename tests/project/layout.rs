@@ -6,10 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 21] = [
+const CRATES: [&str; 22] = [
     "base",
     "ca",
     "store",
+    "backup",
     "plugin",
     "csv",
     "client",

@@ -100,7 +100,7 @@ fn delete_log(gateway: &Gateway) {
 }
 
 async fn assert_loss_reported_and_ids_not_reused(damage: fn(&Gateway), report: &str) {
-    let (mut gateway, device, before) = killed_gateway("").await;
+    let (mut gateway, device, before) = killed_gateway("[store]\nrecover_at_start = false").await;
     damage(&gateway);
     gateway.start_process().await;
     let after = produce(&gateway, &device, 1).await;
@@ -122,6 +122,16 @@ async fn assert_loss_reported_and_ids_not_reused(damage: fn(&Gateway), report: &
 #[tokio::test]
 async fn a_flipped_bit_in_the_write_ahead_log_is_reported() {
     assert_loss_reported_and_ids_not_reused(flip_a_bit, "the write-ahead log is damaged").await;
+}
+
+#[tokio::test]
+async fn a_damaged_write_ahead_log_is_recovered_by_default() {
+    let (mut gateway, device, before) = killed_gateway("").await;
+    flip_a_bit(&gateway);
+    gateway.start_process().await;
+    assert!(gateway.wait_for_status("gateway", "lost").await.contains("the write-ahead log is damaged"));
+    gateway.get(&format!("/measurement/measurements/{}", before.object)).await.expect(200);
+    assert!(produce(&gateway, &device, 1).await.message > before.message);
 }
 
 #[tokio::test]
@@ -234,8 +244,23 @@ async fn damaged_while_running(config: &str) -> (Gateway, String, usize) {
 const ALL_MEASUREMENTS: &str = "/measurement/measurements?pageSize=2000";
 
 #[tokio::test]
-async fn damage_fails_readiness_and_status() {
-    let (gateway, device, _) = damaged_while_running("").await;
+async fn damage_is_recovered_while_the_gateway_runs() {
+    let (mut gateway, device, stored) = damaged_while_running("").await;
+    gateway.get(ALL_MEASUREMENTS).await.expect(500);
+    assert!(gateway.wait_for_status("gateway", "degraded").await.contains("the database is damaged"));
+    gateway.wait_until_ready().await;
+    let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
+    assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
+    gateway.measure(&device, "t", 1).await;
+    gateway.restart().await;
+    assert!(gateway.wait_for_status("gateway", "lost").await.contains("damaged-1.txt"));
+    assert!(gateway.run(&["status", "--acknowledge"], "").0);
+    assert!(!gateway.data_dir().join("damaged-2.db").exists(), "the next start has nothing to recover");
+}
+
+#[tokio::test]
+async fn damage_only_fails_readiness_and_status_if_recovery_is_off() {
+    let (gateway, device, _) = damaged_while_running("[store]\nrecover_at_start = false").await;
     gateway.get(ALL_MEASUREMENTS).await.expect(500);
     // A successful commit to other pages does not clear the damaged state.
     gateway.measure(&device, "t", 1).await;
@@ -260,18 +285,46 @@ async fn recover_at_start_restores_the_readable_rows() {
     gateway.get("/health/ready").anonymous().await.expect(200);
     let (is_healthy, status, _) = gateway.run(&["status"], "");
     assert!(!is_healthy && status.contains("has been recovered"), "{status}");
+    assert!(gateway.run(&["status", "--acknowledge"], "").0);
     gateway.restart().await;
     assert!(gateway.run(&["status"], "").0, "the next start has nothing to recover");
 }
 
 #[tokio::test]
-async fn recover_at_start_handles_damage_found_at_startup() {
+async fn damage_found_at_startup_is_recovered_by_default() {
     let (mut gateway, _, stored) = damaged_while_running("").await;
     gateway.stop().await;
-    gateway.set_env("TIDEGATE_STORE__RECOVER_AT_START", "true");
     gateway.start_process().await;
     let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
     assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
+}
+
+#[tokio::test]
+async fn a_recovery_that_cannot_finish_leads_to_the_degraded_mode() {
+    let (mut gateway, device, _) = damaged_while_running("").await;
+    gateway.stop().await;
+    // A directory is in the way of the new database.
+    fs::create_dir(gateway.data_dir().join("recovering-1.db")).unwrap();
+    gateway.start_process().await;
+    assert!(gateway.wait_for_status("gateway", "degraded").await.contains("the recovery has failed"));
+    gateway.get(&format!("/inventory/managedObjects/{device}")).await.expect(200);
+    gateway.post_measurement(&measurement(&device, "t", 1)).await.expect(503);
+}
+
+#[tokio::test]
+async fn a_lost_database_starts_anew_from_the_site_file_and_refuses_old_tokens() {
+    let mut gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    let token = gateway.token("Sub1", "reader").await;
+    gateway.stop().await;
+    fs::write(gateway.data_dir().join("tidegate.db"), "").unwrap();
+    fs::write(gateway.path("site.toml"), "[subscriptions.Sub1]\napis = ['measurements']").unwrap();
+    gateway.set_env("TIDEGATE_SITE", "site.toml");
+    gateway.start_process().await;
+    assert!(gateway.wait_for_status("gateway", "lost").await.contains("started anew"));
+    assert_eq!(gateway.consumer_with_token(&token).await.err(), Some(401));
+    gateway.consumer("Sub1", "reader").await;
 }
 
 #[tokio::test]

@@ -467,9 +467,11 @@ async fn missing_or_empty_database_is_refused() {
 }
 
 #[tokio::test]
-async fn damaged_database_is_refused() {
+async fn damaged_database_is_refused_if_recovery_is_off() {
     const PAGE_BYTES: usize = 4096;
-    let mut stopped = StoppedGateway::new().await;
+    let mut stopped = StoppedGateway { gateway: Gateway::with_config("[store]\nrecover_at_start = false").await };
+    stopped.gateway.device("pump").await;
+    stopped.gateway.stop().await;
     let original = fs::read(stopped.file()).unwrap();
     fs::write(stopped.file(), &original[..original.len() / 2 / PAGE_BYTES * PAGE_BYTES]).unwrap();
     stopped
@@ -494,17 +496,15 @@ async fn damaged_database_is_refused() {
 }
 
 #[tokio::test]
-async fn damaged_key_is_refused_before_any_write() {
+async fn damaged_key_is_replaced_but_an_exposed_one_is_refused() {
     let mut stopped = StoppedGateway::new().await;
     let key = stopped.gateway.data_dir().join("keys/consumer.key");
-    let original = fs::read(&key).unwrap();
-    fs::write(&key, &original[1..]).unwrap();
-    stopped
-        .assert_refused_unchanged(
-            "consumer.key is damaged: it does not hold exactly 32 bytes; restore it, or delete it",
-        )
-        .await;
-    fs::write(&key, &original).unwrap();
+    fs::write(&key, "short").unwrap();
+    stopped.gateway.start_process().await;
+    assert!(stopped.gateway.wait_for_status("gateway", "lost").await.contains("consumer.key was damaged"));
+    stopped.gateway.stop().await;
+    assert_eq!(fs::read(key.with_extension("key.old")).unwrap(), b"short");
+    assert_eq!(fs::read(&key).unwrap().len(), 32);
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     stopped.assert_refused_unchanged("is open to other users (mode 644); run: chmod 600").await;
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod capacity;
 mod clock_jumps;
+mod complete_backup;
 mod corruption;
 pub(crate) mod crash;
 pub(crate) mod database;

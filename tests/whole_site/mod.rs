@@ -17,11 +17,12 @@
 //! | Another event | [`actions`]: a variant, its entry in `ALL`, and what it does |
 //! | An invariant | [`invariants`]: a function that lists violations, and a line in `check_all` |
 //!
-//! The test does not cover disk faults, wrong clocks, restores, dead sensors, plugs that are switched by hand, stateful
+//! [`disk_faults`] runs the same site on a failing disk. Neither test covers wrong clocks, restores, dead sensors, plugs that are switched by hand, stateful
 //! or failing filters, edits of a rule's trigger, or outages in which queued messages expire or are dropped.
 
 mod actions;
 mod deep_history;
+mod disk_faults;
 mod guide;
 mod invariants;
 mod ledger;

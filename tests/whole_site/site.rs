@@ -10,6 +10,7 @@ use super::ledger::Ledger;
 use super::peers::{Consumers, Destinations, Equipment, HomeAssistant, Lan, Plugs, Sensors};
 use super::{deep_history, log, recipes};
 use crate::harness::{Gateway, SeededRng, loopback};
+use crate::storage::crash::switches::FaultSwitches;
 
 /// What the centre puts before the ids of the site's devices.
 pub(super) const CENTRE_PREFIX: &str = "north:device:";
@@ -29,6 +30,7 @@ pub(super) struct Site {
     pub(super) file: toml::Table,
     /// Holds the site file, and the files to which recipes refer.
     pub(super) folder: TempDir,
+    pub(super) switches: FaultSwitches,
 }
 
 impl Site {
@@ -43,7 +45,8 @@ impl Site {
         let file = recipes::site_file(&destinations, &equipment);
         fs::write(folder.path().join("site.toml"), file.to_string()).unwrap();
         recipes::write_files(folder.path());
-        let gateway = start_gateway(&folder).await;
+        let switches = FaultSwitches::new();
+        let gateway = start_gateway(&folder, &switches).await;
 
         log("running the guide's commands");
         for recipe in recipes::commands(&destinations) {
@@ -64,6 +67,7 @@ impl Site {
             centre,
             file,
             folder,
+            switches,
         };
         log("importing the history");
         deep_history::import(&site).await;
@@ -113,8 +117,8 @@ async fn start_centre() -> Gateway {
 
 /// The data directory has only compiled plugins. `TIDEGATE_SITE` and `TIDEGATE_VARIABLES` replace `--site` and
 /// `--variables`, as in the guide's `site.env`.
-async fn start_gateway(folder: &TempDir) -> Gateway {
-    let mut builder = Gateway::builder().without_database().default_retention().config("push.retry_seconds = 1");
+async fn start_gateway(folder: &TempDir, switches: &FaultSwitches) -> Gateway {
+    let mut builder = switches.gateway().without_database().default_retention().config("push.retry_seconds = 1");
     for name in ["TIDEGATE_SITE", "TIDEGATE_VARIABLES"] {
         let line = Recipe::line("site-file.md", name).replace("/etc/tidegate/site", folder.path().to_str().unwrap());
         let (name, path) = line.text().split_once('=').unwrap();

@@ -78,24 +78,36 @@ async function destinationsCard({ signal, reload }) {
         field("Host and port", input("destination", "", { required: true, placeholder: "192.168.1.20:8086" }))));
 }
 
-/** @param {Page} page */
-async function tlsCard({ signal }) {
-  const { parts } = await get("/tidegate/v1/status", {}, signal);
-  const tls = parts.find((/** @type {{part: string}} */ { part }) => part === "tls");
-  return tls && card({ title: "TLS" },
-    muted(`Local CA: ${tls.about}`),
-    row(h("a", { href: "../ca.pem", download: "ca.pem" }, "Download the CA certificate")));
+/** @typedef {{part: string, state: string, about: string}} StatusPart */
+
+/** @param {StatusPart[]} parts */
+function backupCard(parts) {
+  const daily = parts.find(({ part }) => part === "backup");
+  return card({ title: "Backup" },
+    daily ? notice(daily.state === "ok" ? "good" : "bad", `Daily backup: ${daily.about}`)
+      : muted("There are no daily backups. To get them, set ", code("backup.directory"), " in the configuration file."),
+    muted("The download is a copy of the database, with all data, users and secrets. To include the keys and the ",
+      "configuration, run ", code("tidegate backup --complete FILE"), "."),
+    row(button("Download a backup", downloadBackup, { icon: "download" })));
+}
+
+/** @param {StatusPart[]} parts */
+function tlsCard(parts) {
+  const lines = parts.filter(({ part }) => part === "tls");
+  // A line about the user's own files begins with their setting.
+  const localCa = lines.find(({ about }) => !/^(http|mqtt)\./.test(about));
+  return lines.length > 0 && card({ title: "TLS" },
+    lines.map((line) => muted(line === localCa ? `Local CA: ${line.about}` : line.about)),
+    localCa && row(h("a", { href: "../ca.pem", download: "ca.pem" }, "Download the CA certificate")));
 }
 
 /** @param {Page} page */
 export async function render(page) {
+  const { parts } = await get("/tidegate/v1/status", {}, page.signal);
   fill(page.root, pageHeader("Settings"), h("div", { class: "stack narrow" },
     await historyCard(page),
     canChange(RULES) && card({ title: "Time zone" }, await siteBar(page.signal)),
-    card({ title: "Backup" },
-      muted("A copy of the database, with all data, users and secrets. Keep it in a safe place, together with the ",
-        "configuration file and the folder ", code("keys"), ", which it does not contain."),
-      row(button("Download a backup", downloadBackup, { icon: "download" }))),
-    await tlsCard(page),
+    backupCard(parts),
+    tlsCard(parts),
     await destinationsCard(page)));
 }

@@ -19,7 +19,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Set up from files", &["apply", "export", "schema", "import"]),
     ("MQTT and remote gateways", &["mqtt", "bridge", "site"]),
     ("Access", &["user", "tenant", "session", "audit", "ca"]),
-    ("Storage", &["retention", "backup", "check", "recover", "compact"]),
+    ("Storage", &["retention", "backup", "restore", "check", "recover", "compact"]),
     ("Messaging API and NGSI-LD", &["api-client", "messaging", "context"]),
     ("Shell", &["completions"]),
 ];

@@ -4,10 +4,11 @@ mod account_display;
 mod alarm;
 mod api_client_commands;
 mod audit;
-mod backup_check_recover;
+mod backup;
 mod bridge;
 mod ca;
 mod chart;
+mod check_recover;
 pub(crate) mod client;
 mod compact;
 mod consumer;
@@ -34,6 +35,7 @@ mod print_status;
 mod problem_alarms;
 mod queue;
 mod replay;
+mod restore;
 mod retention;
 mod rule;
 mod save_mode;
@@ -59,10 +61,11 @@ use tidegate_plugin::loading::compiler;
 use self::alarm::AlarmArgs;
 use self::api_client_commands::ApiClientArgs;
 use self::audit::AuditArgs;
-use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
+use self::backup::BackupArgs;
 use self::bridge::BridgeArgs;
 use self::ca::CaArgs;
 use self::chart::ChartArgs;
+use self::check_recover::{CheckArgs, RecoverArgs};
 use self::compact::CompactArgs;
 use self::consumer::ConsumerArgs;
 use self::context_commands::ContextArgs;
@@ -82,6 +85,7 @@ use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
 use self::problem_alarms::ProblemAlarmsArgs;
 use self::queue::QueueArgs;
+use self::restore::RestoreArgs;
 use self::retention::RetentionArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
@@ -171,8 +175,10 @@ enum Command {
     Ca(CaArgs),
     /// Show or change how long history is kept
     Retention(RetentionArgs),
-    /// Back up the database of a running or stopped gateway
+    /// Back up a running or stopped gateway: its database, or all that a new machine needs
     Backup(BackupArgs),
+    /// Restore a backup into a data directory, with its configuration
+    Restore(RestoreArgs),
     /// Check the integrity of a backup, or of a stopped gateway's database
     Check(CheckArgs),
     /// Copy the readable rows of a damaged database into a new one; the gateway must be stopped
@@ -254,9 +260,10 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Plugin(args)) => run(plugin::run(args)),
         Some(Command::Table(args)) => run(lookup_table::run(args)),
         Some(Command::Compact(args)) => run(compact::run(args)),
-        Some(Command::Backup(args)) => run(backup_check_recover::backup(args)),
-        Some(Command::Check(args)) => run(backup_check_recover::check(args)),
-        Some(Command::Recover(args)) => run(backup_check_recover::recover(args)),
+        Some(Command::Backup(args)) => run(backup::backup(args)),
+        Some(Command::Restore(args)) => run(restore::restore(args)),
+        Some(Command::Check(args)) => run(check_recover::check(args)),
+        Some(Command::Recover(args)) => run(check_recover::recover(args)),
         Some(Command::Completions { shell }) => manual::print_completions(&Cli::command(), shell),
         Some(Command::ManPages { directory }) => manual::write_pages(&Cli::command(), &directory),
     };

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::StatusCode;
+use tidegate_admin::monitoring::losses::LOSSES_PATH;
 use tidegate_admin::monitoring::status::{STATUS_PATH, Status, StatusPart};
 
 use super::client::{ClientArgs, decode};
@@ -16,6 +17,9 @@ pub(crate) struct StatusArgs {
     /// Print the gateway's response as JSON
     #[arg(long)]
     json: bool,
+    /// First acknowledge the losses from a recovery or a replaced key, so that they are no longer problems
+    #[arg(long)]
+    acknowledge: bool,
 }
 
 /// Runs `tidegate status`.
@@ -23,7 +27,11 @@ pub(crate) struct StatusArgs {
 /// # Errors
 /// Fails if the gateway is unreachable, or if any part of it needs attention.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
-    let response = args.gateway.client()?.get(STATUS_PATH).await;
+    let client = args.gateway.client()?;
+    if args.acknowledge {
+        client.delete(LOSSES_PATH).await?;
+    }
+    let response = client.get(STATUS_PATH).await;
     let is_not_found = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
     let wrong_server = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
     let status = if is_not_found { response.context(wrong_server)? } else { response? };

@@ -4,7 +4,8 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidegate_base::text::text_encoding::read_small_text;
+use tidegate_base::text::text_encoding::{read_small_file, read_small_text};
+use tidegate_base::tls::pem;
 
 /// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
 /// it, because it may still be set from an earlier command.
@@ -28,5 +29,10 @@ pub(super) fn read_variable(name: &str) -> Option<String> {
 
 /// Reads a text file of at most 1 MiB. The result does not depend on its byte order mark or line endings.
 pub(super) fn read_text_with_lf(file: &Path) -> io::Result<String> {
-    Ok(read_small_text(file)?.replace("\r\n", "\n"))
+    let text = read_small_text(file).map_err(|error| {
+        let is_binary = error.kind() == io::ErrorKind::InvalidData;
+        let description = is_binary.then(|| pem::describe_binary(&read_small_file(file).ok()?)).flatten();
+        description.map_or(error, |description| io::Error::new(io::ErrorKind::InvalidData, description))
+    })?;
+    Ok(text.replace("\r\n", "\n"))
 }

@@ -145,6 +145,30 @@ async fn sighup_loads_a_renewed_certificate_but_not_a_broken_one() {
 }
 
 #[tokio::test]
+async fn damaged_and_expiring_certificates_are_problems_until_their_files_change() {
+    let ca = TestCa::new();
+    let mut gateway = Gateway::with_config(&format!("influx.https_addr = '127.0.0.1:0'\n{}", ca.config())).await;
+    fs::write(ca.file("cert.pem"), "").unwrap();
+    gateway.restart().await;
+    assert!(gateway.wait_for_status("tls", "failing").await.contains("TLS connections fail"));
+    assert!(ca.connect(gateway.listener_addr("https"), &[]).await.is_err());
+
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut expiring = rcgen::CertificateParams::default();
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+    expiring.not_after = rcgen::date_time_ymd(1970, 1, 11) + now;
+    fs::write(ca.file("cert.pem"), expiring.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(ca.file("key.pem"), key.serialize_pem()).unwrap();
+    gateway.wait_for_status("tls", "expiring").await;
+
+    ca.issue();
+    gateway.wait_for_status("tls", "ok").await;
+    let stream = ca.connect(gateway.listener_addr("influxs"), &[]).await.unwrap();
+    let response = raw_request_over(stream, b"GET /ping HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 204"), "{response}");
+}
+
+#[tokio::test]
 async fn client_commands_verify_the_server_certificate() {
     let (test_ca, gateway) = start_with_tls().await;
     let device = gateway.device("pump").await;

@@ -66,6 +66,11 @@ impl FaultSwitches {
         fs::remove_file(self.0.path().join("fail-commits")).unwrap();
     }
 
+    /// Gives the database's disk a fault: `read-only`, `full`, `failing-flush` or `hanging-flush`. An empty one ends it.
+    pub(crate) fn set_disk_fault(&self, fault: &str) {
+        fs::write(self.0.path().join("disk-fault"), fault).unwrap();
+    }
+
     fn hold_file(&self, point: &str) -> PathBuf {
         self.0.path().join(format!("hold-{point}"))
     }

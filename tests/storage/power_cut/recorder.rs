@@ -231,6 +231,10 @@ impl<'a> Recorder<'a> {
         assert!(self.wait_for_exit().await.success());
     }
 
+    pub(super) fn kill(&mut self) {
+        self.process.as_mut().unwrap().signal(Signal::SIGKILL).expect("the gateway runs");
+    }
+
     /// Waits until the gateway has ended, and adds what it did to the history.
     pub(super) async fn wait_for_exit(&mut self) -> ExitStatus {
         let mut process = self.process.take().expect("a gateway runs");

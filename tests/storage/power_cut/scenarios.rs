@@ -40,8 +40,10 @@ enum Script {
     FirstStart(&'static [&'static str]),
     /// An upgrade from the database whose newest migration has this number.
     Upgrade(i64),
-    /// A flush fails, and the gateway exits and is restarted.
+    /// A flush fails, and the gateway is killed in the degraded mode and restarted.
     FailedFlush,
+    /// Like [`Script::FailedFlush`], but the gateway is stopped, and so writes the pages in its memory back.
+    FailedFlushAndStop,
     /// The gateway is killed between writing a commit and flushing it, and is restarted.
     Killed,
     /// One workload at a time on a slow disk, so that no commit of another workload hides a missing one.
@@ -63,7 +65,7 @@ const STEADY: Scenario = Scenario {
 const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
 const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
 
-pub(super) static SCENARIOS: [Scenario; 14] = [
+pub(super) static SCENARIOS: [Scenario; 15] = [
     STEADY,
     Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
     Scenario {
@@ -91,6 +93,7 @@ pub(super) static SCENARIOS: [Scenario; 14] = [
     },
     Scenario { name: "upgrade-0020", script: Script::Upgrade(20), ..STARTING },
     Scenario { name: "failed-flush", script: Script::FailedFlush, ..RESTARTING },
+    Scenario { name: "write-back", script: Script::FailedFlushAndStop, cut_in: &[Stop, Start, Load], ..RESTARTING },
     Scenario { name: "killed", script: Script::Killed, ..RESTARTING },
     Scenario { name: "fast-paths", script: Script::FastPaths, promises: &[LIVE, DECODING], cut_in: &[Load], ..STEADY },
     Scenario { name: "failed-after-delivery", script: Script::FailedAfterDelivery, promises: &[LIVE], ..RESTARTING },
@@ -161,11 +164,10 @@ impl Scenario {
                 recorder.end_setup();
                 paths = paths::take_all(&mut recorder).await;
             }
-            Script::FailedFlush | Script::Killed | Script::FailedAfterDelivery => {
+            Script::FailedFlush | Script::FailedFlushAndStop | Script::Killed | Script::FailedAfterDelivery => {
                 recorder.prepare().await;
                 recorder.stop().await;
                 self.crash(&mut recorder, rng).await;
-                recorder.end_setup();
                 recorder.start(Flushes::Slow).await;
                 if self.promises.iter().any(|promise| promise.name == MESSAGES.name) {
                     recorder.begin(Redelivery);
@@ -183,7 +185,7 @@ impl Scenario {
         history
     }
 
-    /// Runs a gateway under load until a flush ends it.
+    /// Runs a gateway under load until a flush fails or kills it, and then ends it.
     async fn crash(&self, recorder: &mut Recorder<'_>, rng: &mut SeededRng) {
         // More flushes than any thread makes during a start, so the chosen flush belongs to a commit.
         let flush = 25 + rng.below(15);
@@ -197,8 +199,15 @@ impl Scenario {
             let loaded = recorder.try_load(if is_killed { &[MESSAGES] } else { PROMISES }, 1000).await;
             assert!(loaded.is_err(), "the gateway survived flush {flush}");
         }
+        if matches!(self.script, Script::FailedFlushAndStop) {
+            recorder.end_setup();
+            return recorder.stop().await;
+        }
+        if !is_killed {
+            recorder.kill();
+        }
         let status = recorder.wait_for_exit().await;
-        let expected = if is_killed { status.signal() == Some(libc::SIGKILL) } else { status.code() == Some(1) };
-        assert!(expected, "the gateway ended with {status}");
+        assert_eq!(status.signal(), Some(libc::SIGKILL), "the gateway ended with {status}");
+        recorder.end_setup();
     }
 }

@@ -311,7 +311,7 @@ async fn read_format(file: &Path) -> i64 {
 
 #[tokio::test]
 async fn backup_before_upgrade_can_be_restored() {
-    let (mut gateway, mut endpoint) = start_with_endpoint(BACKUP_CONFIG).await;
+    let (mut gateway, mut endpoint) = start_with_endpoint("").await;
     assert_eq!(backup_copies(&gateway).len(), 0, "there was nothing to copy");
     install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
     fs::write(gateway.data_dir().join("before-upgrade-0009.db"), "of an earlier upgrade").unwrap();
@@ -330,14 +330,23 @@ async fn backup_before_upgrade_can_be_restored() {
     gateway.restart().await;
     assert_eq!(read_format(&copy).await, FIRST_RELEASE_FORMAT, "a start without an upgrade makes no new backup");
 
-    // Restore as docs/reference/storage.md describes. The current binary stands in for the earlier release.
     gateway.stop().await;
-    for end in ["", "-wal", "-shm"] {
-        let _ = fs::remove_file(gateway.data_dir().join(format!("tidegate.db{end}")));
-    }
-    fs::rename(&copy, gateway.data_dir().join("tidegate.db")).unwrap();
+    let (succeeded, _, error) = gateway.run(&["restore", copy.to_str().unwrap(), "--data", "data", "--force"], "");
+    assert!(succeeded, "{error}");
+    assert_eq!(read_format(&gateway.data_dir().join("tidegate.db")).await, FIRST_RELEASE_FORMAT);
+    // The current binary stands in for the earlier release.
     gateway.start_process().await;
     assert_data_is_intact(&gateway, &mut endpoint, FIRST_RELEASE_FORMAT).await;
+}
+
+#[tokio::test]
+async fn upgrade_goes_on_without_space_for_the_default_copy() {
+    let (mut gateway, endpoint) = start_with_endpoint("").await;
+    install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
+    gateway.set_env("TIDEGATE_STORE__RESERVE_BYTES", &(1u64 << 40).to_string());
+    gateway.start_process().await;
+    assert!(gateway.stderr().contains("upgraded without a copy"), "{}", gateway.stderr());
+    assert_eq!(backup_copies(&gateway).len(), 0);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use crate::whole_site::site::Site;
 
 /// The margin of the guide's export limit.
-const MAX_GRID_WATTS: i32 = 200;
+pub(crate) const MAX_GRID_WATTS: i32 = 200;
 
 pub(super) fn violations(site: &Site) -> Vec<String> {
     let number = |address| site.ledger.number(address);

@@ -1,6 +1,6 @@
 //! What must hold once the site has settled. Each invariant is a function that lists its violations in plain words.
 
-mod control;
+pub(super) mod control;
 mod delivery;
 mod growth;
 mod status;
@@ -31,6 +31,11 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
+    /// Lets the next check take the items that it finds as the normal ones.
+    pub(super) fn allow_new_items(&mut self) {
+        self.first_snapshot = None;
+    }
+
     pub(super) async fn check_all(&mut self, site: &Site) {
         let _pause = site.sensors.pause().await;
         settle(site, "every receiver has its readings", async || delivery::violations(site, self.delivered).await)
@@ -82,7 +87,7 @@ pub(super) async fn check_site_reports_outage(site: &Site, outage: Outage) {
 }
 
 /// Waits until there are no violations. Panics with the remaining ones after [`SETTLE_TIMEOUT`].
-async fn settle(site: &Site, invariant: &str, violations: impl AsyncFn() -> Vec<String>) {
+pub(super) async fn settle(site: &Site, invariant: &str, violations: impl AsyncFn() -> Vec<String>) {
     let started = Instant::now();
     loop {
         growth::assert_no_feedback(site);

@@ -34,6 +34,8 @@ pub(crate) struct ReceivedMessages {
     pub(crate) windows: Mutex<BTreeMap<String, Window>>,
     /// The phone's last message about the battery.
     pub(crate) battery_alert: Mutex<String>,
+    /// The phone's other messages.
+    pub(crate) alerts: Mutex<Vec<String>>,
 }
 
 /// One device's readings in one window of the output to InfluxDB.
@@ -53,6 +55,7 @@ impl Destinations {
             broker: Inbox::new("the output `broker`", |_| true),
             windows: Mutex::default(),
             battery_alert: Mutex::default(),
+            alerts: Mutex::default(),
         });
         Self {
             link: Network::start(centre.listener_addr("https")).await,
@@ -94,7 +97,7 @@ impl ReceivedMessages {
             "batteries" => self.batteries.receive(&request.json()),
             "write" => self.windows.lock().extend(request.text().lines().filter_map(parse_window)),
             "phone" if request.text().contains("Battery at") => *self.battery_alert.lock() = request.text(),
-            "phone" => {}
+            "phone" => self.alerts.lock().push(request.text()),
             _ => panic!("no recipe sends to {}", request.path),
         }
     }

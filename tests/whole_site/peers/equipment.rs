@@ -52,7 +52,7 @@ impl Equipment {
         self.set_load(*rng.choose(&[500, 1500, 3000, 4500]));
     }
 
-    fn set_load(&self, watts: u16) {
+    pub(crate) fn set_load(&self, watts: u16) {
         self.load.store(watts, Ordering::Relaxed);
         let bits = f32::from(watts / 2).to_bits();
         self.heater.set(UNIT, HEATER_POWER_REGISTER, &[(bits >> 16) as u16, bits as u16]);

@@ -60,6 +60,13 @@ impl MqttPeer {
         self.publish_with(topic, payload, false).await;
     }
 
+    /// Publishes with QoS 0, and so drops the message between two connections.
+    pub(super) fn publish_once(&self, topic: &str, payload: String) {
+        if let Some(client) = &*self.client.borrow() {
+            let _ = client.try_publish(topic, Bytes::from(payload), PublishOptions::new(QoS::AtMostOnce));
+        }
+    }
+
     pub(super) async fn retain(&self, topic: &str, payload: &str) {
         self.publish_with(topic, payload, true).await;
     }

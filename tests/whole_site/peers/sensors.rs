@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tokio::sync::{Notify, RwLock, RwLockWriteGuard};
-use tokio::task::JoinSet;
+use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock};
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::lan::{Lan, Segment};
 use super::mqtt_peer::{MqttPeer, PublishOnlyPeer};
@@ -86,7 +86,7 @@ struct Reporter {
     other_devices: MqttPeer,
     ledger: Arc<Ledger>,
     /// Each report in the background holds a read lock until it is acknowledged.
-    activity: RwLock<()>,
+    activity: Arc<RwLock<()>>,
 }
 
 impl Sensors {
@@ -97,7 +97,7 @@ impl Sensors {
             zigbee_hub: MqttPeer::start(lan, Segment::Sensors, "zigbee2mqtt", "zigbee", PublishOnlyPeer),
             other_devices: MqttPeer::start(lan, Segment::Sensors, "devices", "devices", PublishOnlyPeer),
             ledger,
-            activity: RwLock::default(),
+            activity: Arc::default(),
         };
         with_timeout("announcing the boiler", reporter.announce_boiler()).await;
         with_timeout("creating the collector's database", lan.create_database(COLLECTOR_DATABASE)).await;
@@ -124,8 +124,9 @@ impl Sensors {
 
     /// Keeps the sensors silent until the guard is dropped. Each first reports once more, because a rule that has
     /// restarted or was edited waits for a live reading.
-    pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
-        let guard = with_timeout("the gateway acknowledges all readings", self.reporter.activity.write()).await;
+    pub(crate) async fn pause(&self) -> OwnedRwLockWriteGuard<()> {
+        let guard =
+            with_timeout("the gateway acknowledges all readings", self.reporter.activity.clone().write_owned()).await;
         let mut rng = self.split_rng();
         let reports = SENSORS.iter().map(|sensor| self.reporter.report(sensor, (sensor.measure)(&mut rng)));
         with_timeout("the gateway acknowledges the last readings", join_all(reports)).await;
@@ -162,6 +163,17 @@ impl Sensors {
             self.reporter.ledger.record("north", json!({"level": level, "valve": valve}));
         })
         .await;
+    }
+
+    /// Reports with QoS 0, as Zigbee2MQTT does by default. Nobody expects this reading to be stored.
+    pub(crate) fn report_once(&self, device: &str, values: &Value) {
+        self.reporter.zigbee_hub.publish_once(&format!("zigbee2mqtt/{device}"), values.to_string());
+    }
+
+    /// Repeats one reading until it is acknowledged, also while the other sensors pause.
+    pub(crate) fn report_pump(&self) -> JoinHandle<()> {
+        let reporter = self.reporter.clone();
+        tokio::spawn(async move { reporter.report(&PUMP, json!({"temp": 1})).await })
     }
 
     pub(crate) async fn press_button(&self, action: &str) {

@@ -90,6 +90,12 @@ pub struct AdminState {
     pub local_ca: Option<Arc<tidegate_ca::LocalCa>>,
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
+    /// The losses that nobody has acknowledged.
+    pub losses: Arc<monitoring::losses::UnseenLosses>,
+    /// Creates complete backups, and knows the state of the daily ones.
+    pub backups: jobs::backups::Backups,
+    /// The user's own certificate, and the CAs of client certificates.
+    pub certificate_files: tidegate_base::tls::CertificateFiles,
     /// The settings that are missing after a restore, for the status report.
     pub restore_check: monitoring::restore_check::RestoreCheck,
     /// Why the site file was not applied at startup, until an operator applies one.

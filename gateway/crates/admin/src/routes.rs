@@ -133,6 +133,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::rules::runs::routes(),
         api::rules::trials::routes(),
         api::storage::backup::routes(),
+        monitoring::losses::routes(),
         api::storage::compaction::routes(),
         api::storage::retention::routes(),
         api::tables::routes(),

@@ -48,13 +48,15 @@ words! {
         Conflict = "conflict",
         /// Sealed history cannot be read.
         Damaged = "damaged",
+        /// The store is in the degraded mode.
+        Degraded = "degraded",
         /// It has dropped messages.
         Dropped = "dropped",
         /// A bridge is dropping messages.
         Dropping = "dropping",
         /// History is deleted before the end of its retention time, to free space.
         Evicting = "evicting",
-        /// Its messages will expire soon.
+        /// It or its messages will expire soon.
         Expiring = "expiring",
         /// It does not work, and is being retried.
         Failing = "failing",
@@ -110,6 +112,8 @@ words! {
 words! {
     /// A part of the gateway, which has a section in the status.
     Component {
+        /// The daily backups.
+        Backup = "backup",
         /// Bridges to other brokers.
         Bridges = "bridges",
         /// The limits on connections.

@@ -7,7 +7,8 @@ use std::ops::Deref;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
-pub(crate) const REDACTED: &str = "[redacted]";
+/// Stands for a secret in output.
+pub const REDACTED: &str = "[redacted]";
 
 /// A password, token or key. `Debug` hides it.
 ///

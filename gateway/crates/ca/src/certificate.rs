@@ -1,15 +1,16 @@
-//! Creates and reads the CA, and issues server certificates. Keys are ECDSA P-256, which is quick to generate.
+//! Creates and reads the CA, and issues server certificates. The CA and the usual server key are ECDSA P-256.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, UnparsedPublicKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    SerialNumber, date_time_ymd,
 };
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tidegate_base::random::random;
 use tidegate_base::time::timestamps::DAY_MS;
@@ -32,6 +33,8 @@ pub struct CaCertificate {
     pub hosts: Vec<String>,
     der: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
+    /// Clients may pin it, so it never changes.
+    pub(crate) server_key: KeyPair,
 }
 
 impl CaCertificate {
@@ -56,7 +59,9 @@ impl CaCertificate {
     /// Reads the result of [`CaCertificate::generate`].
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let der = pem::parse_certificates(text, "the file")?.remove(0).der;
-        let key = KeyPair::try_from(&pem::parse_private_key(text, "the file")?)?;
+        let key_der = pem::parse_private_key(text, "the file")?;
+        let server_key = derive_server_key(key_der.secret_der())?;
+        let key = KeyPair::try_from(&key_der)?;
         let certificate = x509_cert::Certificate::from_der(&der)?;
         let content = certificate.tbs_certificate();
         let public_key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key.public_key_raw());
@@ -68,11 +73,18 @@ impl CaCertificate {
         let mut issuer = CertificateParams::default();
         issuer.distinguished_name.push(DnType::CommonName, name);
         let issuer = Issuer::new(issuer, key);
-        Ok(Self { pem: pem::encode_certificate(&der), fingerprint: Fingerprint::of(&der), hosts, der, issuer })
+        Ok(Self {
+            pem: pem::encode_certificate(&der),
+            fingerprint: Fingerprint::of(&der),
+            hosts,
+            der,
+            issuer,
+            server_key,
+        })
     }
 
-    /// Issues a certificate for a new key. The chain includes the CA, for clients that know only its fingerprint.
-    pub(crate) fn issue(&self, hosts: &[String], validity: Validity) -> anyhow::Result<CertifiedKey> {
+    /// Issues a certificate for `key`. The chain includes the CA, for clients that know only its fingerprint.
+    pub(crate) fn issue(&self, hosts: &[String], validity: Validity, key: &KeyPair) -> anyhow::Result<CertifiedKey> {
         let to_date = |day: u32| date_time_ymd(1970, 1, 1) + Duration::from_millis(DAY_MS.unsigned_abs()) * day;
         let mut content = CertificateParams::new(hosts)?;
         // Some clients apply the name constraints to the common name too. Unlike other hosts, this one always fits.
@@ -84,8 +96,23 @@ impl CaCertificate {
         content.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         // Python 3.13 and later require this extension.
         content.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
-        let chain = vec![content.signed_by(&key, &self.issuer)?.into(), self.der.clone()];
-        Ok(CertifiedKey::from_der(chain, key.into(), &default_provider())?)
+        // The default follows from the key, and Firefox refuses two certificates with one serial number.
+        content.serial_number = Some(SerialNumber::from_slice(&random::<16>()));
+        let chain = vec![content.signed_by(key, &self.issuer)?.into(), self.der.clone()];
+        let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
+        Ok(CertifiedKey::from_der(chain, key, &default_provider())?)
     }
+}
+
+/// Derives the key from that of the CA, so that it needs no file, and a backup of the CA includes it.
+fn derive_server_key(ca_key: &[u8]) -> anyhow::Result<KeyPair> {
+    // The DER of an ECPrivateKey (RFC 5915) before and after its 32 bytes: version 1, and the curve P-256.
+    const BEFORE: [u8; 7] = [0x30, 0x31, 0x02, 0x01, 0x01, 0x04, 0x20];
+    const AFTER: [u8; 12] = [0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+    let mut secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, ca_key), b"server key").as_ref().to_vec();
+    // The number must be below the order of the curve.
+    secret[0] &= 0x7f;
+    let key =
+        EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_ASN1_SIGNING, &[&BEFORE, &secret[..], &AFTER].concat())?;
+    Ok(KeyPair::try_from(key.to_pkcs8v1()?.as_ref())?)
 }

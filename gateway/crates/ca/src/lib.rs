@@ -10,6 +10,7 @@ mod certificate;
 mod constraints;
 mod hosts;
 mod local_ca;
+mod rsa_key;
 #[cfg(test)]
 mod tests;
 mod validity;

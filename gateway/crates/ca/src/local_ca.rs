@@ -7,14 +7,16 @@ use std::{fs, io};
 
 use anyhow::{Context as _, anyhow, ensure};
 use parking_lot::Mutex;
+use rcgen::KeyPair;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tidegate_base::clock::Clock;
-use tidegate_base::process::data_dir::{KEYS_DIR, write_key_file};
+use tidegate_base::process::data_dir::{KEYS_DIR, write_private_file};
 use tidegate_base::tls::pem;
 
 use crate::certificate::CaCertificate;
 use crate::hosts::{HostSettings, Machine};
+use crate::rsa_key::RsaKey;
 use crate::validity::Validity;
 
 /// Handshakes fail without a usable CA, but the rest of the gateway runs, so that its rules protect the equipment.
@@ -24,12 +26,14 @@ pub struct LocalCa {
     settings: HostSettings,
     clock: Clock,
     state: Mutex<CaState>,
+    rsa_key: RsaKey,
 }
 
 #[derive(Debug, Default)]
 struct CaState {
     ca: Option<Arc<CaCertificate>>,
-    issued: Option<(Validity, Arc<CertifiedKey>)>,
+    /// For the usual key, and for the RSA key.
+    issued: [Option<(Validity, Arc<CertifiedKey>)>; 2],
     /// Why the last reload has failed.
     error: Option<String>,
 }
@@ -38,7 +42,9 @@ impl LocalCa {
     /// There is no CA until [`LocalCa::reload`] has succeeded.
     #[must_use]
     pub fn new(data_dir: &Path, settings: HostSettings, clock: Clock) -> Self {
-        Self { file: data_dir.join(KEYS_DIR).join("ca.key"), settings, clock, state: Mutex::default() }
+        let keys = data_dir.join(KEYS_DIR);
+        let rsa_key = RsaKey::new(keys.join("server-rsa.key"));
+        Self { file: keys.join("ca.key"), settings, clock, state: Mutex::default(), rsa_key }
     }
 
     /// Reads the file, or creates a new CA if it is missing. On failure, the previous CA stays active. It blocks,
@@ -69,7 +75,8 @@ impl LocalCa {
         let text = CaCertificate::generate(&self.settings.hosts_for_new_ca(machine)?)?;
         let ca = CaCertificate::parse(&text)?;
         // No client may come to trust a CA that a restart would lose.
-        write_key_file(&self.file, text.as_bytes()).with_context(|| format!("cannot write {}", self.file.display()))?;
+        write_private_file(&self.file, text.as_bytes())
+            .with_context(|| format!("cannot write {}", self.file.display()))?;
         tracing::info!(fingerprint = %ca.fingerprint, hosts = ca.hosts.join(", "), "created a local CA");
         Ok(ca)
     }
@@ -107,23 +114,26 @@ impl LocalCa {
         }
     }
 
-    pub(crate) fn server_certificate(&self) -> Option<Arc<CertifiedKey>> {
+    /// The certificate for `rsa_key`, or else for the usual key.
+    pub(crate) fn server_certificate(&self, rsa_key: Option<&KeyPair>) -> Option<Arc<CertifiedKey>> {
         let validity = Validity::around(self.clock.now_ms(), self.clock.unset_system_ms());
-        let mut state = self.state.lock();
-        let ca = state.ca.as_ref()?;
-        if !state.issued.as_ref().is_some_and(|(issued, _)| issued.is_close_to(validity)) {
-            match ca.issue(&ca.hosts, validity) {
-                Ok(certificate) => state.issued = Some((validity, Arc::new(certificate))),
+        let CaState { ca, issued, .. } = &mut *self.state.lock();
+        let ca = ca.as_ref()?;
+        let issued = &mut issued[usize::from(rsa_key.is_some())];
+        if !issued.as_ref().is_some_and(|(issued, _)| issued.is_close_to(validity)) {
+            match ca.issue(&ca.hosts, validity, rsa_key.unwrap_or(&ca.server_key)) {
+                Ok(certificate) => *issued = Some((validity, Arc::new(certificate))),
                 Err(error) => tracing::error!("cannot issue the gateway's certificate: {error:#}"),
             }
         }
-        state.issued.as_ref().map(|(_, certificate)| certificate.clone())
+        issued.as_ref().map(|(_, certificate)| certificate.clone())
     }
 }
 
 impl ResolvesServerCert for LocalCa {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.server_certificate()
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.current()?;
+        self.server_certificate(self.rsa_key.for_client(&hello))
     }
 }
 

@@ -84,7 +84,7 @@ fn certificate_is_valid_for_each_host() {
         let ca = local.current().unwrap();
         assert_eq!(ca.hosts.join(" "), format!("{expected}10.0.0.7 localhost 127.0.0.1 ::1"));
         for host in &ca.hosts {
-            assert_eq!(verify(&ca, &local.server_certificate().unwrap(), host, NOW_MS), Ok(()), "{host}");
+            assert_eq!(verify(&ca, &local.server_certificate(None).unwrap(), host, NOW_MS), Ok(()), "{host}");
         }
     }
 }
@@ -93,7 +93,7 @@ fn certificate_is_valid_for_each_host() {
 fn ca_has_no_power_over_other_hosts() {
     let ca = create(&home(), "").1.current().unwrap();
     for host in ["bank.example", "shop.energy", "*.a.energy", "myenergy", "nas.local", "192.168.1.6", "fd00::1"] {
-        let server = ca.issue(&[host.to_owned()], Validity::around(NOW_MS, None)).unwrap();
+        let server = ca.issue(&[host.to_owned()], Validity::around(NOW_MS, None), &ca.server_key).unwrap();
         assert_contains(&verify(&ca, &server, &host.replace('*', "a"), NOW_MS).unwrap_err(), "NameConstraintViolation");
     }
 }
@@ -116,7 +116,7 @@ fn certificate_follows_a_corrected_clock_and_is_renewed_without_the_disk() {
         local.reload(&home());
         drop(directory);
         let ca = local.current().unwrap();
-        let served = || local.server_certificate().unwrap();
+        let served = || local.server_certificate(None).unwrap();
         let reason = if error_ms < 0 { "Expired" } else { "NotValidYet" };
         assert_contains(&verify(&ca, &served(), "energy", NOW_MS).unwrap_err(), reason);
         clock.jump(-error_ms);
@@ -142,7 +142,7 @@ fn lifetime_exceeds_apples_limit_only_to_cover_two_plausible_times() {
     let future_ms = NOW_MS + 30 * YEAR_MS;
     let validity = Validity::around(future_ms, Some(NOW_MS));
     for now_ms in [NOW_MS, future_ms] {
-        assert_eq!(verify(&ca, &ca.issue(&ca.hosts, validity).unwrap(), "energy", now_ms), Ok(()));
+        assert_eq!(verify(&ca, &ca.issue(&ca.hosts, validity, &ca.server_key).unwrap(), "energy", now_ms), Ok(()));
         assert!(!validity.is_close_to(Validity::around(now_ms, None)));
     }
 }
@@ -152,12 +152,12 @@ fn only_the_first_start_waits_for_an_address() {
     let offline = machine("energy", "169.254.3.4");
     let (directory, local) = create(&offline, "");
     assert_contains(&local.status(&offline).unwrap_err(), "no IPv4 address");
-    assert!(local.server_certificate().is_none());
+    assert!(local.server_certificate(None).is_none());
     local.reload(&home());
 
     let restarted = start(&directory, &offline, "");
     restarted.status(&offline).unwrap();
-    verify(&local.current().unwrap(), &restarted.server_certificate().unwrap(), "192.168.1.7", NOW_MS).unwrap();
+    verify(&local.current().unwrap(), &restarted.server_certificate(None).unwrap(), "192.168.1.7", NOW_MS).unwrap();
     assert!(create(&offline, "10.0.0.7").1.current().is_some());
 }
 
@@ -183,7 +183,7 @@ fn ca_is_not_used_until_it_is_stored() {
     fs::create_dir_all(&temporary).unwrap();
     let local = start(&directory, &home(), "");
     assert_contains(&local.status(&home()).unwrap_err(), "cannot write");
-    assert!(local.server_certificate().is_none());
+    assert!(local.server_certificate(None).is_none());
 
     // What a power cut leaves behind.
     fs::remove_dir(&temporary).unwrap();
@@ -203,7 +203,7 @@ fn bad_file_is_reported_and_never_replaced() {
         assert_contains(&start(&directory, &home(), "").status(&home()).unwrap_err(), reason);
         local.reload(&home());
         assert_contains(&local.status(&home()).unwrap_err(), reason);
-        verify(&ca, &local.server_certificate().unwrap(), "energy", NOW_MS).unwrap();
+        verify(&ca, &local.server_certificate(None).unwrap(), "energy", NOW_MS).unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
     }
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();

@@ -59,6 +59,7 @@ fn add_step(batch: &mut Change, step: Change) {
         messages,
         link,
         // These describe the producer of the batch, so a step does not set them.
+        may_stay_in_memory: _,
         extra_reserve_bytes: _,
         changes_history: _,
         only_appends: _,

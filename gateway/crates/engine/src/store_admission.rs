@@ -1,7 +1,8 @@
-//! Lets work of several commits finish in a store that becomes full meanwhile.
+//! Admits the commits of a task although the store is full or degraded: work of several commits that has begun,
+//! the gateway's own start, and alarms that tell a person about the fault.
 //!
-//! The store admits such work with its first commit. The later ones belong to the same task, as audit entries do, so
-//! the layers between the work and the writer need not pass the admission on.
+//! The admission belongs to the task, as audit entries do, so the layers between the work and the writer need not pass
+//! it on.
 
 use tidegate_store::{Transaction, WriteEffect};
 
@@ -11,13 +12,27 @@ tokio::task_local! {
 
 /// Whether the store has already accepted the commits of a task. By default, it has not.
 #[derive(Clone, Copy, Default)]
-pub struct StoreAdmission(Option<u64>);
+pub struct StoreAdmission {
+    extra_bytes: Option<u64>,
+    may_stay_in_memory: bool,
+}
 
 impl StoreAdmission {
     /// Lets commits use the reserve of a full store, and `extra_bytes` beyond it.
     #[must_use]
     pub fn with_extra_bytes(extra_bytes: u64) -> Self {
-        Self(Some(extra_bytes))
+        Self { extra_bytes: Some(extra_bytes), may_stay_in_memory: false }
+    }
+
+    /// Lets commits use the reserve of a full store, and memory in the degraded mode. The work must be small, and must
+    /// not tell anybody that its rows are stored.
+    #[must_use]
+    pub fn despite_faults() -> Self {
+        Self { extra_bytes: Some(0), may_stay_in_memory: true }
+    }
+
+    pub(crate) fn may_stay_in_memory(self) -> bool {
+        self.may_stay_in_memory
     }
 
     /// Runs `work` with this admission.
@@ -30,12 +45,12 @@ impl StoreAdmission {
     }
 
     pub(crate) fn extra_bytes(self) -> u64 {
-        self.0.unwrap_or_default()
+        self.extra_bytes.unwrap_or_default()
     }
 
     /// How the store treats a write with this effect.
     pub(crate) fn effect_of(self, declared: WriteEffect) -> WriteEffect {
-        if self.0.is_some() && declared == WriteEffect::Grows { WriteEffect::Bookkeeping } else { declared }
+        if self.extra_bytes.is_some() && declared == WriteEffect::Grows { WriteEffect::Bookkeeping } else { declared }
     }
 
     /// An empty transaction for a write with this effect.

@@ -28,6 +28,9 @@ pub struct SiteHealth {
     pub disk_percent: Option<u8>,
     /// The messages that wait for the central gateway. 0 while the link keeps up.
     pub backlog_messages: u64,
+    /// Present if the site's store refuses readings, so that none reach the central gateway.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_store_failing: bool,
 }
 
 impl SiteHealth {

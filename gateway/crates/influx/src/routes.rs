@@ -1,4 +1,4 @@
-//! The routes, below `/influx` on the HTTP listeners and at the root of `influx.addr`.
+//! The routes, below `/influx` on the HTTP listeners and at the root of this API's own listeners.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
     ]
 }
 
-/// The router of `influx.addr`, which serves nothing but this API.
+/// The router of `influx.addr` and `influx.https_addr`, which serves nothing but this API.
 pub fn own_router(app: Arc<InfluxApp>) -> Router {
     router(routes(""), app).fallback(async |uri: Uri| unknown_path(uri.path()))
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
+use nix::unistd::{AccessFlags, access};
 use sqlx::SqlitePool;
 use tidegate_base::config;
 
@@ -19,7 +20,7 @@ use super::{DAMAGED_PREFIX, PAGE_BYTES, StoreError, UPGRADE_BACKUP_PREFIX, wal_p
 /// if other programs have filled the disk.
 const START_RESERVE_FILE: &str = "start-reserve";
 /// Enough for the write-ahead log and its index while consumers drain the backlog.
-const START_RESERVE_BYTES: u64 = 4 << 20;
+pub(super) const START_RESERVE_BYTES: u64 = 4 << 20;
 
 /// Disk usage of the database, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -164,13 +165,18 @@ pub(super) fn release_start_reserve(directory: &Path) {
     let _ = std::fs::remove_file(directory.join(START_RESERVE_FILE));
 }
 
+/// Whether the file system that contains `directory` is mounted read-only.
+pub(super) fn is_read_only(directory: &Path) -> bool {
+    access(directory, AccessFlags::W_OK) == Err(Errno::EROFS)
+}
+
 /// Whether the disk has too little free space to start the gateway.
 pub(super) fn is_exhausted(directory: &Path) -> bool {
     available_bytes(directory).is_ok_and(|bytes| bytes < START_RESERVE_BYTES / 4)
 }
 
 /// Free bytes on the file system that contains `directory`.
-pub(super) fn available_bytes(directory: &Path) -> io::Result<u64> {
+pub fn available_bytes(directory: &Path) -> io::Result<u64> {
     match statvfs(directory) {
         // The file system is too large for the counters of a 32-bit system. A write still fails if it is full.
         Err(Errno::EOVERFLOW) => Ok(u64::MAX),

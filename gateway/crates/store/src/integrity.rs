@@ -20,7 +20,7 @@ use super::{StoreError, connect_options, wal_path, with_suffix};
 /// Time limit for the check at startup. It is enough to check a small database completely.
 const STARTUP_CHECK_BUDGET: Duration = Duration::from_millis(250);
 /// SQLite VM instructions between two calls of the progress handler.
-const PROGRESS_STEPS: i32 = 1000;
+pub(super) const PROGRESS_STEPS: i32 = 1000;
 /// The check runs for at least this many calls, so that a small database is checked completely even on a busy machine.
 const MIN_PROGRESS_CALLS: u32 = 100;
 /// How often to try checking a file that keeps changing during the check.
@@ -392,7 +392,7 @@ fn abbreviate_findings(prefix: &str, findings: &[String]) -> Vec<String> {
 }
 
 /// Opens the file as immutable if it has no WAL, so that SQLite creates no files next to it.
-async fn open_read_only(file: &Path) -> Result<SqliteConnection, StoreError> {
+pub(super) async fn open_read_only(file: &Path) -> Result<SqliteConnection, StoreError> {
     let wal_is_empty = is_empty(&wal_path(file));
     Ok(connect_options(file).read_only(true).immutable(wal_is_empty).connect().await?)
 }

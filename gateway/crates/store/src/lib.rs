@@ -7,6 +7,7 @@
 //!
 //! - [`Store`]: an open database, with its [`WriteConnection`] and [`LongReads`].
 //! - [`Transaction`] and [`Statement`]: what a commit writes. [`Snapshot`]: a consistent read.
+//! - [`DiskOverlay`]: the degraded mode, in which the database stays usable although its disk has failed.
 //! - [`chunk`]: the compressed format of sealed history. [`migrations`]: the schema.
 //! - [`check`], [`recover()`], [`back_up_running`] and [`back_up_stopped`]: maintenance of the file.
 
@@ -17,6 +18,7 @@ mod installation;
 mod integrity;
 mod measurements;
 pub mod migrations;
+mod overlay;
 mod previous_run;
 mod reads;
 mod recover;
@@ -27,17 +29,19 @@ mod writes;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-pub use backup::{BackupError, back_up_running, back_up_stopped};
-pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, kept_copy_bytes};
+pub use backup::{BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped, ensure_known_schema};
+pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, available_bytes, kept_copy_bytes};
 use futures_util::future::LocalBoxFuture;
 pub use installation::Installation;
 pub use integrity::check;
 use migrations::MIGRATIONS;
+pub use overlay::{DiskFault, DiskOverlay};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 pub use previous_run::PreviousRun;
-pub use recover::{RecoverError, RecoveryReport, recover};
+pub use recover::{PreparedRecovery, RecoverError, RecoveryReport, prepare_empty_database, prepare_recovery, recover};
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
@@ -91,11 +95,14 @@ pub enum StoreError {
     /// The disk rejects writes, for example because it is mounted read-only.
     #[error("the disk is not writable")]
     Unwritable(#[source] SqliteCause),
-    /// The state of the disk is unknown, so the process must exit. The next start makes whatever is there durable.
+    /// The state of the disk is unknown. An open store enters the degraded mode instead of returning this.
     #[error(
         "the disk failed ({0}), so it is unknown whether the last commit was saved: check the disk, then start again"
     )]
     DiskFailed(String),
+    /// The disk has failed while the database was being opened.
+    #[error("{0}: check the disk, then start again")]
+    Disk(DiskFault),
     /// A read timed out, or was blocking the write-ahead log.
     #[error("the read took too long and was cancelled")]
     Interrupted,
@@ -197,6 +204,8 @@ pub struct Store {
     pub readers: SqlitePool,
     /// Read-only connections for queries that may scan many rows.
     pub long_reads: LongReads,
+    /// Tells whether the store is in the degraded mode, and ends that mode.
+    pub overlay: Arc<DiskOverlay>,
     /// Set if commits of the previous run were lost. The caller must report it, because the next start cannot detect
     /// it.
     pub data_loss: Option<DataLoss>,
@@ -209,26 +218,69 @@ impl Store {
     pub fn open<'a>(dir: &'a Path, config: &'a config::StoreConfig) -> LocalBoxFuture<'a, Result<Self, StoreError>> {
         Box::pin(async move {
             disk_space::release_start_reserve(dir);
-            // SQLite reports a full disk in many ways, most of them as an I/O error.
-            Self::open_files(dir, config).await.map_err(|error| match error {
-                StoreError::Full | StoreError::Unwritable(_) | StoreError::DiskFailed(_) | StoreError::Database(_)
-                    if disk_space::is_exhausted(dir) =>
-                {
+            // SQLite reports a full or read-only disk in many ways, most of them as an I/O error.
+            Self::open_on_disk(dir, config).await.map_err(|error| {
+                let may_be_disk = DiskFault::of_error(&error).is_some() || matches!(error, StoreError::Database(_));
+                if may_be_disk && disk_space::is_read_only(dir) {
+                    StoreError::Unwritable("the file system is read-only".into())
+                } else if may_be_disk && disk_space::is_exhausted(dir) {
                     StoreError::DiskFull
+                } else {
+                    error
                 }
-                error => error,
             })
         })
     }
 
-    async fn open_files(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
+    /// Opens an existing database in the degraded mode, without writing to its files.
+    pub fn open_degraded<'a>(
+        dir: &'a Path,
+        config: &'a config::StoreConfig,
+        fault: DiskFault,
+    ) -> LocalBoxFuture<'a, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let file = dir.join(FILE_NAME);
+            if integrity::may_be_new(&file) {
+                return Err(StoreError::Disk(fault));
+            }
+            let wal = WalInspection::inspect(&file).map_err(|error| file_error(&error))?;
+            let overlay = DiskOverlay::attach(dir, Some(fault)).map_err(|error| file_error(&error))?;
+            let mut store = Self::connect(dir, config, overlay, wal.as_ref()).await?;
+            // An earlier start may have run in this mode too, and has left no trace of what it did.
+            wal::unclean_stop::skip_unrecorded_message_ids(store.writer.connection()).await?;
+            store.previous_run = PreviousRun::Copy;
+            Ok(store)
+        })
+    }
+
+    async fn open_on_disk(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
         let file = dir.join(FILE_NAME);
         let wal = WalInspection::inspect(&file);
         integrity::ensure_usable(&file).await?;
-        let wal = wal.map_err(|error| wal_error(&error))?;
+        let wal = wal.map_err(|error| file_error(&error))?;
         if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
-            wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| wal_error(&error))?;
+            wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| file_error(&error))?;
         }
+        let overlay = DiskOverlay::attach(dir, None).map_err(|error| file_error(&error))?;
+        let opened = Self::connect(dir, config, overlay.clone(), wal.as_ref()).await;
+        match overlay.fault() {
+            Some(fault) => Err(StoreError::Disk(fault)),
+            None => opened.inspect_err(|error| {
+                // A dropped connection closes in the background, and must not change the files under the next attempt.
+                if DiskFault::of_error(error).is_some() {
+                    overlay.degrade(DiskFault::Unwritable);
+                }
+            }),
+        }
+    }
+
+    async fn connect(
+        dir: &Path,
+        config: &config::StoreConfig,
+        overlay: Arc<DiskOverlay>,
+        wal: Option<&WalInspection>,
+    ) -> Result<Self, StoreError> {
+        let file = dir.join(FILE_NAME);
         let mut options = connect_options(Path::new(&padded_uri(&file))).create_if_missing(true);
         // The file keeps these settings. Setting `auto_vacuum` again would cost a commit and its flush.
         if integrity::may_be_new(&file) {
@@ -248,10 +300,11 @@ impl Store {
             .pragma("temp_store", "MEMORY")
             .connect()
             .await?;
-        migrate(&mut connection, dir, config).await?;
-        backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
-        let (previous_run, data_loss) =
-            wal::unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
+        migrate(&mut connection, dir, config, overlay.fault()).await?;
+        if !overlay.is_degraded() {
+            backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
+        }
+        let (previous_run, data_loss) = wal::unclean_stop::begin_run(&mut connection, wal, config.durability).await?;
         let read_cache_bytes = config.cache_bytes / 4;
         let read_options = connect_options(&file)
             .read_only(true)
@@ -261,9 +314,9 @@ impl Store {
             LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), read_cache_bytes);
         let readers = pool_options(MAX_SHORT_READERS).connect_lazy_with(read_options);
         let writer =
-            WriteConnection::new(connection, dir.to_owned(), config, readers.clone(), long_reads.clone()).await?;
+            WriteConnection::new(connection, dir, config, overlay.clone(), readers.clone(), long_reads.clone()).await?;
         reads::read_faults::reset();
-        Ok(Self { writer, readers, long_reads, data_loss, previous_run })
+        Ok(Self { writer, readers, long_reads, overlay, data_loss, previous_run })
     }
 
     /// Checkpoints the WAL and closes all connections.
@@ -274,10 +327,10 @@ impl Store {
     }
 }
 
-fn wal_error(error: &std::io::Error) -> StoreError {
+fn file_error(error: &std::io::Error) -> StoreError {
     match error.kind() {
         std::io::ErrorKind::PermissionDenied => StoreError::NotPermitted,
-        _ => StoreError::DiskFailed(error.to_string()),
+        _ => StoreError::Disk(DiskFault::of_io_error(error)),
     }
 }
 
@@ -285,20 +338,23 @@ fn wal_error(error: &std::io::Error) -> StoreError {
 /// would rewrite that block, and an SD card that corrupts the block being written during a power cut would lose both
 /// commits.
 fn padded_uri(file: &Path) -> String {
-    format!("file:{}?psow=0", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
+    file_uri(file, "psow=0")
+}
+
+fn file_uri(file: &Path, parameter: &str) -> String {
+    format!("file:{}?{parameter}", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
 async fn migrate(
     connection: &mut SqliteConnection,
     dir: &Path,
     config: &config::StoreConfig,
+    fault: Option<DiskFault>,
 ) -> Result<(), StoreError> {
     use sqlx::migrate::MigrateError;
     let newest = integrity::check_schema_version(&mut *connection).await?;
     if newest > 0 && MIGRATIONS.iter().any(|migration| migration.version > newest) {
-        if config.backup_before_upgrade {
-            upgrade_backup::create(connection, dir, newest, config.reserve_bytes).await?;
-        }
+        upgrade_backup::create(connection, dir, newest, config, fault).await?;
         tracing::info!("updating the database, which takes a few seconds per million objects");
     }
     connection.lock_handle().await?.set_commit_hook(|| {

@@ -76,7 +76,7 @@ mod tests {
     use tidegate_base::config::StoreConfig;
 
     use super::*;
-    use crate::{FILE_NAME, Store, Transaction, back_up_stopped, wal_path_in};
+    use crate::{BackupScope, FILE_NAME, Store, Transaction, back_up_stopped, wal_path_in};
 
     const USE_AN_ID: &str = "UPDATE meta SET v = v + 1 WHERE k = 'object_id'";
 
@@ -103,7 +103,9 @@ mod tests {
         let original = tempfile::tempdir().unwrap();
         let restored = tempfile::tempdir().unwrap();
         assert_eq!(serve(original.path()).await, PreviousRun::Clean);
-        back_up_stopped(&original.path().join(FILE_NAME), &restored.path().join(FILE_NAME)).await.unwrap();
+        back_up_stopped(&original.path().join(FILE_NAME), BackupScope::Everything, &restored.path().join(FILE_NAME))
+            .await
+            .unwrap();
         assert_eq!(serve(original.path()).await, PreviousRun::Clean);
         restored
     }

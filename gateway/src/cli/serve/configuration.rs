@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use tidegate_backup::Recipient;
 use tidegate_base::config::{Config, NgsiAuth};
 use tidegate_base::process::current_process::environment;
 use tidegate_base::tls;
@@ -42,7 +43,10 @@ pub(super) fn load(args: &ServeArgs, site_file_paths: &SiteFilePaths) -> anyhow:
         close_plain_http(&mut config, &mut errors);
     }
     check_addresses(&config, &mut errors);
-    let tls = ListenerTls::load(&config, &mut errors);
+    let tls = ListenerTls::load(&config, args.data.join(tidegate_store::FILE_NAME).exists(), &mut errors);
+    if let Some(recipient) = &config.backup.recipient {
+        errors.check(recipient.parse::<Recipient>().context("backup.recipient"));
+    }
     errors.check(check_unauthenticated_ngsi(&config));
     errors.check(config.kafka.check().map_err(|reason| anyhow!(reason)));
     if let Some(ca) = &config.push.ca {

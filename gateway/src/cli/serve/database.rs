@@ -1,93 +1,196 @@
-//! Opens the database for `serve`, and recovers it if `store.recover_at_start` allows.
+//! Opens the database for `serve`: recovered if it is damaged, and in the degraded mode if its disk has failed.
 
 use std::fs::{self, File};
-use std::future::pending;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow};
-use tidegate_base::config;
-use tidegate_base::config::Durability;
+use anyhow::Context as _;
+use tidegate_admin::monitoring::losses::UnseenLosses;
+use tidegate_base::config::{Durability, StoreConfig};
+use tidegate_base::process::data_dir::DAMAGE_MARKER_FILE;
 use tidegate_core::App;
-use tidegate_store::{DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
+use tidegate_server::access::{KeyKind, SigningKey};
+use tidegate_store::{DiskFault, PreparedRecovery, PreviousRun, RecoverError, Store, StoreError};
 
-/// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that
-/// page.
-const DAMAGE_MARKER: &str = "damage-found";
-const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
+/// Records that a run has begun in the degraded mode, which the database itself cannot.
+const DEGRADED_RUN_MARKER: &str = "degraded-run";
+pub(super) const DAMAGED: &str = "the database was damaged and has been recovered";
+const DAMAGED_WAL: &str = "the write-ahead log is damaged, so the database has been recovered";
 
-/// Opens the store and logs any data loss.
-pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyhow::Result<Store> {
-    let marker = data_dir.join(DAMAGE_MARKER);
-    // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
-    // after a power cut.
-    let flushes_each_commit = config.durability == Durability::Commit;
-    let must_recover = config.recover_at_start
-        && (marker.exists() || (flushes_each_commit && tidegate_store::has_damaged_wal(data_dir).await));
-    let mut recovered = must_recover && recover(data_dir).await?;
-    let mut store = match Store::open(data_dir, config).await {
-        // An interrupted recovery leaves no database.
-        Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if config.recover_at_start => {
-            tracing::error!(%error, "recovering the database, because store.recover_at_start is set");
-            recovered |= recover(data_dir).await?;
-            Store::open(data_dir, config).await?
+/// The database of a gateway, whether or not it is open.
+pub(super) struct Database {
+    pub(super) dir: PathBuf,
+    pub(super) config: StoreConfig,
+    pub(super) losses: Arc<UnseenLosses>,
+    /// Set if the previous start could open the database, but not write to it.
+    pub(super) known_fault: Option<DiskFault>,
+    /// Whether a site file can set up an empty database.
+    pub(super) has_site_file: bool,
+}
+
+/// The context of an error from [`Database::open`].
+#[derive(Debug, thiserror::Error)]
+#[error("the database in {} cannot be used", .0.display())]
+pub(super) struct NotOpened(PathBuf);
+
+impl Database {
+    /// Opens the store and logs any data loss.
+    pub(super) async fn open(&self) -> anyhow::Result<Store> {
+        self.open_in_any_mode().await.with_context(|| NotOpened(self.dir.clone()))
+    }
+
+    async fn open_in_any_mode(&self) -> anyhow::Result<Store> {
+        let mut store = match self.open_recovering().await {
+            Ok(store) => store,
+            Err(error) => {
+                let Some(fault) = self.fault_behind(&error) else { return Err(error) };
+                // If this fails too, the first error has the cause and the remedy.
+                let Ok(store) = Store::open_degraded(&self.dir, &self.config, fault).await else { return Err(error) };
+                tracing::error!("cannot use the database on the disk: {error:#}");
+                let _ = self.degraded_run_markers().find(|marker| File::create_new(marker).is_ok());
+                store
+            }
+        };
+        if self.degraded_run_markers().any(|marker| marker.exists()) {
+            store.previous_run = PreviousRun::Copy;
         }
-        result => result?,
-    };
+        if let Some(loss) = &store.data_loss {
+            tracing::error!("{loss}");
+        }
+        Ok(store)
+    }
+
+    /// Where a degraded run leaves its marker: in the data directory if that can be written, and otherwise in memory.
+    fn degraded_run_markers(&self) -> impl Iterator<Item = PathBuf> {
+        let dir = std::path::absolute(&self.dir).unwrap_or_default();
+        let digest = tidegate_plugin::digest(dir.as_os_str().as_encoded_bytes());
+        let runtime_dir = std::env::var_os("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
+        [dir.join(DEGRADED_RUN_MARKER), runtime_dir.join(format!("tidegate-{DEGRADED_RUN_MARKER}-{digest:.16}"))]
+            .into_iter()
+    }
+
+    fn may_recover(&self) -> bool {
+        self.config.recover_at_start != Some(false)
+    }
+
+    async fn open_recovering(&self) -> anyhow::Result<Store> {
+        if let Some(fault) = &self.known_fault {
+            return Err(StoreError::Disk(fault.clone()).into());
+        }
+        // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are
+        // normal after a power cut.
+        let flushes_each_commit = self.config.durability == Durability::Commit;
+        if self.may_recover() && self.damage_marker().exists() {
+            self.recover(DAMAGED).await?;
+        } else if self.may_recover()
+            && flushes_each_commit
+            && tidegate_store::has_damaged_wal(&self.dir).await
+            && let Err(error) = self.recover(DAMAGED_WAL).await
+        {
+            // The database itself is usable, so storing new data matters more than these commits.
+            tracing::error!("starting without the commits after the damage in the log: {error:#}");
+        }
+        let store = match Store::open(&self.dir, &self.config).await {
+            // An interrupted recovery leaves no database.
+            Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if self.may_recover() => {
+                if let Err(failure) = self.recover(DAMAGED).await {
+                    let is_hopeless =
+                        matches!(failure.downcast_ref(), Some(RecoverError::Missing | RecoverError::NothingReadable));
+                    return Err(if is_hopeless { error.into() } else { failure });
+                }
+                tracing::warn!(%error, "this was the reason for the recovery");
+                Store::open(&self.dir, &self.config).await?
+            }
+            result => result?,
+        };
+        let _ = fs::remove_file(self.damage_marker());
+        Ok(store)
+    }
+
+    /// The fault with which the degraded mode can run although the database could not be opened.
+    fn fault_behind(&self, error: &anyhow::Error) -> Option<DiskFault> {
+        match error.downcast_ref::<RecoverError>() {
+            None => DiskFault::of_error(error.downcast_ref()?),
+            Some(RecoverError::Store(StoreError::Newer | StoreError::Foreign | StoreError::Locked)) => None,
+            Some(RecoverError::Store(StoreError::NotPermitted)) => None,
+            Some(_) if self.config.recover_at_start.is_some() => None,
+            Some(cause) => Some(DiskFault::Damaged(format!("the recovery has failed: {cause}"))),
+        }
+    }
+
+    /// Does nothing if the database turns out to be intact, for example after a transient read error.
+    async fn recover(&self, what_happened: &str) -> anyhow::Result<()> {
+        let recovered = async {
+            match self.prepare_recovery().await {
+                Ok(None) => Ok(()),
+                Ok(Some(prepared)) => self.install(prepared, what_happened),
+                Err(RecoverError::Missing | RecoverError::NothingReadable) if self.has_site_file => {
+                    self.start_anew().await
+                }
+                Err(error) => Err(error),
+            }
+        };
+        recovered.await.context("it is damaged and could not be recovered")
+    }
+
+    pub(super) async fn prepare_recovery(&self) -> Result<Option<PreparedRecovery>, RecoverError> {
+        tidegate_store::prepare_recovery(&self.dir, |step| tracing::info!("recovery: {step}")).await
+    }
+
+    /// Replaces the damaged database, which must be closed.
+    pub(super) fn install(&self, prepared: PreparedRecovery, what_happened: &str) -> Result<(), RecoverError> {
+        let report_path = prepared.report_path();
+        let name = report_path.file_name().unwrap_or_default().display();
+        self.losses.add(format!("{what_happened}; {name} in the data directory lists what is lost; check the disk"));
+        let report = prepared.install()?;
+        report.lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
+        Ok(())
+    }
+
+    async fn start_anew(&self) -> Result<(), RecoverError> {
+        let prepared = tidegate_store::prepare_empty_database(&self.dir).await?;
+        self.losses.add(
+            "the database was lost, so the gateway has started anew from its site file, with a new administrator's \
+             password and new tokens; restore a backup to get the data back"
+                .to_owned(),
+        );
+        // The lost rows may have revoked tokens.
+        for kind in KeyKind::ALL {
+            SigningKey::set_aside(&self.dir, kind).map_err(std::io::Error::other)?;
+        }
+        prepared.install()?;
+        Ok(())
+    }
+
+    fn damage_marker(&self) -> PathBuf {
+        self.dir.join(DAMAGE_MARKER_FILE)
+    }
+
+    /// Makes the next start recover the database. Returns whether that could be recorded.
+    pub(super) fn request_recovery(&self) -> bool {
+        let result = File::create(self.damage_marker());
+        result.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
+    }
+
+    /// Withdraws [`Database::request_recovery`].
+    pub(super) fn cancel_recovery(&self) {
+        let _ = fs::remove_file(self.damage_marker());
+    }
+
+    /// Records that the gateway has started, so that the next start does not report the same restore or crash. If that
+    /// fails, it is reported again, which is the safe side.
+    pub(super) async fn reset_previous_run(&self, app: &App) {
+        let Some(statement) = app.previous_run.reset_statement().filter(|_| !app.writer.is_degraded()) else { return };
+        match app.writer.commit_bookkeeping(vec![statement]).await {
+            Ok(()) => self.degraded_run_markers().for_each(|marker| remove_marker(&marker)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot record this start; the next one will also check the state of equipment");
+            }
+        }
+    }
+}
+
+fn remove_marker(marker: &Path) {
+    // Usually there is none.
     let _ = fs::remove_file(marker);
-    if recovered {
-        store.data_loss = Some(DataLoss::Recovered);
-    }
-    if let Some(loss) = &store.data_loss {
-        tracing::error!("{loss}");
-    }
-    Ok(store)
-}
-
-/// Records that the gateway has started, so that the next start does not report the same restore or crash. If that
-/// fails, it is reported again, which is the safe side.
-pub(super) async fn reset_previous_run(app: &App) {
-    let Some(statement) = app.previous_run.reset_statement() else { return };
-    if let Err(error) = app.writer.commit_bookkeeping(vec![statement]).await {
-        tracing::warn!(%error, "cannot record this start; the next one will also check the state of equipment");
-    }
-}
-
-/// Recovers the database. Returns `false` if it turns out to be intact, for example after a transient read error.
-async fn recover(data_dir: &Path) -> anyhow::Result<bool> {
-    let report = tidegate_store::recover(data_dir, |step| tracing::info!("recovery: {step}")).await;
-    let report = report.context("it is damaged and could not be recovered")?;
-    report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
-    Ok(!matches!(report, RecoveryReport::Intact))
-}
-
-/// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.
-pub(super) async fn wait_for_damage(data_dir: &Path, recover_at_start: bool) -> anyhow::Error {
-    if recover_at_start {
-        tidegate_store::wait_for_damage().await;
-        // If the marker cannot be written, a restart would not help, and this process can still deliver the readable
-        // data.
-        if request_recovery(data_dir) {
-            return anyhow!(WILL_RECOVER);
-        }
-    }
-    pending().await
-}
-
-/// Requests recovery if startup failed on damage after opening the database, while loading topics, users or devices.
-pub(super) fn request_recovery_if_damaged(
-    error: anyhow::Error,
-    data_dir: &Path,
-    recover_at_start: bool,
-) -> anyhow::Error {
-    let is_damaged = matches!(tidegate_store::read_fault(), Some(ReadFault::Damaged(_)));
-    let recovery_failed = error.downcast_ref::<RecoverError>().is_some();
-    if recover_at_start && is_damaged && !recovery_failed && request_recovery(data_dir) {
-        return error.context(WILL_RECOVER);
-    }
-    error
-}
-
-fn request_recovery(data_dir: &Path) -> bool {
-    let result = File::create(data_dir.join(DAMAGE_MARKER));
-    result.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
 }

@@ -9,8 +9,8 @@ use rustls::server::ResolvesServerCert;
 use serde_json::json;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{self, ListenAddr};
-use tidegate_base::tls::ServerCertificate;
 use tidegate_base::tls::client_certificates::ClientCaVerifier;
+use tidegate_base::tls::{CertificateFiles, ServerCertificate, WatchedFiles};
 use tidegate_ca::{HostSettings, LocalCa, Machine};
 use tidegate_engine::audit::{self, Actor, AuditScope, View};
 use tidegate_server::access::DEFAULT_TENANT;
@@ -21,38 +21,41 @@ use tokio_util::sync::CancellationToken;
 use super::errors::StartErrors;
 use super::systemd;
 
-/// How often to retry the local CA while the machine has no address, the disk is full or the file is unusable.
-const CA_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to look for changed certificate files, and to retry a local CA that could not be read or created.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The certificates of the TLS listeners. The gateway's own comes either from files or from the local CA.
 #[derive(Default)]
 pub(super) struct ListenerTls {
-    files: Option<Arc<ServerCertificate>>,
+    pub(super) files: CertificateFiles,
     /// Becomes `local_ca` once the clock has been restored.
     ca_settings: Option<HostSettings>,
     pub(super) local_ca: Option<Arc<LocalCa>>,
-    pub(super) client_cas: Option<Arc<ClientCaVerifier>>,
 }
 
 impl ListenerTls {
-    /// The result is incomplete if an error was added.
-    pub(super) fn load(config: &config::Config, errors: &mut StartErrors) -> Self {
-        let config::Config { network, http, mqtt, .. } = config;
+    /// The result is incomplete if an error was added. A gateway that `has_data` starts despite a damaged file.
+    pub(super) fn load(config: &config::Config, has_data: bool, errors: &mut StartErrors) -> Self {
+        let config::Config { network, http, mqtt, influx, .. } = config;
         let mut tls = Self::default();
         let mqtts_addr = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr);
-        let reason = match (http.https_addr.socket_addr(), mqtts_addr) {
-            (Some(addr), _) => format!("http.https_addr is {addr}"),
-            (None, Some(addr)) => format!("mqtt.mqtts_addr is {addr}"),
-            (None, None) => return tls,
+        let listeners = [
+            ("http.https_addr", http.https_addr.socket_addr()),
+            ("mqtt.mqtts_addr", mqtts_addr),
+            ("influx.https_addr", influx.https_addr.socket_addr()),
+        ];
+        let Some(reason) = listeners.into_iter().find_map(|(key, addr)| Some(format!("{key} is {}", addr?))) else {
+            return tls;
         };
         if network.tls && http.tls_cert.is_none() && http.tls_key.is_none() {
             tls.ca_settings = errors.check(HostSettings::new(config));
         } else {
-            tls.files = load_certificate(http, &reason, errors).map(Arc::new);
+            let certificate = own_certificate(http, &reason, errors);
+            tls.files.server = certificate.map(|certificate| load_first(certificate, has_data, errors));
         }
         // Only the MQTT TLS listener uses client certificates.
         let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
-        tls.client_cas = client_ca.and_then(|file| errors.check(ClientCaVerifier::load(file))).map(Arc::new);
+        tls.files.client_cas = client_ca.map(|file| load_first(ClientCaVerifier::for_file(file), has_data, errors));
         tls
     }
 
@@ -66,7 +69,7 @@ impl ListenerTls {
     pub(super) fn certificate(&self) -> Option<Arc<dyn ResolvesServerCert>> {
         match &self.local_ca {
             Some(local_ca) => Some(local_ca.clone()),
-            None => Some(self.files.clone()?),
+            None => Some(self.files.server.clone()?),
         }
     }
 
@@ -90,16 +93,24 @@ impl ListenerTls {
         }
     }
 
-    /// Reloads the certificates on SIGHUP, which must be handled even without TLS, and retries a missing local CA.
+    /// Reloads changed certificates, and all of them on SIGHUP, which must be handled even without TLS.
     pub(super) async fn maintain(self: Arc<Self>, mut hangup: Signal, app: Arc<SharedState>, stop: CancellationToken) {
+        self.files.errors().iter().for_each(|error| tracing::error!("{error}"));
+        let has_files = self.files.server.is_some() || self.files.client_cas.is_some();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(CA_RETRY_INTERVAL), if self.lacks_ca() => self.load_ca(&app).await,
+                () = tokio::time::sleep(POLL_INTERVAL), if has_files || self.lacks_ca() => {
+                    let tls = self.clone();
+                    run_blocking(move || tls.reload_files(false)).await;
+                    if self.lacks_ca() {
+                        self.load_ca(&app).await;
+                    }
+                }
                 Some(()) = hangup.recv() => {
                     systemd::notify_reloading();
                     let tls = self.clone();
-                    run_blocking(move || tls.reload_files()).await;
+                    run_blocking(move || tls.reload_files(true)).await;
                     self.load_ca(&app).await;
                     systemd::notify_reloaded();
                 }
@@ -107,22 +118,32 @@ impl ListenerTls {
         }
     }
 
-    fn reload_files(&self) {
-        if let Some(files) = &self.files {
-            log_reload("the certificate", files.reload());
-        } else if self.local_ca.is_none() {
+    fn reload_files(&self, is_requested: bool) {
+        if is_requested && self.certificate().is_none() {
             tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload");
         }
-        if let Some(verifier) = &self.client_cas {
-            log_reload("mqtt.client_ca", verifier.reload());
+        if let Some(files) = self.files.server.as_ref().filter(|files| is_requested || files.has_changed()) {
+            log_reload("the certificate", files.reload());
+        }
+        if let Some(file) = self.files.client_cas.as_ref().filter(|file| is_requested || file.has_changed()) {
+            log_reload("mqtt.client_ca", file.reload());
         }
     }
 }
 
-/// Loads the TLS certificate. `reason` says why it is needed, for the error message.
-fn load_certificate(http: &config::HttpConfig, reason: &str, errors: &mut StartErrors) -> Option<ServerCertificate> {
+/// A missing file, or any error at the first start, is a mistake that a person is there to correct.
+fn load_first<T>(files: WatchedFiles<T>, has_data: bool, errors: &mut StartErrors) -> Arc<WatchedFiles<T>> {
+    let loaded = files.reload();
+    if !has_data || !files.exist() {
+        errors.check(loaded);
+    }
+    Arc::new(files)
+}
+
+/// `reason` says why the certificate is needed, for the error message.
+fn own_certificate(http: &config::HttpConfig, reason: &str, errors: &mut StartErrors) -> Option<ServerCertificate> {
     if let (Some(cert), Some(key)) = (&http.tls_cert, &http.tls_key) {
-        return errors.check(ServerCertificate::load(cert, key));
+        return Some(ServerCertificate::for_files(cert, key));
     }
     for (key, file) in [("http.tls_cert", &http.tls_cert), ("http.tls_key", &http.tls_key)] {
         if file.is_none() {

@@ -30,6 +30,7 @@ pub(super) struct Listeners {
     http: Option<HttpListener>,
     https: Option<HttpListener>,
     influx: Option<HttpListener>,
+    influxs: Option<HttpListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
     pub(super) tls: Arc<ListenerTls>,
@@ -40,7 +41,7 @@ impl Listeners {
     pub(super) async fn bind(config: &config::Config, tls: ListenerTls) -> anyhow::Result<Self> {
         let config::Config { http, mqtt, influx, .. } = config;
         let tls = Arc::new(tls);
-        let mut listeners = Self { http: None, https: None, influx: None, mqtt: None, mqtts: None, tls };
+        let mut listeners = Self { http: None, https: None, influx: None, influxs: None, mqtt: None, mqtts: None, tls };
         let mut errors = StartErrors::default();
         if let Some(addr) = http.addr.socket_addr() {
             warn_if_exposed("HTTP", addr);
@@ -58,8 +59,13 @@ impl Listeners {
             let bound = HttpListener::bind(addr, None).await;
             listeners.influx = errors.check(bound.map_err(|error| listen_error(addr, "influx.addr", &error)));
         }
+        if let Some(addr) = influx.https_addr.socket_addr() {
+            let bound = HttpListener::bind(addr, listeners.tls.certificate().map(tls::acceptor)).await;
+            listeners.influxs = errors.check(bound.map_err(|error| listen_error(addr, "influx.https_addr", &error)));
+        }
         if let Some(addr) = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr) {
-            let verifier = listeners.tls.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
+            let verifier =
+                listeners.tls.files.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.tls.certificate();
             let acceptor = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
             let bound = MqttListener::bind(addr, acceptor).await;
@@ -151,6 +157,7 @@ impl Listeners {
             ("mqtt", self.mqtt.as_ref().map(|listener| listener.addr)),
             ("mqtts", self.mqtts.as_ref().map(|listener| listener.addr)),
             ("influx", self.influx.as_ref().map(|listener| listener.addr)),
+            ("influxs", self.influxs.as_ref().map(|listener| listener.addr)),
         ];
         addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?)))
     }
@@ -185,7 +192,8 @@ impl Listeners {
         tokio::join!(
             serve(self.http, handlers.clone()),
             serve(self.https, handlers),
-            serve(self.influx, influx_handlers),
+            serve(self.influx, influx_handlers.clone()),
+            serve(self.influxs, influx_handlers),
             serve_mqtt(self.mqtt),
             serve_mqtt(self.mqtts)
         );
@@ -240,8 +248,8 @@ pub(super) fn close_plain_http(config: &mut config::Config, errors: &mut StartEr
     // If this listener just moved, its writers would lose data unnoticed.
     if let Some(addr) = exposed(config.influx.addr) {
         errors.add(anyhow!(
-            "influx.addr {addr} is plain HTTP, which --tls closes to the network: remove the setting, and let its \
-             clients use the path /influx of the HTTPS port"
+            "influx.addr {addr} is plain HTTP, which --tls closes to the network: set influx.https_addr instead, or \
+             let its clients use the path /influx of the HTTPS port"
         ));
         config.influx.addr = ListenAddr::Off;
     }
@@ -261,7 +269,7 @@ pub(super) fn check_addresses(config: &config::Config, errors: &mut StartErrors)
         errors.check(check_plaintext_allowed("mqtt.addr", "mqtt", addr, mqtt.allow_plain, alternative));
     }
     if let Some(addr) = influx.addr.socket_addr() {
-        let alternative = "use the path /influx of http.https_addr";
+        let alternative = "set influx.https_addr, use the path /influx of http.https_addr";
         errors.check(check_plaintext_allowed("influx.addr", "http", addr, http.allow_plain, alternative));
     }
 }
@@ -348,7 +356,7 @@ mod tests {
             let config = config::Config::load(None, env).unwrap();
             let mut errors = StartErrors::default();
             check_addresses(&config, &mut errors);
-            ListenerTls::load(&config, &mut errors);
+            ListenerTls::load(&config, false, &mut errors);
             let error = format!("{:#}", errors.into_result().unwrap_err());
             assert!(error.contains(reason), "{error}");
         }

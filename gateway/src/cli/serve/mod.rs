@@ -3,11 +3,14 @@
 mod args;
 mod configuration;
 mod database;
+mod degraded_mode;
 mod errors;
 mod first_start;
 mod listener_tls;
 mod listeners;
 mod network_banner;
+mod restart;
+mod signing_keys;
 mod site_file;
 mod startup;
 mod systemd;
@@ -24,7 +27,8 @@ use tidegate_admin::api::outputs::queues;
 use tidegate_admin::api::overview;
 use tidegate_admin::api::plugins::canary;
 use tidegate_admin::jobs::retention::site_shares;
-use tidegate_admin::jobs::{full_topic_alarms, problem_alarms, store_growth};
+use tidegate_admin::jobs::{backups, full_topic_alarms, problem_alarms, store_growth};
+use tidegate_admin::monitoring::losses::UnseenLosses;
 use tidegate_admin::monitoring::{restore_check, site_report};
 use tidegate_admin::site_file::{finish_at_startup, retry_unfinished};
 use tidegate_admin::{AdminState, login_sessions, routes};
@@ -39,6 +43,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::startup::load_plugins;
 use tidegate_cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
 use tidegate_cumulocity::routes::fast_routes;
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_server::access::limits::ConnectionMemory;
 use tidegate_server::http::accept::ConnectionLimits;
 use tidegate_server::http::response_budget::ResponseBudget;
@@ -50,8 +55,11 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::args::ServeArgs;
 use self::configuration::CheckedConfig;
+use self::database::Database;
+use self::degraded_mode::Return;
 use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
+use self::restart::Restart;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 
@@ -65,13 +73,16 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     // After an error the writer's thread still uses the runtime's timers. Shutting the runtime down would make it panic,
     // and end the process before the error is printed.
     let runtime = ManuallyDrop::new(tokio::runtime::Runtime::new()?);
-    runtime.block_on(Box::pin(serve(args)))?;
+    if let Some(restart) = runtime.block_on(Box::pin(serve(args, Restart::inherited())))? {
+        return restart.run();
+    }
     // A thread that is blocked on file I/O must not keep the process alive.
     ManuallyDrop::into_inner(runtime).shutdown_timeout(Duration::from_secs(1));
     Ok(())
 }
 
-async fn serve(args: ServeArgs) -> anyhow::Result<()> {
+/// Returns the next run, unless a signal has ended this one.
+async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Restart>> {
     let site_file_paths = site_file::SiteFilePaths::new(&args);
     let CheckedConfig { config, tls, site } = configuration::load(&args, &site_file_paths)?;
     let given_files = [&args.config, &site_file_paths.site, &site_file_paths.variables].map(Option::as_deref);
@@ -86,7 +97,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let hangup = signal(SignalKind::hangup())?;
     let clock = Clock::for_data_dir(&args.data);
     let tls = tls.with_local_ca(&args.data, &clock);
-    let listeners = Listeners::bind(&config, tls).await?;
+    let listeners = Listeners::bind(&previous.keep_ports(&config), tls).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
         // Several subscribers must be able to receive the largest message.
@@ -103,11 +114,18 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
     let addresses = listeners.ready_json();
-    let recover_at_start = config.store.recover_at_start;
-    let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match start_components(config, installation, &args.data, clock, &listeners, &base_url).await {
+    let database = Database {
+        dir: args.data.clone(),
+        config: config.store.clone(),
+        losses: Arc::new(UnseenLosses::load(&args.data)),
+        known_fault: previous.fault.clone(),
+        has_site_file: matches!(site, Some(Ok(_))),
+    };
+    let starting = start_components(config, installation, &database, clock, &listeners, &base_url);
+    let StartedGateway { app, writer, overlay, first_admin, pending_subscriptions } =
+        match StoreAdmission::despite_faults().enter(starting).await {
             Ok(gateway) => gateway,
-            Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
+            Err(error) => return degraded_mode::retry_start(error, &database, previous).map(Some),
         };
     let load_task = tokio::spawn(supervised("plugin loading", load_plugins(app.core.clone(), pending_subscriptions)));
     if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
@@ -123,13 +141,15 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     print_banner(&url, &listener_lines, &args.data, password, args.login_file.as_deref())
         .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
-        store_admin(&app, admin.account).await?;
+        StoreAdmission::despite_faults().enter(store_admin(&app, admin.account)).await?;
     }
-    queues::changes::remove_leftovers(&app).await?;
-    finish_at_startup(&app).await?;
     // The site may name the administrator. The listeners do not serve yet, so it applies to every device's data.
-    if let Some(site) = site {
-        site_file::apply(&app, site).await?;
+    if !overlay.is_degraded() {
+        let updated = update_setup(&app, site).await;
+        // The restart that ends the degraded mode will try again.
+        if !overlay.is_degraded() {
+            updated?;
+        }
     }
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.core.clone(), base_url.clone())));
@@ -148,13 +168,14 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     tokio::spawn(supervised("session cleanup", login_sessions::run_cleanup(app.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
     tokio::spawn(supervised("store growth", store_growth::record_growth(app.core.clone())));
+    tokio::spawn(supervised("backups", backups::run_daily(app.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     let commands_stop = CancellationToken::new();
     let commands_task = tokio::spawn(supervised("commands", app.commands.clone().run(commands_stop.clone())));
     app.rules.start();
     app.ngsi.start();
     app.broker.publish_due_wills();
-    database::reset_previous_run(&app).await;
+    database.reset_previous_run(&app).await;
     let stop = app.dsh.closing.clone();
     let certificates = listeners.tls.clone().maintain(hangup, app.core.shared.clone(), stop.clone());
     tokio::spawn(supervised("certificate reload", certificates));
@@ -180,31 +201,61 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     ));
     tracing::info!(addresses = %addresses, profile = ?app.config.limits.profile, "serving");
     if let Some(file) = &args.ready_file {
-        write_ready_file(file, &addresses)?;
+        match write_ready_file(file, &addresses) {
+            Err(error) if overlay.is_degraded() => tracing::warn!("{error:#}"),
+            written => written?,
+        }
     }
     startup.notify_ready(&format!("Serves {url}"));
     tokio::spawn(supervised("watchdog", systemd::run_watchdog(app.writer.clone())));
 
-    tokio::select! {
-        () = signals.wait() => {}
-        error = database::wait_for_damage(&args.data, recover_at_start) => return Err(error),
-        // The writer only exits by itself when the state of the disk is no longer known.
-        result = &mut writer => return result?.map_err(Into::into),
-    }
-    tracing::info!("stopping");
-    systemd::notify_stopping();
-    if let Some(file) = &args.ready_file {
-        // Do not leave a stale address behind.
-        let _ = fs::remove_file(file);
+    let can_restart = || {
+        let loaded = configuration::load(&args, &site_file_paths);
+        loaded.inspect_err(|error| tracing::error!("cannot leave the degraded mode: {error:#}")).is_ok()
+    };
+    let returning = tokio::select! {
+        () = signals.wait() => None,
+        decision = degraded_mode::wait_for_return(&database, &overlay, previous.count, can_restart) => Some(decision?),
+    };
+    if returning.is_some() {
+        tracing::info!("the disk works again; restarting to leave the degraded mode");
+        systemd::notify_reloading();
+    } else {
+        tracing::info!("stopping");
+        systemd::notify_stopping();
+        if let Some(file) = &args.ready_file {
+            // Do not leave a stale address behind.
+            let _ = fs::remove_file(file);
+        }
     }
     stop.cancel();
     let stopped = tokio::select! {
         stopped = shut_down(&app, listener_task, (commands_stop, commands_task), mqtt_server, writer) => stopped,
         () = signals.wait() => bail!("shutdown was aborted by a second signal"),
     };
-    stopped?;
-    tracing::info!("stopped");
-    Ok(())
+    let Some(Return { count, recovery }) = returning else {
+        stopped?;
+        if overlay.is_degraded() {
+            degraded_mode::leave(&database, &overlay, None);
+        }
+        tracing::info!("stopped");
+        return Ok(None);
+    };
+    match stopped {
+        Ok(()) => degraded_mode::leave(&database, &overlay, recovery),
+        Err(error) => tracing::error!("{error:#}"),
+    }
+    Ok(Some(Restart { count, fault: None, addresses: serde_json::from_value(addresses)? }))
+}
+
+/// Finishes the changes that the last run has left, and applies the site file.
+async fn update_setup(app: &Arc<AdminState>, site: Option<site_file::StartupSiteFile>) -> anyhow::Result<()> {
+    queues::changes::remove_leftovers(app).await?;
+    finish_at_startup(app).await?;
+    match site {
+        Some(site) => site_file::apply(app, site).await,
+        None => Ok(()),
+    }
 }
 
 /// Shuts down along the message path: producers, in-flight batches, consumers, then the database.

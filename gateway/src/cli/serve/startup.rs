@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use tidegate_admin::AdminState;
 use tidegate_admin::api::plugins::trial;
 use tidegate_admin::api::{destinations, overview};
+use tidegate_admin::jobs::backups::Backups;
 use tidegate_admin::jobs::full_store_eviction::Eviction;
 use tidegate_admin::jobs::retention::expiry::RetentionTask;
 use tidegate_admin::jobs::tenant_cleanup::TenantCleanup;
@@ -72,18 +73,20 @@ use tidegate_plugin::{PluginLimits, Plugins};
 use tidegate_rules::runtime::Rules;
 use tidegate_rules::trial::TrialPermits;
 use tidegate_server::access::accounts::load_users;
-use tidegate_server::access::{Authenticator, ConsumerTokens, DEFAULT_TENANT, KeyKind, LoginTokens, SigningKey};
+use tidegate_server::access::{Authenticator, ConsumerTokens, DEFAULT_TENANT, KeyKind, LoginTokens};
 use tidegate_server::http::body_budget::BodyBudget;
 use tidegate_server::http::refused_logins::RefusedLogins;
 use tidegate_server::http::shared_state::SharedState;
-use tidegate_store::{Installation, Store, StoreError};
+use tidegate_store::{DiskOverlay, Installation, Store, StoreError};
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::database;
+use super::database::Database;
 use super::first_start::{FirstAdmin, create_first_admin};
 use super::listeners::Listeners;
+use super::signing_keys;
+use crate::cli::site_file::reader::find_references;
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -92,6 +95,7 @@ const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct StartedGateway {
     pub(super) app: Arc<AdminState>,
     pub(super) writer: tokio::task::JoinHandle<Result<(), StoreError>>,
+    pub(super) overlay: Arc<DiskOverlay>,
     pub(super) first_admin: Option<FirstAdmin>,
     /// Subscriptions whose plugins have not been loaded yet.
     pub(super) pending_subscriptions: Vec<(Tenant, u64)>,
@@ -100,34 +104,34 @@ pub(super) struct StartedGateway {
 pub(super) async fn start_components(
     mut config: Config,
     installation: Installation,
-    data_dir: &Path,
+    database: &Database,
     clock: Clock,
     listeners: &Listeners,
     base_url: &str,
 ) -> anyhow::Result<StartedGateway> {
+    let data_dir = database.dir.as_path();
     // The recorder calibrates its clock while the store opens. Do not use a metric before `metrics` is awaited.
     let metrics = tokio::task::spawn_blocking(MetricsExporter::start);
     let ports = listeners.tls_ports(config.dsh.mqtts_port);
     let listener_summary = listeners.summary(config.mqtt.addr);
     let kafka_client = tidegate_dsh::kafka::client::create(&config)?;
-    // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
-    // after the database, so that a key without a database reliably means that the database was lost.
-    KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data_dir, kind))?;
+    signing_keys::check(data_dir)?;
     if config.store.durability == Durability::Second {
         tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
-    let Store { writer: mut write_connection, readers, long_reads, data_loss, previous_run } =
-        database::open(data_dir, &config.store).await.with_context(open_error)?;
+    let Store { writer: mut write_connection, readers, long_reads, overlay, data_loss, previous_run } =
+        database.open().await?;
     let current_values =
         CurrentValues::load(write_connection.live_values(), &long_reads, &clock).await.with_context(open_error)?;
+    let backups = Backups::load(data_dir, config.backup.directory.as_deref(), installation.clone(), find_references);
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
     restore_check.keep_restored_data(&mut config);
     let metrics = metrics.await?.context("cannot initialize metrics")?;
-    let consumer_key = SigningKey::open(data_dir, KeyKind::Consumer)?;
-    let login_key = SigningKey::open(data_dir, KeyKind::Login)?;
-    let messaging_keys =
-        [SigningKey::open(data_dir, KeyKind::MessagingRest)?, SigningKey::open(data_dir, KeyKind::MessagingMqtt)?];
+    let open_key = |kind| signing_keys::open(data_dir, kind, overlay.is_degraded(), &database.losses);
+    let consumer_key = open_key(KeyKind::Consumer)?;
+    let login_key = open_key(KeyKind::Login)?;
+    let messaging_keys = [open_key(KeyKind::MessagingRest)?, open_key(KeyKind::MessagingMqtt)?];
     let plugins = start_plugins(&config, data_dir);
     let config::BacklogConfig {
         quota_bytes,
@@ -370,6 +374,9 @@ pub(super) async fn start_components(
         listeners: listener_summary,
         local_ca: listeners.tls.local_ca.clone(),
         data_loss,
+        losses: database.losses.clone(),
+        backups,
+        certificate_files: listeners.tls.files.clone(),
         restore_check,
         site_file_error: parking_lot::Mutex::default(),
         unfinished_site_files: tidegate_admin::site_file::UnfinishedSiteFiles::default(),
@@ -381,7 +388,7 @@ pub(super) async fn start_components(
     tokio::spawn(supervised("sealing", sealing));
     tokio::spawn(supervised("retention", RetentionTask::new(&app).run(app.core.clone())));
     tokio::spawn(supervised("eviction", Eviction::new(app.clone()).run(app.stopping.clone())));
-    Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })
+    Ok(StartedGateway { app, writer: writer_task, overlay, first_admin, pending_subscriptions })
 }
 
 /// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests. Stored

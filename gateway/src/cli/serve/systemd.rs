@@ -17,7 +17,9 @@ impl StartupGuard {
     pub(super) fn begin() -> Self {
         Self(tokio::spawn(async {
             loop {
-                notify(&[NotifyState::ExtendTimeoutUsec(STARTUP_EXTENSION_MICROS)]);
+                // The watchdog is already running if the gateway has restarted itself.
+                let watchdog = sd_notify::watchdog_enabled().map(|_| NotifyState::Watchdog);
+                notify(&[&[NotifyState::ExtendTimeoutUsec(STARTUP_EXTENSION_MICROS)], watchdog.as_slice()].concat());
                 tokio::time::sleep(EXTEND_INTERVAL).await;
             }
         }))

@@ -41,6 +41,8 @@ pub(super) struct ConversionReport {
     pub(super) secrets: Vec<String>,
     /// The digests of the plugins, of the tables and of the drivers' files.
     pub(super) file_digests: BTreeSet<String>,
+    /// The paths of the files that it includes, as it has them.
+    pub(super) files: Vec<String>,
     /// For each key with a variable, by its path, how the file spells it.
     pub(super) written_keys: BTreeMap<Vec<String>, String>,
 }
@@ -241,7 +243,10 @@ impl<'a> Converter<'a> {
     fn resolve(&mut self, kind: ReferenceKind, argument: &str) -> Result<Value, String> {
         match kind {
             ReferenceKind::Environment => self.include_secret(self.read_variable(argument)?),
-            ReferenceKind::File => self.include_secret(self.read_file(argument, read_text_with_lf)?),
+            ReferenceKind::File => {
+                let secret = self.read_file(argument, read_text_with_lf)?;
+                self.include_secret(secret)
+            }
             ReferenceKind::DriverFile => {
                 let text = self.read_file(argument, |path| read_spreadsheet_text(path, MAX_FILE_BYTES))?;
                 self.reserve(text.len())?;
@@ -277,10 +282,11 @@ impl<'a> Converter<'a> {
         (self.environment)(name).ok_or_else(|| format!("the environment variable {name} is not set, or is empty"))
     }
 
-    fn read_file(&self, file: &str, read: fn(&Path) -> io::Result<String>) -> Result<String, String> {
+    fn read_file(&mut self, file: &str, read: fn(&Path) -> io::Result<String>) -> Result<String, String> {
         if file.contains('\n') {
             return Err("file must be the path of a file, not its content".to_owned());
         }
+        self.report.files.push(file.to_owned());
         let file = self.directory.join(file);
         let text = read(&file).map_err(|error| describe_read_error(&file, &error))?;
         match text.strip_suffix('\n').unwrap_or(&text) {
@@ -299,6 +305,7 @@ impl<'a> Converter<'a> {
     /// missing `file`.
     fn include_item_file(&mut self, fields: &mut Map<String, Value>) -> Result<(), String> {
         let Some(Value::String(path)) = fields.get_mut("file") else { return Ok(()) };
+        self.report.files.push(path.clone());
         let (file, mut content) = (self.directory.join(&*path), Vec::new());
         *path = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         File::open(&file)

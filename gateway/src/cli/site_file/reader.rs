@@ -2,13 +2,16 @@
 //!
 //! Errors never quote the file, because any line may contain a secret.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use anyhow::Context as _;
 use serde_json::Value;
 use tidegate_admin::site_file::toml_writer::format_key;
 use tidegate_admin::site_file::{FieldError, PLUGIN_CONTENT, ShortHash};
+use tidegate_backup::SiteReferences;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -59,13 +62,17 @@ impl SiteFile {
     /// Fails if a file is unreadable or is not TOML, or if `values` has an error, after printing the errors. For the
     /// other errors, see [`Self::has_errors`].
     pub(in crate::cli) fn read(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
+        Self::read_with(file, values, &read_variable)
+    }
+
+    fn read_with(file: &Path, values: Option<&Path>, environment: Environment<'_>) -> anyhow::Result<Self> {
         let source = TomlFile::read(file, MAX_SITE_FILE_BYTES)?;
         let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose()?;
         let name = values
             .as_ref()
             .map_or_else(|| source.name.clone(), |values| format!("{} with {}", source.name, values.name));
         let directory = file.parent().unwrap_or(Path::new(""));
-        Self::parse(source, values.as_ref(), directory, &read_variable).map_err(|lines| print_errors(name, lines))
+        Self::parse(source, values.as_ref(), directory, environment).map_err(|lines| print_errors(name, lines))
     }
 
     pub(super) fn parse(
@@ -156,6 +163,21 @@ impl SiteFile {
         lines.sort_by_key(|(line, _)| *line);
         lines.into_iter().map(|(_, text)| text).collect()
     }
+}
+
+/// Finds the files and the environment variables that a site file reads, for a complete backup.
+pub(in crate::cli) fn find_references(file: &Path, values: Option<&Path>) -> anyhow::Result<SiteReferences> {
+    let environment = RefCell::new(BTreeMap::new());
+    let record = |name: &str| {
+        let value = read_variable(name)?;
+        environment.borrow_mut().insert(name.to_owned(), value.clone());
+        Some(value)
+    };
+    let files = SiteFile::read_with(file, values, &record)
+        .context("cannot find the files that the site file names")?
+        .report
+        .files;
+    Ok(SiteReferences { files, environment: environment.into_inner() })
 }
 
 fn print_errors(name: String, lines: Vec<String>) -> anyhow::Error {

@@ -3,7 +3,10 @@
 //! Devices, plugins and endpoints choose much of what commands print. So all output passes through [`escape_line`],
 //! and a command that wants several lines must pass them separately.
 
+mod byte_progress;
 pub(crate) mod payload_display;
+
+pub(crate) use self::byte_progress::ByteProgress;
 
 use std::io::{self, IsTerminal as _, Write as _};
 

@@ -1,5 +1,6 @@
 //! Background jobs.
 
+pub mod backups;
 pub mod full_store_eviction;
 pub mod full_topic_alarms;
 mod gateway_object;

@@ -27,5 +27,8 @@ pub(crate) fn unready_reason(app: &AdminState) -> Option<String> {
         return Some("the gateway is stopping".to_owned());
     }
     let write_fault = app.writer.health().err().map(|fault| fault.to_string());
+    if app.writer.is_degraded() {
+        return write_fault;
+    }
     tidegate_store::read_fault().map(|fault| fault.to_string()).or(write_fault)
 }

@@ -58,7 +58,15 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     }
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
     let deletes_oldest = app.config.retention.when_full == FullStorePolicy::DeleteOldest;
-    gauge!("tidegate_store_data_lost").set(f64::from(u8::from(app.data_loss.is_some())));
+    gauge!("tidegate_store_data_lost")
+        .set(f64::from(u8::from(app.data_loss.is_some() || !app.losses.list().is_empty())));
+    gauge!("tidegate_store_degraded").set(f64::from(u8::from(app.writer.is_degraded())));
+    if let Some(last) = app.backups.last() {
+        gauge!("tidegate_backup_timestamp_seconds").set(last.time_ms as f64 / 1000.0);
+    }
+    if let Some(validity) = app.certificate_files.validity() {
+        gauge!("tidegate_tls_expiry_timestamp_seconds").set(validity.end as f64 / 1000.0);
+    }
     gauge!("tidegate_store_damaged_chunks").set(damaged_chunks().len() as f64);
     gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
     gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);

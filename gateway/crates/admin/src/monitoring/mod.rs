@@ -2,6 +2,7 @@
 
 pub(crate) mod endpoint_health;
 pub(crate) mod health;
+pub mod losses;
 pub(crate) mod metrics;
 pub(crate) mod quarantined_plugins;
 pub mod restore_check;

@@ -1,12 +1,13 @@
 //! Records the gateway's settings and files at each start, and reports the settings that a restored gateway lacks.
 //!
-//! Settings are never taken from a backup, because the new machine may need other addresses and paths. The exception is
+//! A start never takes settings from the database, because the new machine may need other addresses and paths. The exception is
 //! how long data is kept: with the default, the first start would delete most of the history that was just restored.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use sqlx::SqlitePool;
+use tidegate_backup::{CONFIG_FILE, KEYS, SITE_FILE, VARIABLES_FILE};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::process::data_dir::KEYS_DIR;
@@ -22,8 +23,8 @@ const REPORT_MS: i64 = 7 * 86_400_000;
 /// Describes the gateway that is starting. `given_files` are its configuration, its site file and the site's variables.
 pub fn describe(config: &Config, data_dir: &Path, given_files: [Option<&Path>; 3]) -> Installation {
     let mut files = config.named_files();
-    files.insert("keys that sign tokens and certificates".to_owned(), data_dir.join(KEYS_DIR));
-    let purposes = ["configuration file", "site file, with the files it names", "variables of the site file"];
+    files.insert(KEYS.to_owned(), data_dir.join(KEYS_DIR));
+    let purposes = [CONFIG_FILE, SITE_FILE, VARIABLES_FILE];
     for (purpose, file) in purposes.into_iter().zip(given_files) {
         if let Some(file) = file {
             files.insert(purpose.to_owned(), file.to_owned());

@@ -60,6 +60,7 @@ fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output
         problems,
         disk_percent: usage.map(|usage| (100.0 * usage.used as f64 / usage.capacity as f64) as u8),
         backlog_messages: backlog(&topics, &endpoints, output).unwrap_or(0),
+        is_store_failing: app.writer.is_rejecting(),
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) enum ValueRule {
     Secret,
     /// A path.
     Path,
+    /// Hours and minutes.
+    TimeOfDay,
     /// The name of a tenant.
     Tenant,
     /// The name of a user, optionally after a tenant and a slash.
@@ -201,6 +203,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("ngsi.fetch_contexts", ValueRule::Flag),
     ("ngsi.mirror", ValueRule::Flag),
     ("influx.addr", ValueRule::Address),
+    ("influx.https_addr", ValueRule::Address),
     ("influx.own_database", ValueRule::Text),
     ("influx.series_per_tenant", ValueRule::Number(4..=1_000_000)),
     ("influx.values_per_tag", ValueRule::Number(1..=1_000_000)),
@@ -225,6 +228,11 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("store.durability", ValueRule::Choice(&["commit", "second"])),
     ("store.backup_before_upgrade", ValueRule::Flag),
     ("store.recover_at_start", ValueRule::Flag),
+    ("backup.directory", ValueRule::Path),
+    ("backup.time", ValueRule::TimeOfDay),
+    ("backup.keep", ValueRule::Number(1..=1_000)),
+    ("backup.history", ValueRule::Flag),
+    ("backup.recipient", ValueRule::Text),
     ("startup.on_site_error", ValueRule::Choice(&["stop", "continue"])),
     ("console.enabled", ValueRule::Flag),
     ("metrics.public", ValueRule::Flag),
@@ -294,6 +302,7 @@ impl ValueRule {
             (Self::Path | Self::Text | Self::Secret, ValueKind::String(text)) => {
                 !text.is_empty() && !text.contains('\0')
             }
+            (Self::TimeOfDay, ValueKind::String(text)) => super::backup::parse_time_of_day(text).is_some(),
             (Self::Tenant, ValueKind::String(text)) => is_tenant(text),
             (Self::User, ValueKind::String(text)) => is_user(text),
             (Self::Filter, ValueKind::String(text)) => !text.is_empty() && text.parse::<Targets>().is_ok(),
@@ -328,6 +337,7 @@ impl fmt::Display for ValueRule {
             ),
             Self::Text | Self::Secret => f.write_str("non-empty text, which needs quotes in a file"),
             Self::Path => f.write_str("a path"),
+            Self::TimeOfDay => f.write_str("hours and minutes in quotes, as in \"03:30\""),
             Self::Tenant => f.write_str("the name of a tenant: lower-case letters and digits"),
             Self::User => f.write_str("a user name as USER or TENANT/USER, as in devices or plant1/devices"),
             Self::Filter => f.write_str("a log filter, as in info or warn,tidegate=debug"),

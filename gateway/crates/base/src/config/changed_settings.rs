@@ -22,10 +22,11 @@ impl Config {
         changed.map(|(key, value)| (key, without_login(value).to_string())).collect()
     }
 
-    /// The files and folders that settings name, by key.
+    /// The files and folders that settings name and the gateway reads, by key.
     #[must_use]
     pub fn named_files(&self) -> BTreeMap<String, PathBuf> {
         let paths = self.values().into_iter().filter(|(key, _)| matches!(rule_for(key), Some(ValueRule::Path)));
+        let paths = paths.filter(|(key, _)| key != "backup.directory");
         paths.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect()
     }
 

@@ -7,7 +7,9 @@ use super::settings::{
     ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, OutgoingConfig, PluginEngine,
     PluginsConfig, RetentionConfig, StoreConfig,
 };
-use super::{CommandsConfig, InfluxConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism};
+use super::{
+    BackupConfig, CommandsConfig, InfluxConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism,
+};
 
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
@@ -168,10 +170,17 @@ impl Default for PluginsConfig {
     }
 }
 
+impl Default for BackupConfig {
+    fn default() -> Self {
+        Self { directory: None, time: "03:30".to_owned(), keep: 7, history: true, recipient: None }
+    }
+}
+
 impl Default for InfluxConfig {
     fn default() -> Self {
         Self {
             addr: ListenAddr::Off,
+            https_addr: ListenAddr::Off,
             own_database: "tidegate".to_owned(),
             series_per_tenant: 20_000,
             values_per_tag: 2_000,
@@ -254,8 +263,8 @@ impl Default for StoreConfig {
             cache_bytes: 8_000 * KIB as u64,
             durability: Durability::Commit,
             max_commit_delay_ms: 0,
-            backup_before_upgrade: false,
-            recover_at_start: false,
+            backup_before_upgrade: None,
+            recover_at_start: None,
         }
     }
 }

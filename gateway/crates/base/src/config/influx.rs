@@ -12,6 +12,8 @@ pub struct InfluxConfig {
     /// Listen address, usually with port 8086, that serves this API over plain HTTP without the prefix `/influx`. A
     /// non-loopback address needs `http.allow_plain`.
     pub addr: ListenAddr,
+    /// Like `influx.addr`, but over HTTPS, with the certificate of `http.https_addr`.
+    pub https_addr: ListenAddr,
     /// The database in which queries find the values of the gateway's own inputs and rules.
     pub own_database: String,
     /// Maximum series of a tenant. A tenant other than `edge` can use a quarter.

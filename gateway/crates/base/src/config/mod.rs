@@ -2,6 +2,7 @@
 //! (`TIDEGATE_<SECTION>__<KEY>`), and command-line flags (applied by the caller).
 
 mod allowed_values;
+mod backup;
 mod changed_settings;
 mod defaults;
 mod influx;
@@ -17,6 +18,7 @@ mod settings;
 mod startup;
 
 pub use allowed_values::allowed_range;
+pub use backup::BackupConfig;
 pub use influx::InfluxConfig;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use profile::Profile;

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig, StartupConfig};
+use super::{BackupConfig, CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig, StartupConfig};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +55,8 @@ pub struct Config {
     pub retention: RetentionConfig,
     /// See [Storage](storage.md) for the database and its files.
     pub store: StoreConfig,
+    /// See [Daily backups](backups.md#daily-backups).
+    pub backup: BackupConfig,
     /// See [Errors at startup](site-file.md#errors-at-startup).
     pub startup: StartupConfig,
     /// The web console.
@@ -91,10 +93,10 @@ pub struct HttpConfig {
     pub addr: ListenAddr,
     /// Listen address for HTTPS and secure WebSockets. Requires `network.tls` or `http.tls_cert`.
     pub https_addr: ListenAddr,
-    /// PEM file with the gateway's certificate, followed by its intermediate certificates. Reloaded on SIGHUP. If
-    /// reloading fails, the gateway keeps the old certificate and logs the reason.
+    /// PEM file with the gateway's certificate, followed by its intermediate certificates. Reloaded when it changes. If
+    /// that fails, the gateway keeps the old certificate and shows a problem.
     pub tls_cert: Option<PathBuf>,
-    /// PEM file with the certificate's private key, unencrypted. Reloaded on SIGHUP.
+    /// PEM file with the certificate's private key, unencrypted. Reloaded when it changes.
     pub tls_key: Option<PathBuf>,
     /// Allows `http.addr` to be a non-loopback address. Plain HTTP exposes passwords and tokens to the network, so by
     /// default the gateway refuses to start with such an address. With `true`, it starts and logs a warning.
@@ -123,7 +125,7 @@ pub struct MqttConfig {
     /// PEM file with CA certificates for
     /// [client certificate login](../compatibility/cumulocity/mqtt.md#log-in-with-a-certificate) on `mqtt.mqtts_addr`.
     /// Devices with a certificate from these CAs need no password. The file can also contain self-signed device
-    /// certificates. Reloaded on SIGHUP.
+    /// certificates. Reloaded when it changes.
     pub client_ca: Option<PathBuf>,
     /// The tenant of devices that log in with a certificate.
     pub client_tenant: String,
@@ -647,12 +649,13 @@ pub struct StoreConfig {
     /// Maximum time to delay a database commit so that concurrent requests share one flush (group commit). This
     /// [reduces flash wear](storage.md#flash-wear).
     pub max_commit_delay_ms: u64,
-    /// [Copies the database](storage.md#back-up-before-an-upgrade) within the data directory before a newer version
-    /// migrates it.
-    pub backup_before_upgrade: bool,
-    /// [Recovers a damaged database](storage.md#recover-a-damaged-database) at startup instead of refusing to start. A
-    /// running gateway that finds damage exits, so that its service manager restarts it.
-    pub recover_at_start: bool,
+    /// [Copies the database](backups.md#undo-an-upgrade) within the data directory before a newer version migrates it.
+    /// If unset, the upgrade goes on without a copy that does not fit or takes too long. With `true`, it stops then.
+    pub backup_before_upgrade: Option<bool>,
+    /// If unset, a damaged database is [recovered](storage.md#recover-a-damaged-database) at startup, and in the
+    /// degraded mode while the gateway runs. With `true`, a running gateway that finds damage exits instead, so that its
+    /// service manager restarts it. With `false`, nothing is recovered, and damage prevents the start.
+    pub recover_at_start: Option<bool>,
 }
 
 /// When commits are flushed to the disk.

@@ -3,10 +3,10 @@
 use std::error::Error;
 use std::io;
 
-use rustls::{CertificateError, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 
-use crate::tls::is_ca_used_as_end_entity;
+use crate::tls::{is_ca_used_as_end_entity, is_version_1};
 
 /// A common configuration mistake that makes a connection fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,18 @@ pub enum Misconfiguration {
     /// The server's certificate has no `subjectAltName`.
     #[error("the server's certificate names no host: it needs a subjectAltName")]
     NoHostName,
+    /// `openssl x509 -req` creates such a certificate unless it gets an extension.
+    #[error(
+        "the server's certificate has X.509 version 1, which names no host: issue it again with a subjectAltName, as \
+         docs/reference/tls.md shows"
+    )]
+    Version1,
+    /// The two sides share no protocol version or cipher suite.
+    #[error(
+        "the server refused the TLS handshake: it must offer TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM or ChaCha20, and \
+         it may require a client certificate"
+    )]
+    IncompatibleTls,
 }
 
 impl Misconfiguration {
@@ -40,6 +52,11 @@ impl Misconfiguration {
             rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) => {
                 presented.is_empty().then_some(Self::NoHostName)
             }
+            rustls::Error::PeerIncompatible(_)
+            | rustls::Error::AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::ProtocolVersion) => {
+                Some(Self::IncompatibleTls)
+            }
+            other if is_version_1(other) => Some(Self::Version1),
             other => is_ca_used_as_end_entity(other).then_some(Self::SelfSigned),
         }
     }

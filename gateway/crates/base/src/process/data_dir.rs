@@ -8,10 +8,16 @@ use std::path::Path;
 use anyhow::Context as _;
 use nix::unistd::geteuid;
 
+use super::flush::run_with_flush_timeout;
+
 /// The default data directory.
 pub const DEFAULT_DATA_DIR: &str = "tidegate-data";
 /// The subdirectory with the keys that sign tokens and certificates.
 pub const KEYS_DIR: &str = "keys";
+/// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that page.
+pub const DAMAGE_MARKER_FILE: &str = "damage-found";
+/// Lists the losses that nobody has acknowledged.
+pub const UNSEEN_LOSSES_FILE: &str = "unseen-losses.txt";
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
@@ -25,7 +31,10 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
              owner, with mode 700"
         );
     }
-    let file = File::create(data_dir.join("lock"))
+    let path = data_dir.join("lock");
+    // A read-only disk must not prevent the degraded mode, and the lock works with any descriptor.
+    let file = File::create(&path)
+        .or_else(|error| if error.kind() == io::ErrorKind::ReadOnlyFilesystem { File::open(&path) } else { Err(error) })
         .with_context(|| format!("cannot write to {}", describe_data_dir(data_dir)))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
@@ -43,7 +52,7 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing_count = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    let mut parent_syncs = path.ancestors().skip(1).map(|parent| File::open(parent)?.sync_all());
+    let mut parent_syncs = path.ancestors().skip(1).map(|parent| flush_file(File::open(parent)?));
     if missing_count == 0 {
         // A killed process may have created the directory without syncing its parent. Ignore errors, since this user
         // may not be able to read the parent.
@@ -53,10 +62,10 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Writes a file with mode 600, and creates its directory. A crash leaves either no file or a complete one.
-pub fn write_key_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let directory = path.parent().expect("invariant: a key path has a parent directory");
+pub fn write_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    let directory = path.parent().expect("invariant: the file is in a directory");
     create_private_dir(directory)?;
-    let temp_path = path.with_extension("key.new");
+    let temp_path = path.with_added_extension("new");
     // A temporary file left by a crash may have the wrong mode.
     match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -64,9 +73,14 @@ pub fn write_key_file(path: &Path, content: &[u8]) -> io::Result<()> {
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
     file.write_all(content)?;
-    file.sync_all()?;
+    flush_file(file)?;
     fs::rename(&temp_path, path)?;
-    File::open(directory)?.sync_all()
+    flush_file(File::open(directory)?)
+}
+
+/// Flushes a small file or a directory, and gives up if the disk hangs.
+pub fn flush_file(file: File) -> io::Result<()> {
+    run_with_flush_timeout(0, move || file.sync_all())
 }
 
 /// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns

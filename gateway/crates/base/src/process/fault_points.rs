@@ -40,12 +40,12 @@ pub fn uses_cheap_hashes() -> bool {
     ENABLED && std::env::var_os("TIDEGATE_FAULT_CHEAP_HASHES").is_some()
 }
 
-pub use injected::{answer_before_commit, commits_fail};
+pub use injected::{answer_before_commit, commits_fail, disk_flush, disk_write};
 pub(crate) use injected::{clock_offset_ms, stopped_clock};
 
 mod injected {
     use std::fs::OpenOptions;
-    use std::io::Write as _;
+    use std::io::{self, Write as _};
     use std::path::PathBuf;
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{LazyLock, OnceLock};
@@ -85,6 +85,32 @@ mod injected {
     /// Whether the file `fail-commits` exists in the directory `TIDEGATE_FAULT_SWITCHES`.
     pub fn commits_fail() -> bool {
         super::ENABLED && SWITCHES.as_ref().is_some_and(|directory| directory.join("fail-commits").exists())
+    }
+
+    /// The content of the file `disk-fault` in the directory `TIDEGATE_FAULT_SWITCHES`.
+    fn disk_fault() -> Option<String> {
+        let directory = super::ENABLED.then(|| SWITCHES.as_ref()).flatten()?;
+        std::fs::read_to_string(directory.join("disk-fault")).ok()
+    }
+
+    /// Fails while the disk fault is `read-only` or `full`.
+    pub fn disk_write() -> io::Result<()> {
+        match disk_fault().as_deref() {
+            Some("read-only") => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
+            Some("full") => Err(io::ErrorKind::StorageFull.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails while the disk fault is `failing-flush`, and blocks while it is `hanging-flush`.
+    pub fn disk_flush() -> io::Result<()> {
+        loop {
+            match disk_fault().as_deref() {
+                Some("failing-flush") => return Err(nix::errno::Errno::EIO.into()),
+                Some("hanging-flush") => std::thread::sleep(HOLD_POLL_INTERVAL),
+                _ => return Ok(()),
+            }
+        }
     }
 
     pub(crate) fn fail_at(name: &str) {

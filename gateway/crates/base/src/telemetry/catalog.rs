@@ -802,9 +802,24 @@ const DATABASE_AND_DISK: &[Metric] = &[
     },
     metric! {
         Gauge "tidegate_store_data_lost", labels: [], unit: "0 or 1",
-        help: "1 if the gateway found a damaged or missing write-ahead log at its last start, or recovered the \
-            database.",
+        help: "1 if the gateway found a damaged or missing write-ahead log at its last start, or has a recovery or a \
+            replaced key that nobody has acknowledged.",
         alert: "1: check the disk.",
+    },
+    metric! {
+        Gauge "tidegate_store_degraded", labels: [], unit: "0 or 1",
+        help: "1 while the gateway runs in the degraded mode, and stores nothing.",
+        alert: "1: check the disk.",
+    },
+    metric! {
+        Gauge "tidegate_backup_timestamp_seconds", labels: [], unit: "seconds",
+        help: "Unix time of the last daily backup. Absent before the first one.",
+        alert: "More than two days ago.",
+    },
+    metric! {
+        Gauge "tidegate_tls_expiry_timestamp_seconds", labels: [], unit: "seconds",
+        help: "Unix time at which `http.tls_cert` expires. Absent with the local CA, which renews its certificate.",
+        alert: "Less than two weeks ahead.",
     },
     metric! {
         Gauge "tidegate_store_damaged_chunks", labels: [], unit: "chunks",

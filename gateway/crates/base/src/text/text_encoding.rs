@@ -9,7 +9,7 @@ use std::string::FromUtf8Error;
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads a file with settings or certificates. The limit keeps a wrong path from filling the memory.
-pub(crate) fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
 

@@ -1,61 +1,40 @@
 //! Verification of TLS client certificates, and explanations of why one was rejected.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::{is_ca_used_as_end_entity, provider, read_ca_file, webpki_error};
+use super::{WatchedFiles, is_ca_used_as_end_entity, is_version_1, provider, read_ca_file, signature_algorithms};
 
 /// Verifies client certificates against the CAs in `mqtt.client_ca`, which can be reloaded at run time. A client
 /// certificate is optional.
-#[derive(Debug)]
-pub struct ClientCaVerifier {
-    file: PathBuf,
-    current: RwLock<Arc<TrustedCas>>,
-}
+pub type ClientCaVerifier = WatchedFiles<TrustedCas>;
 
+/// The content of `mqtt.client_ca`.
 #[derive(Debug)]
-struct TrustedCas {
+pub struct TrustedCas {
     chain_verifier: Arc<dyn ClientCertVerifier>,
     /// The certificates in the file. A client may also present one of them as its own certificate.
     certificates: Vec<CertificateDer<'static>>,
 }
 
 impl ClientCaVerifier {
-    /// Loads the CAs from a PEM file.
-    ///
-    /// # Errors
-    /// If the file contains no CA certificate. The message is meant for the operator.
-    pub fn load(file: &Path) -> anyhow::Result<Self> {
-        Ok(Self { file: file.to_owned(), current: RwLock::new(read_trusted_cas(file)?) })
+    /// Every certificate is refused until [`WatchedFiles::reload`] has succeeded.
+    #[must_use]
+    pub fn for_file(file: &Path) -> Self {
+        Self::new(vec![file.to_owned()], |files| {
+            let (roots, certificates) = read_ca_file("mqtt.client_ca", &files[0])?;
+            let chain_verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
+            Ok(TrustedCas { chain_verifier, certificates })
+        })
     }
-
-    /// Reloads the file. The new CAs apply to new connections.
-    ///
-    /// # Errors
-    /// As for [`ClientCaVerifier::load`]. The current CAs then stay active.
-    pub fn reload(&self) -> anyhow::Result<()> {
-        let trusted = read_trusted_cas(&self.file)?;
-        *self.current.write() = trusted;
-        Ok(())
-    }
-
-    fn current(&self) -> Arc<TrustedCas> {
-        self.current.read().clone()
-    }
-}
-
-fn read_trusted_cas(file: &Path) -> anyhow::Result<Arc<TrustedCas>> {
-    let (roots, certificates) = read_ca_file("mqtt.client_ca", file)?;
-    let chain_verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(Arc::new(TrustedCas { chain_verifier, certificates }))
 }
 
 impl ClientCertVerifier for ClientCaVerifier {
@@ -74,7 +53,7 @@ impl ClientCertVerifier for ClientCaVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let trusted = self.current();
+        let trusted = self.current().ok_or(CertificateError::UnknownIssuer)?;
         match trusted.chain_verifier.verify_client_cert(certificate, intermediates, now) {
             // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki
             // has checked the validity period before that, and the handshake proves that the client has the key.
@@ -91,7 +70,7 @@ impl ClientCertVerifier for ClientCaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().chain_verifier.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &signature_algorithms())
     }
 
     fn verify_tls13_signature(
@@ -100,11 +79,11 @@ impl ClientCertVerifier for ClientCaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().chain_verifier.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().chain_verifier.supported_verify_schemes()
+        signature_algorithms().supported_schemes()
     }
 }
 
@@ -117,11 +96,9 @@ pub fn rejection_reason(error: &io::Error) -> Option<String> {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "it was not issued by a CA in mqtt.client_ca".to_owned()
         }
-        _ if matches!(webpki_error(error), Some(webpki::Error::UnsupportedCertVersion)) => {
-            "it is an X.509 version 1 certificate; add an extension to it, as shown in \
+        _ if is_version_1(error) => "it is an X.509 version 1 certificate; add an extension to it, as shown in \
              docs/compatibility/cumulocity/mqtt.md"
-                .to_owned()
-        }
+            .to_owned(),
         _ if is_ca_used_as_end_entity(error) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"
                 .to_owned()

@@ -8,69 +8,34 @@ pub mod common_name;
 pub mod fingerprint;
 pub mod pem;
 pub mod pinned_ca;
+mod server_certificate;
+mod watched_files;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use memchr::memmem;
-use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{
-    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
-};
-use rustls::sign::CertifiedKey;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::fingerprint::Fingerprint;
+pub use self::server_certificate::ServerCertificate;
+pub use self::watched_files::{CertificateFiles, WatchedFiles};
 use super::json::InvalidInput;
 
 /// What errors call PEM text that was given in a field.
 const PEM_FIELD_SUBJECT: &str = "the text";
-
-/// The gateway's certificate and private key, which can be reloaded at run time.
-#[derive(Debug)]
-pub struct ServerCertificate {
-    cert: PathBuf,
-    key: PathBuf,
-    current: RwLock<Arc<CertifiedKey>>,
-}
-
-impl ServerCertificate {
-    /// Reads `http.tls_cert` and `http.tls_key`.
-    ///
-    /// # Errors
-    /// If a file is missing or invalid, or the key does not match the certificate. The message is meant for the
-    /// operator.
-    pub fn load(cert: &Path, key: &Path) -> anyhow::Result<Self> {
-        let current = RwLock::new(Arc::new(load_certified_key(cert, key)?));
-        Ok(Self { cert: cert.to_owned(), key: key.to_owned(), current })
-    }
-
-    /// Reloads both files. The new certificate applies to new connections.
-    ///
-    /// # Errors
-    /// As for [`ServerCertificate::load`]. The current certificate then stays active.
-    pub fn reload(&self) -> anyhow::Result<()> {
-        let certified = Arc::new(load_certified_key(&self.cert, &self.key)?);
-        *self.current.write() = certified;
-        Ok(())
-    }
-}
-
-impl ResolvesServerCert for ServerCertificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.read().clone())
-    }
-}
 
 /// Creates an acceptor for HTTP/1.1 over TLS 1.2 and 1.3.
 #[must_use]
@@ -138,11 +103,7 @@ pub fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, Inv
     let key = provider().key_provider.load_private_key(key).map_err(|_| {
         InvalidInput::new("key", "must be an undamaged RSA (2048 bits or more), ECDSA (P-256 to P-521) or Ed25519 key")
     })?;
-    // rustls can only compare keys with version 3 certificates, but `openssl x509 -req` often creates version 1.
-    let has_key = |entry: &pem::PemCertificate| {
-        key.public_key().is_none_or(|public_key| memmem::find(&entry.der, &public_key).is_some())
-    };
-    match chain.iter().position(has_key) {
+    match position_of_key(&chain, &*key) {
         Some(0) => Ok(CertifiedKey::new(chain.into_iter().map(|entry| entry.der).collect(), key)),
         Some(index) => Err(invalid_certificate(format!(
             "the certificates are in the wrong order: the one in line {} must come first, followed by its CAs",
@@ -150,6 +111,13 @@ pub fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, Inv
         ))),
         None => Err(InvalidInput::new("key", "is not the key of the certificate")),
     }
+}
+
+/// The position of the key's certificate in a chain. rustls can only compare keys with version 3 certificates, but
+/// `openssl x509 -req` often creates version 1.
+fn position_of_key(chain: &[pem::PemCertificate], key: &dyn SigningKey) -> Option<usize> {
+    let public_key = key.public_key();
+    chain.iter().position(|entry| public_key.as_ref().is_none_or(|key| memmem::find(&entry.der, key).is_some()))
 }
 
 fn connector_with_verifier(verifier: ServerCaVerifier) -> TlsConnector {
@@ -272,6 +240,11 @@ pub(super) fn is_ca_used_as_end_entity(error: &Error) -> bool {
     matches!(webpki_error(error), Some(webpki::Error::CaUsedAsEndEntity))
 }
 
+/// Whether a peer's certificate was refused because it has X.509 version 1.
+pub(super) fn is_version_1(error: &Error) -> bool {
+    matches!(webpki_error(error), Some(webpki::Error::UnsupportedCertVersion))
+}
+
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
 }
@@ -305,42 +278,6 @@ fn reject_damaged(chain: &[pem::PemCertificate]) -> anyhow::Result<()> {
     }
 }
 
-fn load_certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
-    let cert_context = || format!("http.tls_cert {}", cert.display());
-    let chain = pem::read_certificates(cert).with_context(cert_context)?;
-    let private_key = pem::read_private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
-    let certify = |chain: Vec<CertificateDer<'static>>| {
-        CertifiedKey::from_der(chain, private_key.clone_key(), &default_provider())
-    };
-    reject_damaged(&chain).with_context(cert_context)?;
-    match certify(chain.iter().map(|entry| entry.der.clone()).collect()) {
-        Ok(certified) => {
-            if certified.cert.first().is_some_and(is_ca) {
-                tracing::warn!(
-                    "{} is marked as a CA, so clients that use rustls refuse it (CaUsedAsEndEntity); create it with \
-                     -addext basicConstraints=critical,CA:FALSE",
-                    cert_context()
-                );
-            }
-            Ok(certified)
-        }
-        Err(Error::InconsistentKeys(_)) => {
-            if let Some(own_entry) = chain.iter().skip(1).find(|entry| certify(vec![entry.der.clone()]).is_ok()) {
-                bail!(
-                    "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come \
-                     first, followed by its CAs",
-                    cert_context(),
-                    own_entry.line
-                );
-            }
-            bail!("http.tls_key {} is not the key of the certificate in {}", key.display(), cert_context())
-        }
-        Err(error) => {
-            Err(error).with_context(|| format!("{} and http.tls_key {} cannot be used", cert_context(), key.display()))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -363,7 +300,8 @@ mod tests {
     }
 
     fn load(dir: &Path) -> anyhow::Result<ServerCertificate> {
-        ServerCertificate::load(&dir.join("cert.pem"), &dir.join("key.pem"))
+        let certificate = ServerCertificate::for_files(&dir.join("cert.pem"), &dir.join("key.pem"));
+        certificate.reload().map(|()| certificate)
     }
 
     fn load_error(dir: &Path) -> String {
@@ -405,7 +343,7 @@ mod tests {
         let read = |dir: &tempfile::TempDir| fs::read_to_string(dir.path().join("cert.pem")).unwrap();
         let (own_pem, ca_pem) = (read(&dir), read(&other_dir));
         fs::write(dir.path().join("cert.pem"), format!("{}{ca_pem}", own_pem.trim_end())).unwrap();
-        assert_eq!(load(dir.path()).unwrap().current.read().cert.len(), 2, "joined without a line feed");
+        assert_eq!(load(dir.path()).unwrap().current().unwrap().cert.len(), 2, "joined without a line feed");
         fs::write(dir.path().join("cert.pem"), format!("{ca_pem}{own_pem}")).unwrap();
         let line = ca_pem.lines().count() + 1;
         let message = load_error(dir.path());
@@ -454,7 +392,7 @@ mod tests {
     fn failed_reload_keeps_the_old_certificate() {
         let (dir, other_dir) = (cert_dir(), cert_dir());
         let certificate = load(dir.path()).unwrap();
-        let presented = || certificate.current.read().cert[0].clone();
+        let presented = || certificate.current().unwrap().cert[0].clone();
         let first = presented();
         fs::copy(other_dir.path().join("cert.pem"), dir.path().join("cert.pem")).unwrap();
         assert!(certificate.reload().is_err());

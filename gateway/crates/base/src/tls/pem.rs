@@ -15,6 +15,7 @@ use crate::text::text_encoding::{BYTE_ORDER_MARK, decode, read_small_file};
 /// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
 const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
+const PKCS7_COMMAND: &str = "'openssl pkcs7 -print_certs -in FILE -out NEW'";
 
 /// A certificate and the line on which it begins.
 pub struct PemCertificate {
@@ -55,6 +56,7 @@ pub fn parse_certificates(text: &str, subject: &str) -> anyhow::Result<Vec<PemCe
                      certificate"
                 )
             }
+            "PKCS7" => bail!("line {line}: a PKCS #7 bundle cannot be read; {PKCS7_COMMAND} converts it"),
             _ => {}
         }
     }
@@ -103,10 +105,41 @@ const DER_SEQUENCE_TAG: u8 = 0x30;
 /// Reads a PEM file in any common encoding.
 pub fn read_text(file: &Path) -> anyhow::Result<String> {
     let bytes = read_small_file(file)?;
+    if let Some(description) = describe_binary(&bytes) {
+        bail!(description);
+    }
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
     // Concatenated files can have a byte order mark in the middle.
     Ok(if text.contains(BYTE_ORDER_MARK) { text.replace(BYTE_ORDER_MARK, "") } else { text })
+}
+
+/// Names the kind of a binary certificate or key file, and the command that converts it to PEM.
+#[must_use]
+pub fn describe_binary(bytes: &[u8]) -> Option<&'static str> {
+    const INTEGER: u8 = 0x02;
+    const OBJECT_ID: u8 = 0x06;
+    const LONG_LENGTH: u8 = 0x80;
+    const PKCS12_VERSION: u8 = 3;
+    const PKCS7_ID_BYTES: u8 = 9;
+    let [DER_SEQUENCE_TAG, length, rest @ ..] = bytes else { return None };
+    Some(match rest.get(usize::from(length.saturating_sub(LONG_LENGTH))..)? {
+        [INTEGER, 1, PKCS12_VERSION, ..] => {
+            "the file is a PKCS #12 bundle, but PEM is needed; 'openssl pkcs12 -nodes -in FILE -out NEW' converts it"
+        }
+        [INTEGER, 1, ..] => {
+            "the file is a binary key, but PEM is needed; 'openssl pkey -inform DER -in FILE -out NEW' converts it"
+        }
+        [OBJECT_ID, PKCS7_ID_BYTES, ..] => {
+            "the file is a PKCS #7 bundle, but PEM is needed; 'openssl pkcs7 -print_certs -inform DER -in FILE -out NEW' \
+             converts it"
+        }
+        [DER_SEQUENCE_TAG, inner_length, ..] if *inner_length > LONG_LENGTH && *length > LONG_LENGTH => {
+            "the file contains no PEM certificate; 'openssl x509 -inform DER -in FILE -out NEW' converts a binary \
+             certificate"
+        }
+        _ => return None,
+    })
 }
 
 /// Splits a text into its sections, which may begin anywhere in a line.

@@ -17,6 +17,8 @@ use crate::subscription_state::StateTransaction;
 pub struct Change {
     /// Decides whether a full store refuses the change.
     pub effect: WriteEffect,
+    /// See [`tidegate_store::Transaction::may_stay_in_memory`].
+    pub may_stay_in_memory: bool,
     /// See [`tidegate_store::Transaction::extra_reserve_bytes`].
     pub extra_reserve_bytes: u64,
     /// See [`tidegate_store::Transaction::invalidates_series`].
@@ -208,9 +210,12 @@ impl Change {
 
     /// Takes along the audit entries that the current task has described, and its [`StoreAdmission`].
     pub(crate) fn adopt_task_context(&mut self) {
+        let admission = StoreAdmission::current();
+        self.may_stay_in_memory |= admission.may_stay_in_memory();
         if self.has_rows() {
             audit::attach(&mut self.statements, self.effect);
-            let admission = StoreAdmission::current();
+        }
+        if self.has_rows() || self.may_stay_in_memory {
             self.effect = admission.effect_of(self.effect);
             self.extra_reserve_bytes = admission.extra_bytes();
         }

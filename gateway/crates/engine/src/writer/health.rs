@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidegate_store::{DiskFault, DiskOverlay};
 use tokio::time::Instant;
 
 use super::WriteError;
@@ -15,6 +16,12 @@ const STUCK_THRESHOLD: Duration = Duration::from_secs(10);
 /// Why the gateway is not ready for requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriterHealthError {
+    /// The store is in the degraded mode.
+    #[error(
+        "{0}, so the gateway runs in the degraded mode: it stores nothing, but rules, live MQTT and alarms keep working; \
+         check the disk"
+    )]
+    Degraded(DiskFault),
     /// The disk rejected the last commit.
     #[error("{0}")]
     RejectingWrites(WriteError),
@@ -32,6 +39,8 @@ pub(super) struct WriterHealth {
     state: Arc<Mutex<HealthState>>,
     /// Outside the lock, because it is read for every message.
     accepts_growth: Arc<AtomicBool>,
+    /// Any thread can find a fault, also while the writer is idle.
+    overlay: Option<Arc<DiskOverlay>>,
 }
 
 #[derive(Default)]
@@ -43,13 +52,25 @@ struct HealthState {
 }
 
 impl WriterHealth {
+    pub(super) fn new(overlay: Arc<DiskOverlay>) -> Self {
+        Self { overlay: Some(overlay), ..Self::default() }
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.overlay.as_ref().is_some_and(|overlay| overlay.is_degraded())
+    }
+
+    fn fault(&self) -> Option<DiskFault> {
+        self.overlay.as_ref().filter(|overlay| overlay.is_degraded())?.fault()
+    }
+
     fn state(&self) -> MutexGuard<'_, HealthState> {
         self.state.lock()
     }
 
     /// See [`super::Writer::accepts_growth`].
     pub(super) fn accepts_growth(&self) -> bool {
-        self.accepts_growth.load(Ordering::Relaxed)
+        self.accepts_growth.load(Ordering::Relaxed) && !self.is_degraded()
     }
 
     pub(super) fn set_accepts_growth(&self, accepts: bool) {
@@ -69,12 +90,16 @@ impl WriterHealth {
     pub(super) fn record_success(&self, proves_free_space: bool) -> bool {
         let mut state = self.state();
         let is_resolved = proves_free_space || state.store_error != Some(WriteError::StoreFull);
-        is_resolved && state.store_error.take().is_some()
+        is_resolved && !self.is_degraded() && state.store_error.take().is_some()
     }
 
     /// Why the store rejects writes, if it does.
     pub(super) fn store_error(&self) -> Option<WriteError> {
-        self.state().store_error.clone()
+        match self.fault() {
+            Some(DiskFault::Full) => Some(WriteError::StoreFull),
+            Some(_) => Some(WriteError::Unwritable),
+            None => self.state().store_error.clone(),
+        }
     }
 
     /// Records a failed write, ignoring errors that a single command caused. Returns whether it was recorded.
@@ -92,6 +117,9 @@ impl WriterHealth {
     }
 
     pub(super) fn check(&self, now: Instant) -> Result<(), WriterHealthError> {
+        if let Some(fault) = self.fault() {
+            return Err(WriterHealthError::Degraded(fault));
+        }
         let state = self.state();
         let busy_for = state.busy_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         match &state.store_error {

@@ -22,7 +22,8 @@
 //!   change whose plugins have read such state shares its fate (see [`crate::subscription_state`]).
 //! - Attaching, unsubscribing, changing settings and releasing held messages run alone, between two batches and after
 //!   all earlier acknowledgements. So each batch sees one set of consumers and one policy per topic.
-//! - A failed flush stops the writer, because the state of the disk is then unknown.
+//! - In the degraded mode ([`tidegate_store::DiskOverlay`]), only acknowledgements and changes with
+//!   [`Change::may_stay_in_memory`] are committed.
 //!
 //! # What is written, and when it is durable
 //!
@@ -172,7 +173,8 @@ impl Writer {
         limits: ConsumerLimits,
     ) -> (Self, tokio::task::JoinHandle<Result<(), StoreError>>) {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let (health, full_topics) = (WriterHealth::default(), FullTopics::default());
+        let health = WriterHealth::new(write_connection.overlay().clone());
+        let full_topics = FullTopics::default();
         health.set_accepts_growth(write_connection.has_headroom());
         let growth = Arc::new(Notify::new());
         let schedule = DeferredSchedule::new(Instant::now(), write_connection.max_commit_delay());
@@ -229,11 +231,17 @@ impl Writer {
     }
 
     /// Whether the store is full, unwritable or locked: from a commit that has failed for one of these reasons, until
-    /// a commit or the writer's own check, once a second, shows that it has recovered. Cheap enough to call for every
-    /// message.
+    /// a commit or the writer's own check, once a second, shows that it has recovered. Always true in the degraded
+    /// mode. Cheap enough to call for every message.
     #[must_use]
     pub fn is_rejecting(&self) -> bool {
         !self.accepts_growth() && self.health.store_error().is_some()
+    }
+
+    /// Whether the store is in the degraded mode, which lasts until the gateway starts anew.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        self.health.is_degraded()
     }
 
     /// The next time at which the changes that nobody waits for are committed together. It is at most a second away,

@@ -99,8 +99,7 @@ impl Sites {
         let previous = record.snapshot.presence.heartbeat_seconds.replace(seconds);
         record.needs_save |= previous != Some(seconds);
         if let Some(report) = report {
-            record.needs_save |= record.snapshot.report.is_none();
-            record.snapshot.report = Some(report.within_limits());
+            record.set_report(report.within_limits(), &self.app);
         }
     }
 }

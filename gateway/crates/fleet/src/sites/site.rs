@@ -120,6 +120,20 @@ impl SiteRecord {
     }
 
     pub(super) fn has_current_values(&self) -> bool {
-        self.state().is_reachable() && !self.is_blocked
+        self.state().is_reachable() && !self.is_blocked && !self.is_store_failing()
+    }
+
+    /// A site whose store is failing makes its values stale too.
+    pub(super) fn set_report(&mut self, report: SiteHealth, app: &App) {
+        let has_changed = report.is_store_failing != self.is_store_failing();
+        self.needs_save |= has_changed || self.snapshot.report.is_none();
+        self.snapshot.report = Some(report);
+        if has_changed {
+            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
+        }
+    }
+
+    fn is_store_failing(&self) -> bool {
+        self.snapshot.report.as_ref().is_some_and(|report| report.is_store_failing)
     }
 }

@@ -54,6 +54,8 @@ impl SiteStatus {
             Some(Condition::Silent)
         } else if self.has_conflict {
             Some(Condition::Conflict)
+        } else if self.state == SiteState::Connected && self.report.as_ref().is_some_and(|it| it.is_store_failing) {
+            Some(Condition::Failing)
         } else if self.refusal.is_some() {
             Some(Condition::Full)
         } else {

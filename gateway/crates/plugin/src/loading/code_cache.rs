@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use tidegate_base::process::data_dir::permission_problem;
+use tidegate_base::process::flush::run_with_flush_timeout;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
@@ -164,7 +165,7 @@ pub(crate) fn write_atomically(name: &str, path: &Path, code: &[u8], mode: u32) 
         .and_then(|mut file| {
             file.write_all(code)?;
             file.write_all(&checksum(name, code)?)?;
-            file.sync_all()
+            run_with_flush_timeout(code.len() as u64, move || file.sync_all())
         })
         .and_then(|()| fs::rename(&temp_path, path));
     if write_result.is_err() {

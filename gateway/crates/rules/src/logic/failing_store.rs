@@ -1,7 +1,8 @@
 //! What rules may do while the store is full or failing.
 //!
 //! Their states and timers are then only in memory, and a device repeats the message that was not acknowledged. A rule
-//! with a state goes on, because the next reading restores a lost decision. Some sources stop delivering without
+//! with a state goes on, because the next reading restores a lost decision. Other rules send absolute
+//! values. Some sources stop delivering without
 //! acknowledgements, so a rule whose readings stay away takes its safe branch.
 
 use super::engine::RuleEngine;
@@ -79,9 +80,11 @@ impl InstanceStep<'_> {
             return;
         }
         let relies_on_timer = actions.iter().any(|it| it.effect.is_command() && it.is_safe() && it.after_ms > 0);
-        let may_control = self.rule.trigger.has_state() && !relies_on_timer;
+        let is_absolute = |action: &DelayedAction| action.action.is_some_and(|it| self.rule.actions[it].is_absolute);
+        let may_send =
+            |action: &DelayedAction| !relies_on_timer && (self.rule.trigger.has_state() || is_absolute(action));
         let count = actions.len();
-        actions.retain(|action| may_control || !action.effect.is_command() || self.is_safe_alone(action));
+        actions.retain(|action| may_send(action) || !action.effect.is_command() || self.is_safe_alone(action));
         if actions.len() < count {
             self.record_store_limit();
         }

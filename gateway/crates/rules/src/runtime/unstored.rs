@@ -1,11 +1,12 @@
 //! Runs the rules from memory while the store rejects writes, and saves their state once it accepts writes again.
 //!
-//! A store that is only full usually takes the states and alarms at once. Saving holds the tenant's lock, so that the
+//! A store that is full or degraded takes the states and alarms at once. Saving holds the tenant's lock, so that the
 //! states in memory are kept whether or not it succeeds.
 
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
 use tidegate_core::reported::ValueReport;
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_input::command::delete_statements;
 
 use super::actions::StagedActions;
@@ -56,7 +57,7 @@ impl TenantRules {
             let reaction = actions.reaction;
             store_reaction(app, &self.caller, request, reaction).await
         };
-        if let Err(error) = saved.await {
+        if let Err(error) = StoreAdmission::despite_faults().enter(saved).await {
             steps.outage.record_failed_save(started_ms, app.clock.monotonic_ms());
             return Err(error);
         }

@@ -111,6 +111,8 @@ pub struct Action {
     pub(crate) ends_sequence: bool,
     /// Whether the branch has commands for the same target at other times.
     pub(crate) is_in_sequence: bool,
+    /// Whether it is a `set` whose value does not build on the target's own, so that repeating it changes nothing.
+    pub(crate) is_absolute: bool,
 }
 
 impl Action {
@@ -240,6 +242,7 @@ impl<'a> ActionParser<'a> {
         }
         let after_ms = parse_duration("after", &spec.after)?;
         let mut action = Action {
+            is_absolute: self.is_absolute(&kind, spec),
             path: path.to_owned(),
             branch,
             kind,
@@ -255,6 +258,18 @@ impl<'a> ActionParser<'a> {
             action.declared_safe = Some(action.is_command() && spec.safe.unwrap_or(self.spec.safe == Some(branch)));
         }
         Ok(action)
+    }
+
+    /// A toggle or a step, such as `!light` or `level + 10`, names its target. A plugin may do the same unseen.
+    fn is_absolute(&self, kind: &ActionKind, spec: &ActionSpec) -> bool {
+        let ActionKind::Set { target, .. } = kind else { return false };
+        let can_be_target = |address: &ValueRef| {
+            address.value == target.value && (address.device == target.device || address.is_wildcard())
+        };
+        let names_target = |word: &str| self.sources.iter().any(|it| *it.alias == *word && can_be_target(&it.address));
+        let is_separator = |character: char| !character.is_alphanumeric() && !matches!(character, '_' | '$');
+        let source = spec.compute.as_deref().unwrap_or_default();
+        self.spec.plugin.is_none() && !source.split(is_separator).any(names_target)
     }
 
     fn parse_kind(&mut self, path: &str, spec: &'a ActionSpec) -> Result<ActionKind, InvalidInput> {

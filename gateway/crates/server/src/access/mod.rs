@@ -34,7 +34,7 @@ pub(crate) use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS};
 pub use passwords::{generate_password, hash_password, hash_user_password, unusable_password_hash};
 pub use roles::{Role, Roles};
 pub use session_login::SessionLogin;
-pub use signing_keys::{KeyKind, SigningKey};
+pub use signing_keys::{KeyError, KeyKind, SigningKey};
 pub use stored_hash::check_password_hash;
 use tidegate_base::message::Tenant;
 pub use user_map::{ANONYMOUS_USER, UNKNOWN_USER, UserRow, check_name as check_user_name, is_guest};

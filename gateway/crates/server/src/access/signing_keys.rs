@@ -8,7 +8,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use tidegate_base::process::data_dir::{KEYS_DIR, write_key_file};
+use tidegate_base::process::data_dir::{KEYS_DIR, write_private_file};
 use tidegate_base::random::random;
 
 /// The key length equals the hash length of HS256 (RFC 7518, section 3.2).
@@ -33,7 +33,7 @@ impl KeyKind {
 
     /// The name of the key's file without `.key`.
     #[must_use]
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Consumer => "consumer",
             Self::Login => "login",
@@ -102,12 +102,32 @@ impl SigningKey {
         let path = key_path(data_dir, kind);
         match read_key(&path) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                write_key_file(&path, &random::<KEY_BYTES>())
+                write_private_file(&path, &random::<KEY_BYTES>())
                     .map_err(|source| KeyError::Io { path: path.clone(), source })?;
                 read_key(&path)
             }
             result => result,
         }
+    }
+
+    /// Renames the key's file, if there is one, so that [`SigningKey::open`] creates a new key.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub fn set_aside(data_dir: &Path, kind: KeyKind) -> Result<(), KeyError> {
+        let path = key_path(data_dir, kind);
+        match std::fs::rename(&path, path.with_added_extension("old")) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(KeyError::Io { path, source }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads an existing key.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub fn read(data_dir: &Path, kind: KeyKind) -> Result<Self, KeyError> {
+        read_key(&key_path(data_dir, kind))
     }
 
     /// Creates a key that is not stored, for tests and for tools without a data directory.

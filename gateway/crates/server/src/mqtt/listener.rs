@@ -89,6 +89,10 @@ fn describe_handshake_failure(error: &io::Error) -> Option<(LoginFailure, String
         rustls::Error::AlertReceived(alert) => {
             format!("the client aborted the TLS handshake ({alert:?}); check that it trusts the gateway's certificate")
         }
+        rustls::Error::PeerIncompatible(cause) => format!(
+            "the client's TLS does not fit ({cause:?}): it needs TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM or ChaCha20, \
+             and must accept the certificate's type of key; update the client, or give the gateway an RSA certificate"
+        ),
         other => format!("the TLS handshake failed: {other}"),
     };
     Some((LoginFailure::Protocol, reason))

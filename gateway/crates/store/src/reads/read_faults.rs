@@ -78,10 +78,12 @@ pub fn read_fault() -> Option<ReadFault> {
     FAULTS.borrow().current(Instant::now())
 }
 
-/// Resolves once damage has been found.
-pub async fn wait_for_damage() {
+/// Resolves with SQLite's message once damage has been found.
+pub async fn wait_for_damage() -> String {
+    let mut faults = FAULTS.subscribe();
     // Cannot fail: the sender is static and never dropped.
-    let _ = FAULTS.subscribe().wait_for(|faults| faults.damage.is_some()).await;
+    let found = faults.wait_for(|faults| faults.damage.is_some()).await;
+    found.ok().and_then(|faults| faults.damage.clone()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ impl RecoveryFiles {
         self.dir.join(format!("recovering-{}.db", self.number))
     }
 
-    fn report_path(&self) -> PathBuf {
+    pub(super) fn report_path(&self) -> PathBuf {
         self.dir.join(format!("{DAMAGED_PREFIX}{}.txt", self.number))
     }
 }

@@ -22,8 +22,10 @@ mod scan;
 mod schema;
 mod tables;
 
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +111,54 @@ impl RecoveryProgress {
 /// # Errors
 /// See [`RecoverError`].
 pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<RecoveryReport, RecoverError> {
+    match prepare_recovery(dir, show_progress).await? {
+        Some(prepared) => Ok(RecoveryReport::Recovered(prepared.install()?)),
+        None => Ok(RecoveryReport::Intact),
+    }
+}
+
+/// A new database that is ready to replace the damaged one.
+pub struct PreparedRecovery {
+    files: RecoveryFiles,
+    /// `None` if an interrupted recovery has already moved the damaged database away.
+    report: Option<String>,
+}
+
+impl PreparedRecovery {
+    /// The file that will list what is lost.
+    #[must_use]
+    pub fn report_path(&self) -> PathBuf {
+        self.files.report_path()
+    }
+
+    /// Replaces the database, which must not be open, and returns the report.
+    pub fn install(self) -> io::Result<String> {
+        match &self.report {
+            Some(report) => self.files.install(report),
+            None => self.files.finish(),
+        }
+    }
+}
+
+/// Prepares a database without any data, to replace one that is missing or has no readable row.
+pub async fn prepare_empty_database(dir: &Path) -> Result<PreparedRecovery, RecoverError> {
+    // The file swap needs a database to move away.
+    File::options().append(true).create(true).mode(0o600).open(dir.join(FILE_NAME))?;
+    let files = RecoveryFiles::next(dir)?;
+    let target = files.create()?;
+    RecoveredSchema::newest().create_in(&target).await?;
+    skip_ids(&target).await?;
+    let report =
+        format!("No row was readable, so the new database is empty. The old one is {}.\n", files.damaged_name());
+    Ok(PreparedRecovery { files, report: Some(report) })
+}
+
+/// The first part of [`recover`], which changes nothing. The database may be open in the degraded mode. Returns `None` if
+/// it is intact.
+pub async fn prepare_recovery(
+    dir: &Path,
+    show_progress: impl Fn(&str),
+) -> Result<Option<PreparedRecovery>, RecoverError> {
     let progress = Arc::new(RecoveryProgress::default());
     let mut work = tokio::task::spawn_blocking({
         let (dir, progress) = (dir.to_owned(), progress.clone());
@@ -123,9 +173,9 @@ pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<Recover
     }
 }
 
-fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, RecoverError> {
+fn run(dir: &Path, progress: &RecoveryProgress) -> Result<Option<PreparedRecovery>, RecoverError> {
     if let Some(files) = RecoveryFiles::interrupted(dir)? {
-        return Ok(RecoveryReport::Recovered(files.finish()?));
+        return Ok(Some(PreparedRecovery { files, report: None }));
     }
     let file = dir.join(FILE_NAME);
     if !file.try_exists()? {
@@ -135,7 +185,7 @@ fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, Recove
     progress.set("checking the database");
     let pages = PageReader::open(&file)?;
     if is_intact(&file, &pages)? {
-        return Ok(RecoveryReport::Intact);
+        return Ok(None);
     }
     let page_usage = PageUsage::read(&pages);
     // Rebuilt indexes can be a little less dense than the old ones.
@@ -145,7 +195,7 @@ fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, Recove
         return Err(RecoverError::NoSpace { needed, available });
     }
     match build(&pages, &page_usage, &files, progress) {
-        Ok(report) => Ok(RecoveryReport::Recovered(files.install(&report)?)),
+        Ok(report) => Ok(Some(PreparedRecovery { files, report: Some(report) })),
         Err(error) => {
             files.discard()?;
             Err(error)

@@ -30,6 +30,12 @@ pub(super) struct RecoveredSchema {
 }
 
 impl RecoveredSchema {
+    /// The schema of this version, without any table to copy.
+    pub(super) fn newest() -> Self {
+        let version = MIGRATIONS.iter().map(|migration| migration.version).max().unwrap_or_default();
+        Self { version, roots: HashMap::new(), original_columns: HashMap::new() }
+    }
+
     pub(super) fn read(pages: &PageReader, page_usage: &PageUsage) -> Result<Self, StoreError> {
         use Type::{Blob, Integer, Text};
         let source = DamagedFile { pages, page_usage, known_roots: &BTreeSet::new(), last_root: 1 };
@@ -52,7 +58,7 @@ impl RecoveredSchema {
             })?;
         names.retain(|name| is_from_migration(name));
 
-        let newest = MIGRATIONS.iter().map(|migration| migration.version).max().unwrap_or_default();
+        let newest = Self::newest().version;
         let applied = tree(roots.get(MIGRATIONS_TABLE).copied(), &[Integer, Text, Text, Integer, Blob, Integer]);
         let mut recorded = None;
         let (applied, _) = source.scan(&[applied], &mut |_, record| {

@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::{self, JoinHandle};
 
-use nix::errno::Errno;
 use rusqlite::{Connection, OpenFlags, Row};
 use tidegate_base::process::fault_points;
 
@@ -43,23 +42,8 @@ impl WalStatus {
     fn run_pragma(connection: &Connection, sql: &str) -> Result<Self, StoreError> {
         let parse_row = |row: &Row<'_>| Ok(Self { pages: page_count(row, 1)?, checkpointed: page_count(row, 2)? });
         let result = connection.prepare_cached(sql).and_then(|mut statement| statement.query_row([], parse_row));
-        result.map_err(|error| match error.into() {
-            // A checkpoint starts by syncing the WAL. If that fails because the disk has become read-only, nothing is
-            // lost: the WAL keeps its contents.
-            StoreError::DiskFailed(text) if system_error(connection) == Errno::EROFS => {
-                StoreError::Unwritable(text.into())
-            }
-            error => error,
-        })
+        Ok(result?)
     }
-}
-
-/// The `errno` of SQLite's last failed system call.
-fn system_error(connection: &Connection) -> Errno {
-    #[allow(unsafe_code, reason = "rusqlite does not expose the errno")]
-    // SAFETY: the handle is open for as long as the connection exists.
-    let code = unsafe { rusqlite::ffi::sqlite3_system_errno(connection.handle()) };
-    Errno::from_raw(code)
 }
 
 fn page_count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {

@@ -1,6 +1,10 @@
 //! The file format of SQLite's write-ahead log (sqlite.org/fileformat2.html#walformat): a header, then frames of one
 //! page each.
 
+use std::io::{self, Write};
+
+use tidegate_base::random::random;
+
 use crate::PAGE_BYTES;
 
 pub(crate) const WAL_HEADER_BYTES: usize = 32;
@@ -8,6 +12,7 @@ pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 pub(crate) const FRAME_BYTES: u64 = FRAME_HEADER_BYTES as u64 + PAGE_BYTES;
 /// With the lowest bit set, checksums read the data as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
+const FORMAT_VERSION: u32 = 3_007_000;
 
 /// Changes whenever the WAL restarts, which distinguishes current frames from stale ones.
 pub(crate) type Salt = [u8; 8];
@@ -45,6 +50,31 @@ impl FrameValidator {
         }
         [first, second]
     }
+}
+
+/// Writes a WAL whose only commit has these numbered pages, and gives the database `database_pages`.
+pub(crate) fn write_single_commit<'a>(
+    output: &mut impl Write,
+    pages: impl ExactSizeIterator<Item = (u32, &'a [u8])>,
+    database_pages: u32,
+) -> io::Result<()> {
+    let mut chain = FrameValidator { salt: random(), big_endian: false, previous: [0, 0] };
+    let checkpoint_number = 0;
+    let mut header = [MAGIC, FORMAT_VERSION, PAGE_BYTES as u32, checkpoint_number].map(u32::to_be_bytes).concat();
+    header.extend(chain.salt);
+    chain.previous = chain.checksum(chain.previous, &header);
+    output.write_all(&header)?;
+    output.write_all(chain.previous.map(u32::to_be_bytes).as_flattened())?;
+    let count = pages.len();
+    for (index, (number, page)) in pages.enumerate() {
+        let commit_mark = if index + 1 == count { database_pages } else { 0 };
+        let start = [number, commit_mark].map(u32::to_be_bytes);
+        chain.previous = chain.checksum(chain.checksum(chain.previous, start.as_flattened()), page);
+        for part in [start.as_flattened(), &chain.salt, chain.previous.map(u32::to_be_bytes).as_flattened(), page] {
+            output.write_all(part)?;
+        }
+    }
+    Ok(())
 }
 
 /// The database size in pages after this frame's commit, or `None` if it is not a commit frame.

@@ -4,7 +4,7 @@
 //! a commit that a power cut interrupted, but it also hides damage. The formats of the WAL and of its index (`-shm`)
 //! are described at sqlite.org/walformat.html.
 //!
-//! A failed flush ends the process, and can leave a WAL that is cached but not on the disk. The next start therefore
+//! A failed flush can leave a WAL that is cached but not on the disk. The next start therefore
 //! rewrites the last commit. A checkpoint alone would not do: a power cut during it would leave half of that commit in
 //! the database file.
 
@@ -13,6 +13,8 @@ use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+
+use tidegate_base::process::flush::run_with_flush_timeout;
 
 use super::format::{
     FRAME_BYTES, FrameValidator, Salt, WAL_HEADER_BYTES, committed_pages, frame_salt, salt_at, u32_at,
@@ -98,12 +100,13 @@ impl WalInspection {
     pub(crate) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
         let wal = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
-        for number in self.frame_range(only_last_commit) {
+        let frames = self.frame_range(only_last_commit);
+        for number in frames.clone() {
             let offset = WAL_HEADER_BYTES as u64 + number * FRAME_BYTES;
             wal.read_exact_at(&mut frame, offset)?;
             wal.write_all_at(&frame, offset)?;
         }
-        wal.sync_data()
+        run_with_flush_timeout((frames.end - frames.start) * FRAME_BYTES, move || wal.sync_data())
     }
 
     fn frame_range(&self, only_last_commit: bool) -> Range<u64> {

@@ -9,6 +9,7 @@ use std::path::Path;
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 use tidegate_base::config::Durability;
+use tidegate_base::random::random;
 
 use super::inspection::WalInspection;
 use crate::{FILE_NAME, PreviousRun, StoreError, connect_options, wal_path};
@@ -44,12 +45,6 @@ pub enum DataLoss {
          without it"
     )]
     MissingWal,
-    /// The database was replaced by the rows that could be saved.
-    #[error(
-        "the database was damaged and has been recovered at this start; the newest damaged-N.txt in the data directory \
-         lists what is lost; check the disk"
-    )]
-    Recovered,
 }
 
 /// Marks the database as in use, and advances the ids if the previous run did not stop cleanly. `wal` describes the WAL
@@ -78,7 +73,7 @@ pub(crate) async fn begin_run(
     // Older versions have no marker, so a non-empty WAL is the only sign of their unclean stop.
     let is_unclean = was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits);
     let detected = match loss {
-        Some(DataLoss::DamagedWal | DataLoss::MissingWal | DataLoss::Recovered) => PreviousRun::Copy,
+        Some(DataLoss::DamagedWal | DataLoss::MissingWal) => PreviousRun::Copy,
         _ if is_unclean => PreviousRun::Unclean,
         _ => PreviousRun::Clean,
     };
@@ -137,6 +132,13 @@ pub(crate) async fn skip_message_ids(connection: &mut SqliteConnection, distance
                WHERE k = 'message_id'";
     sqlx::query(sql).bind(distance).execute(connection).await?;
     Ok(())
+}
+
+/// Advances message ids by a random distance, for a run that cannot record the ids it uses. The ranges of such runs then
+/// hardly ever overlap, and consumers drop no message for its id.
+pub(crate) async fn skip_unrecorded_message_ids(connection: &mut SqliteConnection) -> Result<(), StoreError> {
+    let steps = 2 + i64::from(u16::from_le_bytes(random()));
+    skip_message_ids(connection, steps * ID_JUMP).await
 }
 
 /// Advances object ids, and the offsets and sequence numbers of streams, by `distance`. The stored stream positions lag

@@ -1,32 +1,49 @@
-//! `/tidegate/v1/backup`: an online backup of the database.
+//! `/tidegate/v1/backup`: online backups, of the database or complete.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, BufWriter, Read as _, Write};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
+use hyper::Uri;
+use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName};
 use serde_json::json;
+use tidegate_backup::Recipient;
+use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
+use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
+use tidegate_engine::audit;
 use tidegate_server::access::Role;
-use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::openapi::{Operation, Parameter};
+use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
+use tidegate_store::{BackupError, BackupScope};
+use tokio::sync::mpsc;
 
 use super::TAG;
-use crate::{AdminRoute, AdminStateExtractor};
+use crate::jobs::backups::{copy_database, in_background};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path that creates a backup.
 pub const BACKUP_PATH: &str = "/tidegate/v1/backup";
+/// The path that creates a complete backup.
+pub const COMPLETE_BACKUP_PATH: &str = "/tidegate/v1/backup/complete";
 /// The backup is streamed in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(BACKUP_PATH).post(Access::Role(Role::TidegateOperator), create, describe_create)]
+    let operator = Access::Role(Role::TidegateOperator);
+    vec![
+        HttpRoute::new(BACKUP_PATH).post(operator, create, describe_create),
+        HttpRoute::new(COMPLETE_BACKUP_PATH).post(operator, create_complete, describe_create_complete),
+    ]
 }
 
 fn describe_create() -> Operation {
@@ -35,7 +52,7 @@ fn describe_create() -> Operation {
             "Returns a consistent copy of the SQLite database without stopping writes. The copy contains all stored \
              data, including password hashes, but not the token signing keys. Only one backup can run at a time. It \
              is aborted if the write-ahead log exceeds `store.wal_bytes` while it runs. See \
-             `docs/reference/storage.md` for how to restore a backup.",
+             `docs/reference/backups.md` for how to restore a backup.",
         )
         .empty_response(200, "The copy of the database.")
         .content("application/vnd.sqlite3", json!({}))
@@ -44,20 +61,95 @@ fn describe_create() -> Operation {
 
 /// The copy is complete before the response starts, so a slow client does not block the database.
 async fn create(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
-    let copy = tidegate_store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
-    let bytes = copy.metadata().map_err(tidegate_store::BackupError::from)?.len();
+    let copy = open_copy(&app, BackupScope::Everything).await?;
+    let bytes = copy.metadata().map_err(BackupError::from)?.len();
     let chunks = stream::try_unfold(copy, |copy| async {
         tokio::task::spawn_blocking(move || read_chunk(copy)).await.map_err(io::Error::other)?
     });
+    let headers = download_headers(&app, "db", "application/vnd.sqlite3");
+    Ok((headers, [(CONTENT_LENGTH, bytes)], Body::from_stream(chunks)).into_response())
+}
+
+fn describe_create_complete() -> Operation {
+    Operation::new(TAG, "Create a complete backup")
+        .description(
+            "Returns a tar archive with the database, the keys, the configuration and the files that it names, for \
+             `tidegate restore`. It needs a login with a password, and not a token.",
+        )
+        .parameter(Parameter::flag("withoutHistory", "Leaves out the history of values."))
+        .parameter(Parameter::query("recipient", "A public key of age, to which the archive is encrypted."))
+        .empty_response(200, "The archive.")
+        .content("application/octet-stream", json!({}))
+        .errors(&[422, 507])
+}
+
+async fn create_complete(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+    caller.principal.require_password_login()?;
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["withoutHistory", "recipient"])?;
+    let has_history = !parse_flag(&query, "withoutHistory")?;
+    // An empty value is an error too, so that a script with an unset variable gets no unencrypted keys.
+    let recipient =
+        query.iter().any(|(name, _)| name == "recipient").then(|| parameter(&query, "recipient").unwrap_or(""));
+    let recipient = recipient.map(str::parse::<Recipient>).transpose();
+    let recipient = recipient.map_err(|error| InvalidInput::new("recipient", error.to_string()))?;
+    let own_app = app.clone();
+    let contents = in_background(move || own_app.backups.contents()).await;
+    let contents = contents.map_err(|error| ApiError::unprocessable(format!("{error:#}")))?;
+    let copy = open_copy(&app, if has_history { BackupScope::Everything } else { BackupScope::WithoutHistory }).await?;
+    audit::action("create", "backup", "complete", || json!({"history": has_history, "encrypted": recipient.is_some()}));
+    let headers =
+        download_headers(&app, if recipient.is_some() { "tar.age" } else { "tar" }, "application/octet-stream");
+    let (sender, chunks) = mpsc::channel(1);
+    let written = in_background(move || {
+        contents.write(&copy, recipient.as_ref(), &mut BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(sender)))
+    });
+    // An error breaks the connection, so that the client cannot take the archive for complete.
+    let body = stream::try_unfold((chunks, Box::pin(written)), |(mut chunks, written)| async move {
+        match chunks.recv().await {
+            Some(chunk) => Ok(Some((chunk, (chunks, written)))),
+            None => written.await.map(|()| None),
+        }
+    });
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+/// The file is already unlinked, so closing it deletes it.
+async fn open_copy(app: &Arc<AdminState>, scope: BackupScope) -> Result<File, BackupError> {
+    let app = app.clone();
+    // A task of its own, so that the copy is not deleted under SQLite when the client disconnects.
+    let copy = tokio::spawn(async move {
+        // The temporary directory may be in memory, which only a backup without history can fit into.
+        let spare_dir = if scope == BackupScope::WithoutHistory { tempfile::tempdir().ok() } else { None };
+        let copy = copy_database(&app, scope, spare_dir.as_ref().map(tempfile::TempDir::path)).await?;
+        Ok(File::open(copy.path())?)
+    });
+    copy.await.map_err(io::Error::other)?
+}
+
+fn download_headers(app: &AdminState, extension: &str, media_type: &str) -> [(HeaderName, String); 3] {
     let now = timestamps::format_ms(app.clock.now_ms());
     let date = now.split('T').next().unwrap_or_default();
-    let headers = [
-        (CONTENT_DISPOSITION, format!("attachment; filename=\"tidegate-{date}.db\"")),
+    [
+        (CONTENT_DISPOSITION, format!("attachment; filename=\"tidegate-{date}.{extension}\"")),
         (CACHE_CONTROL, "no-store".to_owned()),
-        (CONTENT_TYPE, "application/vnd.sqlite3".to_owned()),
-        (CONTENT_LENGTH, bytes.to_string()),
-    ];
-    Ok((headers, Body::from_stream(chunks)).into_response())
+        (CONTENT_TYPE, media_type.to_owned()),
+    ]
+}
+
+/// Hands what a thread writes to a response.
+struct ChunkSender(mpsc::Sender<Bytes>);
+
+impl Write for ChunkSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.0.blocking_send(Bytes::copy_from_slice(chunk)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn read_chunk(mut file: File) -> io::Result<Option<(Bytes, File)>> {

@@ -42,13 +42,13 @@ impl ProblemHistory {
         self.is_active = true;
     }
 
-    fn observe(&mut self, is_present: bool, now_ms: i64) {
+    fn observe(&mut self, is_present: bool, raise_delay_ms: i64, now_ms: i64) {
         if is_present != self.is_present {
             self.is_present = is_present;
             self.changed_ms = now_ms;
         }
         let elapsed_ms = now_ms - self.changed_ms;
-        if is_present && !self.is_active && elapsed_ms >= RAISE_DELAY_MS {
+        if is_present && !self.is_active && elapsed_ms >= raise_delay_ms {
             self.activate();
         }
         if !is_present && self.clear_delay_ms.is_some_and(|delay_ms| elapsed_ms >= delay_ms) {
@@ -77,7 +77,8 @@ impl ProblemDebouncer {
             }
         }
         for (problem, history) in &mut self.0 {
-            history.observe(present.contains(problem), now_ms);
+            let raise_delay_ms = if problem.cause.is_urgent() { 0 } else { RAISE_DELAY_MS };
+            history.observe(present.contains(problem), raise_delay_ms, now_ms);
         }
         self.0.retain(|_, history| history.is_needed(now_ms));
     }

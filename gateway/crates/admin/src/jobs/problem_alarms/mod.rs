@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::refresh_damaged_chunks;
@@ -41,7 +42,8 @@ const MIN_CHECK_INTERVAL_MS: i64 = 15_000;
 /// A large site is checked less often, so that checks take about 1 % of a core. The limit keeps alarms prompt.
 const CHECK_INTERVAL_FACTOR: i64 = 100;
 const MAX_CHECK_INTERVAL_MS: i64 = 45_000;
-/// After startup, devices need time to reconnect and outputs to fail again. Until then, no alarm changes.
+/// After startup, devices need time to reconnect and outputs to fail again. Until then, only the degraded mode
+/// raises an alarm.
 const STARTUP_DELAY_MS: i64 = 90_000;
 /// The store fills slowly, and its forecast is the most expensive check.
 const USAGE_INTERVAL_MS: i64 = 5 * 60_000;
@@ -81,7 +83,7 @@ struct TenantMonitor {
     next_check_ms: i64,
     /// The store's usage, and when it was read.
     usage: Option<(StoreUsage, i64)>,
-    /// Whether the last attempt failed. A full store fails every one, so only the first is logged.
+    /// Whether the last attempt failed. A locked store fails every one, so only the first is logged.
     is_failing: bool,
 }
 
@@ -140,10 +142,8 @@ impl ProblemJob {
         let interval_ms = elapsed_ms.saturating_mul(CHECK_INTERVAL_FACTOR);
         monitor.next_check_ms = now_ms + interval_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS);
         monitor.planner.observe(observation.problems, &observation.blocked_outputs, now_ms);
-        if now_ms < self.settled_ms {
-            return Ok(());
-        }
-        self.store_changes(tenant, &mut monitor.planner, AlarmPlanner::next_change).await
+        let next = if now_ms < self.settled_ms { AlarmPlanner::next_urgent_change } else { AlarmPlanner::next_change };
+        self.store_changes(tenant, &mut monitor.planner, next).await
     }
 
     async fn shared_checks(&self, monitor: &mut TenantMonitor, now_ms: i64) -> SharedChecks {
@@ -162,7 +162,7 @@ impl ProblemJob {
     ) -> Result<(), ApiError> {
         let caller = Caller::internal(tenant, &self.base_url);
         while let Some(change) = next(planner) {
-            storage::store(&self.app, &caller, &change).await?;
+            StoreAdmission::despite_faults().enter(storage::store(&self.app, &caller, &change)).await?;
             planner.confirm(change);
         }
         Ok(())

@@ -112,6 +112,13 @@ impl AlarmPlanner {
         }
     }
 
+    /// Like [`Self::next_change`], for the time after a start in which other problems may still end by themselves.
+    pub(super) fn next_urgent_change(&self) -> Option<AlarmChange> {
+        let mut unreported = self.problems.current().filter(|problem| !self.open.reports(problem));
+        let urgent = unreported.find(|problem| problem.cause.is_urgent()).filter(|_| self.tokens > 0)?;
+        Some(self.plan_raise(vec![urgent]))
+    }
+
     /// Returns the next change that turning the setting off needs.
     pub(super) fn next_clearing(&self) -> Option<AlarmChange> {
         let own = self.open.causes.keys().next().cloned().map(AlarmChange::Clear);

@@ -40,6 +40,11 @@ pub(super) enum ProblemKind {
 }
 
 impl Cause {
+    /// The degraded mode is never a passing glitch, and a gateway with a failing disk may not live to report it later.
+    pub(super) fn is_urgent(&self) -> bool {
+        *self == Self::Status(Condition::Degraded)
+    }
+
     pub(super) fn kind(&self) -> ProblemKind {
         match self {
             Self::Status(_) => ProblemKind::Status,

@@ -7,7 +7,6 @@ use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_base::telemetry::{objects_evicted, refusal_summaries};
 use tidegate_base::time::timestamps;
 use tidegate_broker::TenantStatistics;
-use tidegate_ca::{LocalCa, Machine};
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_plugin::{PluginId, QuarantineEntry};
 use tidegate_server::access::limits::offenders;
@@ -29,6 +28,7 @@ use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
+use super::tls_checks::check_tls;
 use super::topic_checks::{check_consumers, check_dead_letters, check_topics};
 use super::value_checks::check_omitted_sites;
 use crate::AdminState;
@@ -68,8 +68,8 @@ pub(super) fn collect_status(
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
     let mut sections =
         vec![StatusSection::new(Component::Gateway, check_gateway(app, tenant_filter, shared.is_some()))];
-    if let Some(local_ca) = app.local_ca.as_ref().filter(|_| shared.is_some()) {
-        sections.push(StatusSection::new(Component::Tls, check_local_ca(local_ca)));
+    if shared.is_some() {
+        sections.push(StatusSection::new(Component::Tls, check_tls(app)));
     }
     sections.push(StatusSection::new(Component::Logins, logins.check()));
     sections.push(StatusSection::new(
@@ -137,15 +137,9 @@ pub(super) fn collect_status(
             problems.push(eviction_problem(elapsed, &summary));
         }
         sections.push(StatusSection::new(Component::Disk, (summary, problems)));
+        sections.push(StatusSection::new(Component::Backup, app.backups.check(&app.clock)));
     }
     sections
-}
-
-fn check_local_ca(local_ca: &LocalCa) -> (String, Vec<StatusProblem>) {
-    match local_ca.status(&Machine::detect()) {
-        Ok(summary) => (summary, Vec::new()),
-        Err(problem) => (String::new(), vec![(Condition::Faulty, problem).into()]),
-    }
 }
 
 fn check_plugins(quarantined: &QuarantinedPlugins, names: &DisplayNames<'_>) -> (String, Vec<StatusProblem>) {

@@ -19,8 +19,9 @@ pub(super) fn check_gateway(
     tenant_filter: Option<&Tenant>,
     has_shared_checks: bool,
 ) -> (String, StatusProblems) {
+    let condition = if app.writer.is_degraded() { Condition::Degraded } else { Condition::Unready };
     let mut problems: StatusProblems =
-        health::unready_reason(app).map(|reason| (Condition::Unready, reason)).into_iter().collect();
+        health::unready_reason(app).map(|reason| (condition, reason)).into_iter().collect();
     problems.extend(check_clock(&app.clock));
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.monotonic_ms() < DATA_LOSS_WARNING_MS) {
         problems.push((Condition::Lost, loss.to_string()));

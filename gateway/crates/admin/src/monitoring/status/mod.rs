@@ -25,6 +25,7 @@ mod sentences;
 mod site_checks;
 mod storage_checks;
 mod stream_checks;
+mod tls_checks;
 mod topic_checks;
 mod value_checks;
 

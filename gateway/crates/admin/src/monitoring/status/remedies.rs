@@ -16,6 +16,10 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
 
     Some(match (component, condition) {
         (Gateway, Condition::Clock) => "Set the machine's clock, or let it reach a time server.",
+        (Gateway, Condition::Degraded) => "Free space on the disk, or replace the disk and restore a backup.",
+        (Component::Tls, Condition::Expiring | Condition::Failing) => {
+            "Replace the certificate's files. The gateway reloads them by itself."
+        }
         (Gateway, Condition::Restored) => "Apply the site file, or enter the missing settings again.",
         (Gateway, Condition::Unapplied) => "Remove the cause, and apply the site file again.",
         (Gateway, Condition::Leftover) => "Delete the items, or apply the site file with --prune or --keep.",
@@ -42,6 +46,7 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
         }
         (Endpoints, Condition::Paused) => "Resume the output, or delete it.",
         (Sites, Condition::Silent) => "Check the site's power and its network connection.",
+        (Sites, Condition::Failing) => "Free space on the site's disk, or replace the disk.",
         (Sites, Condition::Conflict) => "Give each gateway a key of its own.",
         _ => return None,
     })
@@ -49,6 +54,7 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
 
 fn general_remedy(component: Component) -> &'static str {
     match component {
+        Component::Backup => "Check that the backup directory is mounted and writable, and has free space.",
         Component::Bridges => "Check the other broker, and the bridge's address, login and topics.",
         Component::Connections => "Correct the client that reaches the limit, or raise that limit.",
         Component::Consumers => "Check the consumer's client.",

@@ -53,7 +53,7 @@ pub struct StatusPart {
     /// The component.
     #[schemars(extend("enum" = [
         "gateway", "logins", "connections", "publications", "mqtt", "inputs", "rules", "topics", "queues", "consumers",
-        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values", "sites", "tls"
+        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values", "sites", "tls", "backup"
     ]))]
     pub part: String,
     /// `ok`, or the problem as `tidegate status` shows it.

@@ -16,6 +16,7 @@ pub(crate) fn problem_sentence(subject: &Subject, of_tenant: &str, condition: Co
         (Subject::Item(ItemKind::Site, _), Condition::Filling) => {
             Some(format!("The {subject} is filling its share of the disk"))
         }
+        (Subject::Item(ItemKind::Site, _), Condition::Failing) => Some(format!("The {subject} cannot store readings")),
         (Subject::Item(ItemKind::Input, _), Condition::Silent) => Some(format!("A hub is offline at the {subject}")),
         (Subject::Item(ItemKind::Device, _), Condition::Missing) => {
             Some(format!("The {subject} has never reported a value"))
@@ -35,6 +36,9 @@ fn component_sentence(component: Component, condition: Condition) -> Option<&'st
         (Component::Gateway, Condition::Unapplied) => "The site file could not be applied",
         (Component::Gateway, Condition::Leftover) => "Items have left the site file, but still exist",
         (Component::Disk, Condition::Evicting) => "History is being deleted early to free space",
+        (Component::Gateway, Condition::Degraded) => "The gateway's storage has failed, so it stores no data",
+        (Component::Backup, Condition::Behind) => "The daily backup is overdue",
+        (Component::Tls, Condition::Expiring) => "The gateway's certificate will expire soon",
         (Component::Tls, _) => "The gateway's certificate needs attention",
         (Component::Logins, _) => "Logins are being refused",
         (Component::Connections, _) => "Connections were closed at a limit",
@@ -57,7 +61,7 @@ fn noun_phrase(subject: &Subject) -> String {
 
 fn predicate(condition: Condition) -> &'static str {
     match condition {
-        Condition::Failing | Condition::Faulty | Condition::Unready => "is failing",
+        Condition::Degraded | Condition::Failing | Condition::Faulty | Condition::Unready => "is failing",
         Condition::Offline => "is down",
         Condition::Silent => "does not respond",
         Condition::Dropped | Condition::Dropping | Condition::Parked => "has lost messages",

@@ -1,6 +1,7 @@
-//! The `sites` lines of a central gateway's status. A site's own problems are only counted: it raises their alarms.
+//! The `sites` lines of a central gateway's status. A site's own problems are only counted, because it raises their
+//! alarms. A failing store is the exception: it also makes the site's values stale.
 
-use tidegate_base::problems::{ItemKind, Subject};
+use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_fleet::sites::{SiteState, SiteStatus};
 
 use super::{StatusProblem, format_bytes, pluralize};
@@ -30,6 +31,9 @@ fn check_site(site: &SiteStatus) -> Option<StatusProblem> {
             "{}: several gateways use its key, so their data is mixed; apply each one's own variables file",
             site.name
         ),
+        _ if state == Condition::Failing => {
+            format!("{} cannot store readings, so its values here are stale; its disk is full or failing", site.name)
+        }
         (_, Some(reason)) => format!("{}: {reason}", site.name),
         (_, None) => format!(
             "{} uses {} of its {} here, and its data will have to wait: raise store.max_bytes, or set \

@@ -12,6 +12,9 @@ pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
     if let Some(missing_settings) = app.restore_check.problem(&app.clock) {
         problems.push((Condition::Restored, missing_settings));
     }
+    for loss in app.losses.list() {
+        problems.push((Condition::Lost, format!("{loss}; `tidegate status --acknowledge` ends this problem")));
+    }
     let corrupt = MESSAGES_DROPPED.counts().into_iter().find(|(reason, _)| *reason == CORRUPT_REASON);
     if let Some((_, count @ 1..)) = corrupt {
         let messages = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "corrupt held message");

@@ -92,8 +92,14 @@ impl Ledger {
         let now_ms = self.topics.now_ms();
         self.next_non_persistent_id = self.next_non_persistent_id.max(now_ms.cast_unsigned() << NON_PERSISTENT_ID_BITS);
         let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(MAX_GARBAGE_PER_COMMIT));
-        let transaction =
-            Transaction { effect: WriteEffect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
+        // If cursors and deletions are lost, messages are only delivered again.
+        let transaction = Transaction {
+            effect: WriteEffect::Bookkeeping,
+            may_stay_in_memory: true,
+            now_ms,
+            freed: garbage.clone(),
+            ..Transaction::default()
+        };
         StagedBatch { transaction, garbage, ..StagedBatch::default() }
     }
 

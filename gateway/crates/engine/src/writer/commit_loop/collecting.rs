@@ -25,11 +25,8 @@ struct OpenBatch {
 
 impl CommitLoop {
     /// Collects the queued commands for one commit, up to the next command that must run alone. Returns `None` if all
-    /// senders are gone or the disk has failed.
+    /// senders are gone.
     pub(super) async fn collect(&mut self) -> Option<Vec<CommitItem>> {
-        if self.write_connection.disk_failure().is_some() {
-            return None;
-        }
         let timing = BatchTiming::new(self.max_delay);
         let mut batch = OpenBatch { items: self.take_due_acks(), timing, has_barrier: false, has_waited: false };
         let mut ack_count = 0;

@@ -82,7 +82,7 @@ fn probe_transaction() -> Transaction {
     let updates =
         ["UPDATE meta SET v = v + 1 WHERE k = 'object_id'", "UPDATE meta SET v = v - 1 WHERE k = 'object_id'"];
     let statements = updates.map(|sql| Statement { sql, values: Vec::new() }).into();
-    Transaction { effect: WriteEffect::Bookkeeping, statements, ..Transaction::default() }
+    Transaction { effect: WriteEffect::Bookkeeping, may_stay_in_memory: true, statements, ..Transaction::default() }
 }
 
 impl CommitLoop {
@@ -91,9 +91,6 @@ impl CommitLoop {
     pub(super) async fn wait_for_command(&mut self) -> Option<WriterCommand> {
         loop {
             self.maintain_wal().await;
-            if self.write_connection.disk_failure().is_some() {
-                return None;
-            }
             self.health.mark_idle();
             let now = Instant::now();
             if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
@@ -118,7 +115,7 @@ impl CommitLoop {
                 }
                 self.commit_delayed_acks().await;
                 self.run_busy_maintenance().await;
-                if warms_up && self.write_connection.disk_failure().is_none() {
+                if warms_up {
                     self.run_idle_maintenance().await;
                 }
                 continue;
@@ -157,7 +154,7 @@ impl CommitLoop {
             } else if self.state_pool.save_due().is_some_and(|due| due <= now) {
                 self.save_states().await;
             } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
-                self.flush().await;
+                self.write_connection.flush();
             } else if probe.is_some_and(|due| due <= now) {
                 self.probe_store().await;
             } else if cleanup.is_some_and(|due| due <= now) {
@@ -174,7 +171,7 @@ impl CommitLoop {
     /// A gateway that is not ready may get no requests, and rules then act from memory. So no commit might reveal that
     /// the store has recovered.
     fn needs_probe(&self) -> bool {
-        !self.health.accepts_growth() && self.health.store_error().is_some()
+        !self.health.accepts_growth() && self.health.store_error().is_some() && !self.health.is_degraded()
     }
 
     async fn probe_store(&mut self) {
@@ -205,7 +202,7 @@ impl CommitLoop {
     pub(super) async fn run_busy_maintenance(&mut self) {
         self.maintain_wal().await;
         if self.write_connection.flush_due().is_some_and(|due| due <= Instant::now()) {
-            self.flush().await;
+            self.write_connection.flush();
         }
         if self.maintenance.next_indexing_at <= Instant::now() {
             let indexed = self.write_connection.index_measurements().await;
@@ -265,19 +262,9 @@ impl CommitLoop {
     }
 
     fn checkpoint(&mut self) {
-        if self.write_connection.disk_failure().is_some() {
-            return;
-        }
         let checkpointed =
             self.write_connection.checkpoint().map(|is_complete| self.maintenance.needs_checkpoint = !is_complete);
         self.warn_on_error(checkpointed, "cannot checkpoint the write-ahead log");
-    }
-
-    async fn flush(&mut self) {
-        match self.write_connection.flush().await {
-            Err(error @ StoreError::Unwritable(_)) => self.record_failure(&error),
-            flushed => self.warn_on_error(flushed, "cannot flush commits"),
-        }
     }
 
     fn warn_on_error(&mut self, result: Result<(), StoreError>, message: &'static str) {

@@ -97,6 +97,7 @@ impl CommitLoop {
                 }
                 Some(WriterCommand::Release { topic, releases, statements, states, reply }) => {
                     let mut staged = self.ledger.release(&topic, releases);
+                    staged.transaction.may_stay_in_memory &= statements.is_empty();
                     staged.transaction.statements.extend(statements);
                     fault_points::point("release-staged");
                     let released = self.commit_staged(staged, states.as_ref().as_slice(), 1).await;
@@ -115,17 +116,14 @@ impl CommitLoop {
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
             }
         }
-        match self.write_connection.disk_failure() {
-            Some(error) => Err(error),
-            None => self.write_connection.close().await,
-        }
+        self.write_connection.close().await
     }
 
     /// Writes the state of plugins that no other commit has taken along. After a failure, it is due again later.
     async fn save_states(&mut self) {
         if self.state_pool.save_due().is_some() {
             let states = Some(StateTransaction::new(TransactionKind::Internal));
-            let change = Change { states, ..Change::default() };
+            let change = Change { states, may_stay_in_memory: true, ..Change::default() };
             // The error has been logged.
             let _ = self.try_commit(&[CommitItem::Change(change, oneshot::channel().0)]).await;
         }
@@ -177,7 +175,8 @@ impl CommitLoop {
                         return;
                     }
                 }
-                Err(error) if batch.len() > 1 && !error.affects_all_commits() => {
+                // The degraded mode refuses only some commands.
+                Err(error) if batch.len() > 1 && (!error.affects_all_commits() || self.health.is_degraded()) => {
                     tracing::debug!(
                         %error, cause = ?error, commands = batch.len(),
                         "a batch failed, trying its commands one at a time"
@@ -363,6 +362,7 @@ impl CommitLoop {
                 // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
                 if change.has_rows() || transaction.messages.len() > messages_before {
                     transaction.effect = transaction.effect.max(change.effect);
+                    transaction.may_stay_in_memory &= change.may_stay_in_memory;
                 }
                 transaction.extra_reserve_bytes = transaction.extra_reserve_bytes.max(change.extra_reserve_bytes);
                 transaction.invalidates_series |= change.invalidates_series;

@@ -15,6 +15,7 @@ use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::listing::{self, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
 use tidegate_core::paging::PageRequest;
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_input::command::link::SiteSettable;
 use tidegate_server::access::{Role, Roles};
 use tidegate_server::http::caller::Caller;
@@ -131,9 +132,11 @@ impl SiteLink {
         }
         let mut refusals = self.send_profiles(profiles).await?;
         let mut accepted: Vec<_> = changed.iter().map(|(device, _)| *device).collect();
-        self.save_addresses(&accepted).await.map_err(local_failure)?;
+        // The centre takes a device's alarms only after this step, so a failing store must not hold it up.
+        let admission = StoreAdmission::despite_faults();
+        admission.enter(self.save_addresses(&accepted)).await.map_err(local_failure)?;
         accepted.retain(|device| !refusals.contains_key(&device.address));
-        self.queue_current_values(&accepted, &mut sent.derived_online).await.map_err(local_failure)?;
+        admission.enter(self.queue_current_values(&accepted, &mut sent.derived_online)).await.map_err(local_failure)?;
         for (DeviceStatus { address, .. }, fingerprint) in changed {
             sent.fingerprints.insert(address.clone(), fingerprint);
             sent.refusals.remove(address);

@@ -1,10 +1,11 @@
 //! The write connection: commits transactions, and enforces the limits on database size and free disk space.
 
+mod degraded_mode;
 mod wal_maintenance;
 
 use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom};
-use std::path::PathBuf;
+use std::io::{Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,9 @@ use crate::measurements::value_feed::ValueFeed;
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
 use crate::wal::unclean_stop::CLEAR_RUNNING;
-use crate::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
+use crate::{
+    BUSY_TIMEOUT, DiskOverlay, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path,
+};
 
 /// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
 const FULL_STORE_RESERVE_PAGES: u64 = 1024;
@@ -57,7 +60,9 @@ pub struct WriteConnection {
     direct_connection: rusqlite::Connection,
     connection: SqliteConnection,
     directory: PathBuf,
-    wal: Arc<File>,
+    overlay: Arc<DiskOverlay>,
+    /// For measuring the log and the free space. `None` in the degraded mode, where neither limits a commit.
+    wal: Option<File>,
     max_wal_bytes: u64,
     reserve_bytes: u64,
     held_reserve: HeldReserve,
@@ -88,8 +93,8 @@ pub struct WriteConnection {
     next_truncate: Option<Instant>,
     periodic_flush: Option<PeriodicFlush>,
     waits_for_locks: bool,
-    /// The error message, once the disk has failed.
-    disk_failure: Option<String>,
+    /// Since when the disk has refused even the commits that the degraded mode would accept.
+    refused_since: Option<Instant>,
 }
 
 /// State of the once-a-second flush.
@@ -101,14 +106,16 @@ struct PeriodicFlush {
 impl WriteConnection {
     pub(crate) async fn new(
         mut connection: SqliteConnection,
-        directory: PathBuf,
+        directory: &Path,
         config: &config::StoreConfig,
+        overlay: Arc<DiskOverlay>,
         readers: SqlitePool,
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
         // The file is missing if SQLite could not switch to WAL mode, which all commits rely on.
-        let wal = Arc::new(File::open(wal_path(&file)).map_err(|error| StoreError::Database(error.into()))?);
+        let wal = (!overlay.is_degraded()).then(|| File::open(wal_path(&file))).transpose();
+        let wal = wal.map_err(|error| StoreError::Database(error.into()))?;
         let periodic_flush = match config.durability {
             Durability::Commit => None,
             Durability::Second => Some(PeriodicFlush { unflushed_since: None }),
@@ -126,8 +133,9 @@ impl WriteConnection {
             feed: ValueFeed::default(),
             direct_connection,
             connection,
-            held_reserve: HeldReserve::new(&directory, config.reserve_bytes),
-            directory,
+            held_reserve: HeldReserve::new(directory, config.reserve_bytes),
+            directory: directory.to_owned(),
+            overlay,
             wal,
             max_wal_bytes: config.wal_bytes,
             reserve_bytes: config.reserve_bytes,
@@ -145,14 +153,12 @@ impl WriteConnection {
             next_truncate: None,
             periodic_flush,
             waits_for_locks: true,
-            disk_failure: None,
+            refused_since: None,
         };
         writer.apply_size_limit().await?;
         // The writes made at startup must not depend on the WAL; see `wal/unclean_stop.rs`. On a full disk that is
-        // unavoidable, so other errors are ignored.
-        if let Err(error @ StoreError::DiskFailed(_)) = writer.checkpoint_now() {
-            return Err(error);
-        }
+        // unavoidable, so errors are ignored. A failed flush has entered the degraded mode.
+        let _ = writer.checkpoint_now();
         writer.measure_free_space(0);
         Ok(writer)
     }
@@ -200,8 +206,10 @@ impl WriteConnection {
             return Ok(());
         }
         self.maintain_wal().await;
-        if let Some(error) = self.disk_failure() {
-            return Err(error);
+        // The maintenance itself may have found a fault.
+        self.follow_overlay();
+        if self.overlay.is_degraded() && !transaction.may_stay_in_memory {
+            return Err(self.overlay.refusal());
         }
         let grows = transaction.effect == WriteEffect::Grows;
         if grows && self.is_wal_full() {
@@ -215,13 +223,15 @@ impl WriteConnection {
         if fault_points::commits_fail() {
             return Err(StoreError::Unwritable("failure injected by TIDEGATE_FAULT_SWITCHES".into()));
         }
-        if grows {
-            self.try_commit(transaction).await?;
+        let committed = if grows {
+            self.try_commit(transaction).await
         } else if transaction.statements.iter().any(|statement| statement.sql == audit_rows::INSERT) {
-            self.commit_with_optional_audit(transaction).await?;
+            self.commit_with_optional_audit(transaction).await
         } else {
-            self.commit_using_reserve(transaction, FULL_STORE_RESERVE_PAGES).await?;
-        }
+            self.commit_using_reserve(transaction, FULL_STORE_RESERVE_PAGES).await
+        };
+        self.track_refusals(transaction, &committed);
+        committed?;
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
         self.unsaved.record(&transaction.measurements);
@@ -337,16 +347,18 @@ impl WriteConnection {
         &mut self.connection
     }
 
-    /// Returns [`StoreError::DiskFailed`] once the disk has failed. From then on all commits fail, and the process must
-    /// exit.
+    /// Tells whether the store is in the degraded mode.
     #[must_use]
-    pub fn disk_failure(&self) -> Option<StoreError> {
-        self.disk_failure.clone().map(StoreError::DiskFailed)
+    pub fn overlay(&self) -> &Arc<DiskOverlay> {
+        &self.overlay
     }
 
     /// Saves the current numbers, and moves measurements into the index by source, if too many are pending; see
     /// `measurements/`.
     pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
+        if self.overlay.is_degraded() {
+            return Ok(());
+        }
         if self.unsaved.is_save_due() {
             self.save_current_numbers().await?;
         }
@@ -364,7 +376,7 @@ impl WriteConnection {
     pub async fn vacuum_step(&mut self, pages: u64) -> Result<bool, StoreError> {
         let total = self.page_count()?;
         let free = self.free_pages()?.saturating_sub(self.kept_free_pages);
-        if free <= MIN_FREE_PAGES || free <= total / 4 {
+        if free <= MIN_FREE_PAGES || free <= total / 4 || self.overlay.is_degraded() {
             return Ok(false);
         }
         fault_points::point("vacuum");
@@ -376,6 +388,9 @@ impl WriteConnection {
     /// Returns whether the request is complete. Otherwise the caller repeats it.
     pub async fn manage_space(&mut self, request: SpaceRequest) -> Result<bool, StoreError> {
         self.maintain_wal().await;
+        if self.overlay.is_degraded() {
+            return Err(self.overlay.refusal());
+        }
         match request {
             SpaceRequest::KeepFree(bytes) => {
                 self.kept_free_pages = bytes / PAGE_BYTES;
@@ -400,24 +415,13 @@ impl WriteConnection {
         Some(self.periodic_flush.as_ref()?.unflushed_since? + FLUSH_INTERVAL)
     }
 
-    /// Flushes the commits that have been written but not yet synced.
-    ///
-    /// # Errors
-    /// - [`StoreError::Unwritable`]: the disk has become read-only. The flush stays due.
-    /// - [`StoreError::DiskFailed`]: the kernel may have dropped the unflushed data, although readers still see it.
-    pub async fn flush(&mut self) -> Result<(), StoreError> {
-        let Some(periodic_flush) = &mut self.periodic_flush else { return Ok(()) };
-        periodic_flush.unflushed_since = None;
-        let wal = self.wal.clone();
-        let flushed = tokio::task::spawn_blocking(move || wal.sync_data()).await;
-        flushed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
-            if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-                periodic_flush.unflushed_since = Some(Instant::now());
-                return StoreError::Unwritable(error.into());
-            }
-            self.disk_failure = Some(error.to_string());
-            StoreError::DiskFailed(error.to_string())
-        })
+    /// Flushes the commits that have been written but not yet synced. A failure enters the degraded mode, which keeps
+    /// these commits in memory.
+    pub fn flush(&mut self) {
+        if let Some(periodic_flush) = &mut self.periodic_flush {
+            periodic_flush.unflushed_since = None;
+            let _ = self.overlay.flush_wal();
+        }
     }
 
     /// Grows the WAL once, so that later commits overwrite it in place. While the file grows, each commit also waits
@@ -427,7 +431,7 @@ impl WriteConnection {
         let target_len = WAL_RESTART_PAGES * FRAME_BYTES;
         let free_space =
             self.available_bytes().map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
-        if self.wal_length() >= target_len || free_space < 2 * target_len {
+        if self.wal_length() >= target_len || free_space < 2 * target_len || self.overlay.is_degraded() {
             return Ok(());
         }
         let warmed = self
@@ -450,9 +454,13 @@ impl WriteConnection {
     pub async fn close(mut self) -> Result<(), StoreError> {
         // After an error, the next start reads the measurements again.
         let _ = self.save_current_numbers().await;
-        let Self { direct_connection, mut connection, checkpointer, directory, wal, .. } = self;
+        self.follow_overlay();
+        let Self { direct_connection, mut connection, checkpointer, directory, overlay, wal, .. } = self;
         drop((direct_connection, checkpointer, wal));
-        if let Err(error) = connection.execute(CLEAR_RUNNING).await {
+        // A run in the degraded mode has not stored all that it did.
+        if !overlay.is_degraded()
+            && let Err(error) = connection.execute(CLEAR_RUNNING).await
+        {
             tracing::warn!(%error, "the stop could not be recorded; the next start will treat it as a crash");
         }
         let (busy, _, _): (bool, i64, i64) =
@@ -463,7 +471,9 @@ impl WriteConnection {
             );
         }
         connection.close().await?;
-        create_start_reserve(&directory);
+        if !overlay.is_degraded() {
+            create_start_reserve(&directory);
+        }
         Ok(())
     }
 
@@ -477,14 +487,6 @@ impl WriteConnection {
         result.map(drop).map_err(|error| self.record_error(error))
     }
 
-    fn record_error(&mut self, error: impl Into<StoreError>) -> StoreError {
-        let error = error.into();
-        if let StoreError::DiskFailed(text) = &error {
-            self.disk_failure = Some(text.clone());
-        }
-        error
-    }
-
     async fn limit_pages(&mut self, pages: u64) -> Result<(), StoreError> {
         self.execute(format!("PRAGMA max_page_count = {pages}")).await
     }
@@ -492,7 +494,8 @@ impl WriteConnection {
     /// Whether all limits leave space for a commit of ordinary size.
     pub fn has_headroom(&mut self) -> bool {
         let small = Transaction::default();
-        !self.is_wal_full()
+        !self.overlay.is_degraded()
+            && !self.is_wal_full()
             && self.measure_fill().is_ok_and(|fill| fill.used_bytes + small.max_disk_bytes() <= fill.max_bytes)
             && self.has_space_for(&small).unwrap_or(false)
     }
@@ -525,7 +528,7 @@ impl WriteConnection {
 
     /// The free disk space, including the part that the gateway holds.
     fn available_bytes(&self) -> Option<u64> {
-        Some(available_bytes_for_file(&self.wal).ok()? + self.held_reserve.bytes())
+        Some(available_bytes_for_file(self.wal.as_ref()?).ok()? + self.held_reserve.bytes())
     }
 
     /// Returns [`WriteConnection::available_bytes`], and decides whether that is low for a commit of `max_bytes`.
@@ -546,7 +549,7 @@ impl WriteConnection {
     /// Avoids `stat`: once a file's timestamps have been read, Linux updates them on the next write, which can make the
     /// flush 25 % slower.
     fn wal_length(&self) -> u64 {
-        (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
+        self.wal.as_ref().and_then(|mut wal| wal.seek(SeekFrom::End(0)).ok()).unwrap_or(0)
     }
 
     /// Measures the database without a call to the file system.

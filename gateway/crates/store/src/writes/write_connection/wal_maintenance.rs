@@ -38,6 +38,14 @@ impl WriteConnection {
     /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
     /// next commit does.
     pub async fn maintain_wal(&mut self) {
+        self.follow_overlay();
+        if self.overlay.is_degraded() {
+            // This lets the log restart, so that it takes little memory. The next commit tries again after an error.
+            if self.pending_maintenance.take().is_some() {
+                let _ = WalStatus::checkpoint(&self.direct_connection);
+            }
+            return;
+        }
         if self.has_failed_checkpoints() {
             self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
         }
@@ -189,7 +197,7 @@ impl WriteConnection {
                 return Ok(false);
             }
             if self.flush_due().is_some_and(|due| due <= now) {
-                self.flush().await?;
+                self.flush();
             }
             tokio::time::sleep(TRUNCATE_POLL_INTERVAL).await;
         }

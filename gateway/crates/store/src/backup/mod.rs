@@ -6,18 +6,20 @@
 //! The snapshot is one `VACUUM INTO`, because SQLite's backup API would restart after every write. It goes to a
 //! temporary file, so a slow client blocks nothing.
 
-use std::fs::{self, DirBuilder, File};
+mod without_history;
+
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
-use super::integrity::check_schema_version;
+use super::integrity::{PROGRESS_STEPS, check_schema_version, open_read_only};
 use super::previous_run::DELETE_PREVIOUS_RUN;
 use super::wal::unclean_stop;
 use super::{LongReads, PAGE_BYTES, StoreError, connect_options};
@@ -78,30 +80,66 @@ impl From<StoreError> for BackupError {
     }
 }
 
-/// Backs up the running database, leaving `reserve_bytes` of the disk free. The returned file is already unlinked, so
-/// closing it deletes it.
-///
-/// Not cancel safe: dropping the future leaves the temporary directory behind, which blocks further backups until the
-/// next start.
+/// What a backup contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupScope {
+    /// All rows.
+    Everything,
+    /// All rows except measurements and the changes of on/off and text values.
+    WithoutHistory,
+}
+
+/// A backup in a temporary directory, which is deleted when this is dropped. An open descriptor stays valid.
+pub struct DatabaseCopy {
+    parent: PathBuf,
+}
+
+impl DatabaseCopy {
+    fn create(parent: &Path) -> Result<Self, BackupError> {
+        DirBuilder::new().mode(0o700).create(parent.join(TEMP_DIR_NAME)).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => BackupError::Busy,
+            io::ErrorKind::StorageFull => BackupError::Full,
+            io::ErrorKind::ReadOnlyFilesystem => StoreError::Unwritable(error.into()).into(),
+            _ => error.into(),
+        })?;
+        Ok(Self { parent: parent.to_owned() })
+    }
+
+    /// The database file.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.parent.join(TEMP_DIR_NAME).join("copy")
+    }
+}
+
+impl Drop for DatabaseCopy {
+    fn drop(&mut self) {
+        if let Err(error) = remove_leftovers(&self.parent) {
+            tracing::warn!(%error, "cannot delete {}", self.path().display());
+        }
+    }
+}
+
+/// Backs up the running database into a subdirectory of `parent`, leaving `reserve_bytes` of that disk free.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub async fn back_up_running(long_reads: &LongReads, reserve_bytes: u64) -> Result<File, BackupError> {
+pub async fn back_up_running(
+    long_reads: &LongReads,
+    scope: BackupScope,
+    parent: &Path,
+    reserve_bytes: u64,
+) -> Result<DatabaseCopy, BackupError> {
+    if scope == BackupScope::WithoutHistory {
+        let copy = DatabaseCopy::create(parent)?;
+        without_history::copy(&long_reads.file(), &copy.path(), reserve_bytes).await?;
+        return Ok(copy);
+    }
     let mut connection = long_reads.begin_within(Duration::MAX).await?;
-    let file = long_reads.file();
-    let dir = file.parent().unwrap_or(Path::new("."));
-    ensure_free_space(&mut connection, dir, reserve_bytes).await?;
-    let temp_dir = dir.join(TEMP_DIR_NAME);
-    DirBuilder::new().mode(0o700).create(&temp_dir).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => BackupError::Busy,
-        _ => error.into(),
-    })?;
-    let target = temp_dir.join("copy");
-    let copied = copy_into(&mut connection, &target).await;
-    let copy = File::open(target);
-    remove_leftovers(dir)?;
-    copied?;
-    Ok(copy?)
+    ensure_free_space(&mut connection, parent, reserve_bytes).await?;
+    let copy = DatabaseCopy::create(parent)?;
+    copy_into(&mut connection, &copy.path()).await?;
+    Ok(copy)
 }
 
 /// Fails if a copy of the database in `dir` would leave less than `reserve_bytes` free.
@@ -123,11 +161,34 @@ pub(super) async fn ensure_free_space(
 ///
 /// # Errors
 /// See [`BackupError`].
-pub async fn back_up_stopped(file: &Path, target: &Path) -> Result<(), BackupError> {
+pub async fn back_up_stopped(file: &Path, scope: BackupScope, target: &Path) -> Result<(), BackupError> {
+    match scope {
+        BackupScope::Everything => back_up_before(file, target, None).await,
+        BackupScope::WithoutHistory => {
+            ensure_known_schema(file).await?;
+            without_history::copy(file, target, 0).await
+        }
+    }
+}
+
+/// Fails unless `file` is a database of this or an earlier version. It changes nothing.
+pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
+    let mut connection = open_read_only(file).await?;
+    let version = check_schema_version(&mut connection).await;
+    connection.close().await?;
+    if version? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
+}
+
+/// Like [`back_up_stopped`], but fails with [`BackupError::Interrupted`] at the deadline.
+pub(super) async fn back_up_before(file: &Path, target: &Path, deadline: Option<Instant>) -> Result<(), BackupError> {
     let mut connection = connect_options(file).read_only(true).connect().await?;
     check_schema_version(&mut connection).await?;
-    copy_into(&mut connection, target).await?;
-    Ok(connection.close().await?)
+    if let Some(deadline) = deadline {
+        connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || Instant::now() < deadline);
+    }
+    let copied = copy_into(&mut connection, target).await;
+    connection.close().await?;
+    copied
 }
 
 async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(), BackupError> {
@@ -135,6 +196,10 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
     // The caller syncs the copy. Syncing it here would delay commits.
     sqlx::query("PRAGMA synchronous = OFF").execute(&mut *connection).await?;
     sqlx::query("VACUUM INTO ?").bind(name).execute(connection).await?;
+    finish_copy(target).await
+}
+
+async fn finish_copy(target: &Path) -> Result<(), BackupError> {
     let options = SqliteConnectOptions::new().filename(target).synchronous(SqliteSynchronous::Off);
     let mut copy = options.disable_statement_logging().connect().await?;
     detach_copy(&mut copy).await?;

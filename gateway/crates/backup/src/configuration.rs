@@ -1,0 +1,133 @@
+//! Adapts the unpacked configuration to its new directory, and adds what the old machine had only in options and in its
+//! environment. A file that needs no change keeps its bytes.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context as _;
+use tidegate_base::config::Config;
+use tidegate_base::process::data_dir::write_private_file;
+use tidegate_base::secret::REDACTED;
+use tidegate_base::text::text_encoding::read_small_text;
+use toml::{Table, Value};
+
+use crate::contents::{COMPILED_DIR_KEY, ENVIRONMENT_FILE, normalize};
+use crate::manifest::{CONFIG_NAME, Manifest};
+
+/// These settings change the defaults of others, which then need no line of their own.
+const LEADING_KEYS: [&str; 4] = ["network.lan", "network.tls", "limits.profile", "plugins.engine"];
+
+/// `staged` has the files, which will be in the absolute directory `target`. Returns notes for the user.
+pub(crate) fn adapt(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
+    let mut notes = Vec::new();
+    if let Err(error) = adapt_settings(manifest, staged, target, &mut notes) {
+        notes.push(format!("{CONFIG_NAME} has an error, so correct it and check its paths: {error:#}"));
+    }
+    if let Some(site_file) = &manifest.site_file {
+        adapt_site_file(manifest, site_file, staged, target, &mut notes)?;
+        write_environment(manifest, staged, target)?;
+    }
+    Ok(notes)
+}
+
+fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut Vec<String>) -> anyhow::Result<()> {
+    let file = staged.join(CONFIG_NAME);
+    if !file.exists() {
+        write_private_file(&file, b"")?;
+    }
+    let original = fs::read(&file)?;
+    let mut table: Table = read_small_text(&file)?.parse().ok().context("it is not valid TOML")?;
+    let mut wanted = manifest.settings.clone();
+    wanted.remove(COMPILED_DIR_KEY);
+    for (key, place) in &manifest.setting_paths {
+        wanted.insert(key.clone(), serde_json::to_string(&target.join(place))?);
+    }
+    let mut changed = Vec::new();
+    for is_leading in [true, false] {
+        let present = Config::load_valid_keys(Some(&file), std::iter::empty())?.0.changed_settings();
+        for (key, json) in &wanted {
+            if LEADING_KEYS.contains(&key.as_str()) != is_leading || present.get(key) == Some(json) {
+                continue;
+            }
+            match serde_json::from_str::<Value>(json) {
+                Ok(value) if value.as_str() != Some(REDACTED) => {
+                    set(&mut table, key, value).with_context(|| format!("cannot set {key}"))?;
+                    changed.push(format!("  {key} = {json}"));
+                }
+                _ => notes.push(format!("Set {key} again. It was not in the configuration file.")),
+            }
+        }
+        if !changed.is_empty() {
+            write_private_file(&file, table.to_string().as_bytes())?;
+        }
+    }
+    if changed.is_empty() {
+        return Ok(());
+    }
+    notes.push(format!("{CONFIG_NAME} has got these settings, from options, the environment or moved files:"));
+    notes.append(&mut changed);
+    if !original.is_empty() {
+        write_private_file(&file.with_added_extension("original"), &original)?;
+        notes.push(format!("{CONFIG_NAME}.original is the file as it was, with its comments."));
+    }
+    Ok(())
+}
+
+fn set(table: &mut Table, key: &str, value: Value) -> Option<()> {
+    let (section, name) = key.split_once('.')?;
+    table.entry(section).or_insert_with(|| Table::new().into()).as_table_mut()?.insert(name.to_owned(), value);
+    Some(())
+}
+
+/// Replaces the paths that would no longer lead to their files.
+fn adapt_site_file(
+    manifest: &Manifest,
+    site_file: &str,
+    staged: &Path,
+    target: &Path,
+    notes: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    for (written, place) in &manifest.site_paths {
+        let new_path = target.join(place);
+        if normalize(&target.join(site_file).with_file_name(written)) == new_path {
+            continue;
+        }
+        let quoted = serde_json::to_string(&new_path)?;
+        let mut is_replaced = false;
+        // The path may be the value of a variable.
+        for file in std::iter::once(site_file).chain(manifest.variables_file.as_deref()) {
+            let Ok(text) = fs::read_to_string(staged.join(file)) else { continue };
+            let replaced = text.replace(&format!("\"{written}\""), &quoted).replace(&format!("'{written}'"), &quoted);
+            is_replaced |= replaced != text;
+            write_private_file(&staged.join(file), replaced.as_bytes())?;
+        }
+        if !is_replaced {
+            notes.push(format!("In {site_file}, replace the path {written} with {quoted}."));
+        }
+    }
+    Ok(())
+}
+
+/// Writes lines that both systemd and a shell read. They follow those of an existing file, and so override them.
+fn write_environment(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow::Result<()> {
+    let mut variables = manifest.environment.clone();
+    for (name, place) in [("TIDEGATE_SITE", &manifest.site_file), ("TIDEGATE_VARIABLES", &manifest.variables_file)] {
+        if let Some(place) = place {
+            variables.insert(name.to_owned(), target.join(place).display().to_string());
+        }
+    }
+    let file = staged.join(ENVIRONMENT_FILE);
+    let mut text = fs::read_to_string(&file).unwrap_or_default();
+    for (name, value) in variables {
+        let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let escaped =
+            ['\\', '"', '$', '`'].iter().fold(value.clone(), |value, it| value.replace(*it, &format!("\\{it}")));
+        let line = format!("{name}=\"{escaped}\"");
+        let last_line = text.lines().rfind(|existing| existing.starts_with(&format!("{name}=")));
+        if is_name && last_line.is_none_or(|last| last != line && last != format!("{name}={value}")) {
+            text += if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+            text += &(line + "\n");
+        }
+    }
+    Ok(write_private_file(&file, text.as_bytes())?)
+}

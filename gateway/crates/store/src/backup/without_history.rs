@@ -1,0 +1,56 @@
+//! Copies a database table by table, leaving out its history. Deleting the history from a full copy would need the time
+//! and the space that this kind of backup is meant to save.
+
+use std::io;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::{BackupError, finish_copy};
+use crate::disk_space::available_bytes;
+use crate::{BUSY_TIMEOUT, PAGE_BYTES, StoreError, file_uri};
+
+/// In the order in which they can be created: a virtual table creates its own tables, and SQLite creates
+/// `sqlite_sequence`.
+const ENTRIES: &str = "SELECT type = 'table', sql GLOB 'CREATE VIRTUAL*', name, sql FROM source.sqlite_schema
+    WHERE sql IS NOT NULL AND name NOT GLOB 'sqlite_stat*'
+    ORDER BY 1 DESC, 2 DESC, name = 'sqlite_sequence', type = 'trigger', rowid";
+
+fn is_history(table: &str) -> bool {
+    table.starts_with("measurement") || matches!(table, "value_change" | "forecast")
+}
+
+/// Writes the copy to `target`, leaving `reserve_bytes` of its disk free.
+pub(super) async fn copy(file: &Path, target: &Path, reserve_bytes: u64) -> Result<(), BackupError> {
+    let available = available_bytes(target.parent().unwrap_or(Path::new(".")))?;
+    let max_pages = (available.saturating_sub(reserve_bytes) / PAGE_BYTES).clamp(1, u32::MAX.into());
+    let source = file_uri(file, "mode=ro");
+    let connection = Connection::open(target).map_err(StoreError::from)?;
+    let copied = tokio::task::spawn_blocking(move || copy_tables(&connection, &source, max_pages)).await;
+    copied.map_err(io::Error::other)?.map_err(StoreError::from)?;
+    finish_copy(target).await
+}
+
+fn copy_tables(connection: &Connection, source: &str, max_pages: u64) -> rusqlite::Result<()> {
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    connection.execute_batch(&format!(
+        "PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = INCREMENTAL; PRAGMA synchronous = OFF;
+         PRAGMA foreign_keys = OFF; PRAGMA max_page_count = {max_pages}"
+    ))?;
+    connection.execute("ATTACH ? AS source", [source])?;
+    connection.execute_batch("BEGIN")?;
+    let entries: Vec<(bool, bool, String, String)> =
+        connection.prepare(ENTRIES)?.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    for (is_table, is_virtual, name, sql) in entries {
+        if !connection.prepare("SELECT 1 FROM main.sqlite_schema WHERE name = ?")?.exists([&name])? {
+            connection.execute_batch(&sql)?;
+        }
+        if is_table && !is_virtual && !is_history(&name) {
+            let name = name.replace('"', "\"\"");
+            connection.execute_batch(&format!(
+                "DELETE FROM main.\"{name}\"; INSERT INTO main.\"{name}\" SELECT * FROM source.\"{name}\""
+            ))?;
+        }
+    }
+    connection.execute_batch("COMMIT")
+}

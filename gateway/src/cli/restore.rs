@@ -1,0 +1,119 @@
+//! `tidegate restore`: puts a backup of either form into a data directory.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use tidegate_backup::{RestoreOptions, StagedRestore};
+use tidegate_base::process::data_dir::lock;
+
+use super::terminal::{ByteProgress, eprint, print};
+
+/// The data directory of the Debian package's service.
+const PACKAGE_DATA_DIR: &str = "/var/lib/tidegate";
+const MAX_LISTED_FILES: usize = 3;
+
+/// `tidegate restore`
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// Backup file, or - for standard input
+    file: PathBuf,
+    /// Data directory to restore into; created if missing (Debian package: /var/lib/tidegate)
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Directory for the configuration in a complete backup (Debian package: /etc/tidegate)
+    #[arg(long, value_name = "DIR")]
+    config_dir: Option<PathBuf>,
+    /// File with the private key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// Replace existing data and files, which are kept in the data directory; also stops the Debian package's service
+    #[arg(long)]
+    force: bool,
+    /// Leave the Debian package's service stopped, as for a downgrade
+    #[arg(long)]
+    no_start: bool,
+}
+
+/// Runs `tidegate restore`.
+///
+/// # Errors
+/// Fails before anything changes if the backup is unusable, or if it would replace files without `--force`.
+pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
+    let name = args.file.display();
+    let refusal = || format!("cannot restore {name}, and nothing was changed");
+    let staged = stage(&args).await.with_context(refusal)?;
+    let has_service = is_package_service(&args.data);
+    let was_active = has_service && systemctl("is-active").is_ok();
+    if was_active && args.force {
+        eprint("stopping the service");
+        systemctl("stop").with_context(refusal)?;
+    }
+    let lock = lock(&args.data).and_then(|lock| lock.context("the gateway is running: stop it first"));
+    let lock = lock.with_context(refusal)?;
+    let start_commands =
+        if has_service { vec!["sudo systemctl start tidegate".to_owned()] } else { staged.start_commands() };
+    let mut lines = staged.install()?;
+    drop(lock);
+    lines.insert(0, format!("Restored {name} into {}.", args.data.display()));
+    // Starting the database of an earlier version would upgrade it again.
+    let is_upgrade_copy =
+        args.file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("before-upgrade-"));
+    if is_upgrade_copy {
+        lines.push("Now install and start the earlier version. This one would upgrade the database again.".to_owned());
+    } else if has_service && !args.no_start {
+        print(&std::mem::take(&mut lines))?;
+        systemctl("start").context("the service did not start; see `journalctl -u tidegate`")?;
+        lines.push("The service is running.".to_owned());
+    } else {
+        lines.push("To start the gateway:".to_owned());
+        lines.extend(start_commands.iter().map(|command| format!("  {command}")));
+    }
+    print(&lines)
+}
+
+async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
+    let input: Box<dyn Read> = if args.file == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        let log = PathBuf::from(format!("{}-wal", args.file.display()));
+        ensure!(
+            log.metadata().map_or(0, |log| log.len()) == 0,
+            "it is a database whose newest data is in {}; make a backup of it with `tidegate backup --data DIR`",
+            log.display()
+        );
+        Box::new(File::open(&args.file)?)
+    };
+    let options = RestoreOptions {
+        data_dir: &args.data,
+        config_dir: args.config_dir.as_deref(),
+        identity: args.identity.as_deref(),
+    };
+    let staged = StagedRestore::stage(ByteProgress::new(input, "read"), &options).await?;
+    let replaced = staged.replaced_files()?;
+    let mut names: Vec<_> = replaced.iter().take(MAX_LISTED_FILES).map(|file| file.display().to_string()).collect();
+    if replaced.len() > MAX_LISTED_FILES {
+        names.push(format!("and {} more", replaced.len() - MAX_LISTED_FILES));
+    }
+    ensure!(
+        args.force || replaced.is_empty(),
+        "it would replace {}; --force does that, and keeps a copy",
+        names.join(", ")
+    );
+    Ok(staged)
+}
+
+fn is_package_service(data_dir: &Path) -> bool {
+    data_dir.canonicalize().is_ok_and(|dir| dir == Path::new(PACKAGE_DATA_DIR))
+        && Path::new("/run/systemd/system").exists()
+        && systemctl("cat").is_ok()
+}
+
+fn systemctl(action: &str) -> anyhow::Result<()> {
+    let output = Command::new("systemctl").args([action, "tidegate.service"]).output()?;
+    ensure!(output.status.success(), "systemctl {action}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! Complete backups, daily backups, and `tidegate restore`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use age::secrecy::ExposeSecret as _;
+use serde_json::json;
+
+use crate::harness::{Gateway, eventually, loopback, measurement_subscription};
+
+const SITE: &str = r#"
+plugins.pass.file = "pass.js"
+destinations."127.0.0.1:9" = {}
+outputs.hook = { uri = "http://127.0.0.1:9/", apis = ["operations"], headers.Authorization = { env = "HOOK" } }
+"#;
+
+fn succeed(gateway: &Gateway, arguments: &[&str]) -> String {
+    let (succeeded, output, error) = gateway.run(arguments, "");
+    assert!(succeeded, "{arguments:?}: {output}{error}");
+    output
+}
+
+fn refuse(gateway: &Gateway, arguments: &[&str], reason: &str) {
+    let (succeeded, output, error) = gateway.run(arguments, "");
+    assert!(!succeeded && error.contains(reason), "{arguments:?}: {output}{error}");
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    files
+}
+
+async fn measurement_count(gateway: &Gateway) -> usize {
+    gateway.get("/measurement/measurements").await.expect(200).json()["measurements"].as_array().unwrap().len()
+}
+
+#[tokio::test]
+async fn a_destroyed_machine_is_replaced_with_one_command() {
+    let site = tempfile::tempdir().unwrap();
+    fs::write(site.path().join("site.toml"), SITE).unwrap();
+    fs::write(site.path().join("pass.js"), "export default function filter() { return true; }").unwrap();
+    let addr = loopback().to_string();
+    let mut gateway = Gateway::builder()
+        .env("TIDEGATE_SITE", site.path().join("site.toml").to_str().unwrap())
+        .env("HOOK", "Bearer $ecret")
+        .env("TIDEGATE_NETWORK__TLS", "true")
+        .env("TIDEGATE_HTTP__HTTPS_ADDR", &addr)
+        .env("TIDEGATE_MQTT__MQTTS_ADDR", &addr)
+        .start()
+        .await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.consumer("Sub1", "reader").await.close().await;
+    let token = gateway.token("Sub1", "reader").await;
+    gateway.measure(&device, "t", 1).await;
+    let ca = gateway.get("/ca.pem").await.expect(200).text();
+    #[allow(deprecated, reason = "`age-keygen` creates such keys")]
+    let identity = age::x25519::Identity::generate();
+    succeed(&gateway, &["backup", "--complete", "--recipient", &identity.to_public().to_string(), "box.age"]);
+    assert_eq!(fs::metadata(gateway.path("box.age")).unwrap().permissions().mode() & 0o777, 0o600);
+    let audit = succeed(&gateway, &["audit"]);
+    assert!(audit.contains("backup complete"), "{audit}");
+    gateway.kill9();
+    drop(site);
+    fs::remove_dir_all(gateway.data_dir()).unwrap();
+
+    let restore = ["restore", "box.age", "--data", "data", "--config-dir", "etc", "--identity", "key"];
+    refuse(&gateway, &restore[..6], "--identity");
+    assert!(!gateway.data_dir().exists() && !gateway.path("etc").exists());
+    fs::write(gateway.path("key"), identity.to_string().expose_secret()).unwrap();
+    succeed(&gateway, &["check", "box.age", "--identity", "key"]);
+    let output = succeed(&gateway, &restore);
+    assert!(output.contains("network.tls = true") && output.contains("site.env"), "{output}");
+    let environment = fs::read_to_string(gateway.path("etc/site/site.env")).unwrap();
+    assert!(environment.contains(r#"HOOK="Bearer \$ecret""#), "{environment}");
+
+    fs::copy(gateway.path("etc/tidegate.toml"), gateway.path("config.toml")).unwrap();
+    gateway.set_env("TIDEGATE_SITE", gateway.path("etc/site/site.toml").to_str().unwrap());
+    gateway.start_process().await;
+    assert_eq!(gateway.get("/ca.pem").await.expect(200).text(), ca);
+    assert_eq!(gateway.consumer_with_token(&token).await.unwrap().drain().await.len(), 1);
+    assert_eq!(measurement_count(&gateway).await, 1);
+}
+
+#[tokio::test]
+async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
+    let mut gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.measure(&device, "t", 1).await;
+    let piped = gateway.cli_command(&["backup", "-"], "").output().unwrap().stdout;
+    fs::write(gateway.path("plain.db"), &piped).unwrap();
+    fs::write(gateway.path("short.db"), &piped[..piped.len() / 2]).unwrap();
+    succeed(&gateway, &["backup", "--complete", "--without-history", "setup.tar"]);
+    gateway.measure(&device, "t", 2).await;
+    refuse(&gateway, &["restore", "plain.db", "--data", "data", "--force"], "the gateway is running");
+    gateway.stop().await;
+    succeed(&gateway, &["backup", "--complete", "--data", "data", "stopped.tar"]);
+
+    let before = files_in(&gateway.data_dir());
+    refuse(&gateway, &["restore", "plain.db", "--data", "data"], "--force");
+    refuse(&gateway, &["restore", "short.db", "--data", "data", "--force"], "cut short");
+    refuse(&gateway, &["restore", "config.toml", "--data", "data", "--force"], "not a file that `tidegate backup`");
+    assert_eq!(files_in(&gateway.data_dir()), before);
+
+    for (file, count) in [("plain.db", 1), ("setup.tar", 0), ("stopped.tar", 2)] {
+        succeed(&gateway, &["check", file]);
+        succeed(&gateway, &["restore", file, "--data", "data", "--force"]);
+        gateway.start_process().await;
+        assert_eq!(measurement_count(&gateway).await, count, "{file}");
+        let found = gateway.get("/inventory/managedObjects?text=pump").await.expect(200).json();
+        assert_eq!(found["managedObjects"][0]["id"], json!(device), "{file}");
+        gateway.measure(&device, "t", 3).await;
+        gateway.stop().await;
+    }
+    succeed(&gateway, &["check", "--data", "data/before-restore-1"]);
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_can_be_repeated() {
+    let mut gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    succeed(&gateway, &["backup", "--complete", "box.tar"]);
+    gateway.kill9();
+    let restore = ["restore", "box.tar", "--data", "data", "--config-dir", "etc", "--force"];
+    for step in 1..=2 {
+        let fault = format!("kill-at:restore-install:{step}");
+        assert!(!gateway.command(&restore, &[("TIDEGATE_FAULT", &fault)], "restore").await.0);
+        assert!(!gateway.data_dir().join("tidegate.db").exists());
+    }
+    succeed(&gateway, &restore);
+    assert!(!format!("{:?}", files_in(&gateway.data_dir())).contains("restore.tmp"));
+    gateway.start_process().await;
+    gateway.get(&format!("/inventory/managedObjects/{device}")).await.expect(200);
+}
+
+#[tokio::test]
+async fn daily_backups_rotate_and_a_missing_directory_is_a_problem() {
+    let disk = tempfile::tempdir().unwrap();
+    let directory = disk.path().join("backups");
+    let clock = disk.path().join("clock");
+    let builder = Gateway::builder().config(&format!("[backup]\ndirectory = {directory:?}\nkeep = 1"));
+    let mut gateway = builder.env("TIDEGATE_FAULT_CLOCK", clock.to_str().unwrap()).start().await;
+    assert!(gateway.wait_for_status("backup", "failing").await.contains("mount or create it"));
+
+    fs::create_dir(&directory).unwrap();
+    eventually("the first backup", async || gateway.wait_for_status("backup", "ok").await.find("-00001-")).await;
+    gateway.restart().await;
+    assert!(gateway.wait_for_status("backup", "ok").await.contains("-00001-"), "the gateway remembers it");
+    fs::write(&clock, (25 * 3_600_000).to_string()).unwrap();
+    eventually("the next day's backup", async || gateway.wait_for_status("backup", "ok").await.find("-00002-")).await;
+    let [file] = &files_in(&directory)[..] else { panic!("{:?}", files_in(&directory)) };
+    succeed(&gateway, &["check", file.to_str().unwrap()]);
+    assert!(gateway.metric("tidegate_backup_timestamp_seconds").await > 0.0);
+}
