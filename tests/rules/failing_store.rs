@@ -170,6 +170,50 @@ async fn control_goes_on_with_a_read_only_store() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn a_rule_without_a_state_sends_absolute_values_but_no_toggle() {
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().config(CONFIG).start().await;
+    let mut house = HeatedHouse::start(&gateway).await;
+    register_device(&gateway, "dial", "dial").await;
+    for (name, compute) in [("toggle", "!lit"), ("follow", "follow > 0")] {
+        let action = json!({"set": "heater/power", "compute": compute, "safe": false});
+        let values = json!({name: format!("dial/{name}"), "lit": "heater/power"});
+        put_rule(&gateway, name, &json!({"values": values, "on": name, "then": [action]})).await.expect(201);
+    }
+    switches.set_disk_fault("failing-flush");
+    gateway.wait_for_status("gateway", "degraded").await;
+    let actuators = &mut house.actuators;
+    actuators.client.publish("up/dial", 0, r#"{"toggle":1}"#).await;
+    house.pipe.set_default(MockReply::Json(json!({"t": 9})));
+    actuators.expect("cable", "OFF").await;
+    for (number, payload) in [(0, "OFF"), (1, "ON")] {
+        actuators.client.publish("up/dial", 0, json!({"follow": number}).to_string()).await;
+        actuators.expect("heater", payload).await;
+    }
+}
+
+// The database still says that the heater is on, so the plug's report would look like a change by hand.
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn a_thermostat_heats_again_after_a_kill_in_the_degraded_mode() {
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().config(CONFIG).start().await;
+    let HeatedHouse { mut actuators, pipe: _pipe, .. } = HeatedHouse::start(&gateway).await;
+    switches.set_disk_fault("failing-flush");
+    gateway.wait_for_status("gateway", "degraded").await;
+    actuators.client.publish("up/room", 0, temperature(22)).await;
+    actuators.expect("heater", "OFF").await;
+    gateway.kill9();
+    switches.set_disk_fault("");
+    gateway.start_process().await;
+    actuators.client = Actuators::login(&gateway).await;
+    actuators.client.publish("up/heater", 0, r#"{"power":false}"#).await;
+    actuators.client.publish("up/room", 0, temperature(15)).await;
+    actuators.expect("heater", "ON").await;
+}
+
+#[tokio::test]
 async fn control_goes_on_with_a_full_store() {
     let gateway = Gateway::with_config(&format!("{CONFIG}[store]\nmax_bytes = 1048576")).await;
     let mut house = HeatedHouse::start(&gateway).await;

@@ -111,6 +111,8 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
         assert_eq!(measurement_count(&gateway).await, count, "{file}");
         let found = gateway.get("/inventory/managedObjects?text=pump").await.expect(200).json();
         assert_eq!(found["managedObjects"][0]["id"], json!(device), "{file}");
+        let current = gateway.get(&format!("/tidegate/v1/devices/id:{device}")).await.expect(200).json();
+        assert_eq!(current["values"][0]["value"], count.max(1), "{file}: {current}");
         gateway.measure(&device, "t", 3).await;
         gateway.stop().await;
     }
@@ -130,6 +132,7 @@ async fn an_interrupted_restore_can_be_repeated() {
         assert!(!gateway.data_dir().join("tidegate.db").exists());
     }
     succeed(&gateway, &restore);
+    succeed(&gateway, &["check", "--data", "data/before-restore-1"]);
     assert!(!format!("{:?}", files_in(&gateway.data_dir())).contains("restore.tmp"));
     gateway.start_process().await;
     gateway.get(&format!("/inventory/managedObjects/{device}")).await.expect(200);

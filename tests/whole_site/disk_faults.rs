@@ -59,7 +59,7 @@ async fn check_degraded_site(site: &Site, since: Instant) {
     })
     .await;
     assert!(since.elapsed() < MAX_ALERT_DELAY);
-    log(&format!("the phone was told after {:.0?}", since.elapsed()));
+    log(&format!("the phone got the alarm after {:.0?}", since.elapsed()));
 
     for (is_cold, load_watts) in [(true, 500), (false, 3000)] {
         site.equipment.set_load(load_watts);

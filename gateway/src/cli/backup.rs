@@ -13,6 +13,7 @@ use tidegate_admin::api::storage::backup::{BACKUP_PATH, COMPLETE_BACKUP_PATH};
 use tidegate_backup::{Contents, Recipient};
 use tidegate_store::{BackupScope, FILE_NAME, Installation};
 
+use super::serve::ShutdownSignals;
 use super::site_file::reader::find_references;
 use super::terminal::{ByteProgress, eprint, print};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
@@ -54,7 +55,13 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let write_error = || format!("cannot write {}", file.display());
     // Created with mode 0600, and deleted on drop.
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
-    write(args, parent_dir, temp_file.as_file_mut()).await?;
+    let mut signals = ShutdownSignals::new()?;
+    tokio::select! {
+        written = write(args, parent_dir, temp_file.as_file_mut()) => {
+            written.with_context(|| format!("{} was not written", file.display()))?;
+        }
+        () = signals.wait() => bail!("interrupted; {} was not written", file.display()),
+    }
     temp_file.as_file().sync_all().with_context(write_error)?;
     temp_file.persist_noclobber(&file).map_err(|error| error.error).with_context(write_error)?;
     File::open(parent_dir).and_then(|directory| directory.sync_all()).with_context(write_error)?;
@@ -104,7 +111,13 @@ async fn write(args: BackupArgs, temp_dir: &Path, output: &mut impl Write) -> an
     if installation.files.is_empty() {
         eprint("warning: the database does not record its configuration, so the backup has only the data and the keys");
     }
-    Contents::collect(&data, &installation, find_references)?.write(copy.as_file(), recipient.as_ref(), &mut output)
+    let contents = Contents::collect(&data, &installation, find_references)?;
+    if let Some(error) = contents.site_errors.first() {
+        bail!(
+            "{error}\nA restored gateway would not start. Run this command with the gateway's environment variables."
+        );
+    }
+    contents.write(copy.as_file(), recipient.as_ref(), &mut output)
 }
 
 /// Lists what a restore needs besides the backup. The record is empty if an earlier version last ran the gateway.

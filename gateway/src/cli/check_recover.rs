@@ -66,7 +66,8 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         bail!("{} is empty: it contains no database", file.display());
     }
     let failure = || format!("{} failed the integrity check", file.display());
-    let unpacked = unpack_archive(&file, args.identity.as_deref()).await.with_context(failure)?;
+    let unpacked = unpack_archive(&file, args.identity.as_deref()).await;
+    let unpacked = unpacked.with_context(|| format!("cannot unpack {}", file.display()))?;
     let database = unpacked.as_ref().map_or_else(|| file.clone(), StagedRestore::database);
     let report = tidegate_store::check(&database).await.with_context(failure)?;
     findings.extend(report.findings);

@@ -43,7 +43,7 @@ pub(crate) struct RestoreArgs {
 /// # Errors
 /// Fails before anything changes if the backup is unusable, or if it would replace files without `--force`.
 pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
-    let name = args.file.display();
+    let name = if args.file == Path::new("-") { "standard input".to_owned() } else { args.file.display().to_string() };
     let refusal = || format!("cannot restore {name}, and nothing was changed");
     let staged = stage(&args).await.with_context(refusal)?;
     let has_service = is_package_service(&args.data);
@@ -53,6 +53,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         systemctl("stop").with_context(refusal)?;
     }
     let lock = lock(&args.data).and_then(|lock| lock.context("the gateway is running: stop it first"));
+    if lock.is_err() && was_active && args.force {
+        systemctl("start")?;
+    }
     let lock = lock.with_context(refusal)?;
     let start_commands =
         if has_service { vec!["sudo systemctl start tidegate".to_owned()] } else { staged.start_commands() };
@@ -79,6 +82,7 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
     let input: Box<dyn Read> = if args.file == Path::new("-") {
         Box::new(io::stdin())
     } else {
+        ensure!(!args.file.is_dir(), "it is a directory; name a backup in it, such as the one with the highest number");
         let log = PathBuf::from(format!("{}-wal", args.file.display()));
         ensure!(
             log.metadata().map_or(0, |log| log.len()) == 0,

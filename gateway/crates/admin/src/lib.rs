@@ -91,7 +91,7 @@ pub struct AdminState {
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
     /// The losses that nobody has acknowledged.
-    pub losses: Arc<monitoring::losses::UnseenLosses>,
+    pub losses: Arc<monitoring::losses::UnacknowledgedLosses>,
     /// Creates complete backups, and knows the state of the daily ones.
     pub backups: jobs::backups::Backups,
     /// The user's own certificate, and the CAs of client certificates.

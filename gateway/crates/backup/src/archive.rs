@@ -103,7 +103,7 @@ pub(crate) fn write(
 }
 
 /// Whether a file with this start is an unencrypted archive.
-pub(crate) fn is_start(bytes: &[u8]) -> bool {
+pub(crate) fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MANIFEST_ENTRY.as_bytes())
 }
 

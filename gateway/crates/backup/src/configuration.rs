@@ -37,15 +37,15 @@ fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut
     }
     let original = fs::read(&file)?;
     let mut table: Table = read_small_text(&file)?.parse().ok().context("it is not valid TOML")?;
-    let mut wanted = manifest.settings.clone();
-    wanted.remove(COMPILED_DIR_KEY);
-    for (key, place) in &manifest.setting_paths {
-        wanted.insert(key.clone(), serde_json::to_string(&target.join(place))?);
+    let mut settings = manifest.settings.clone();
+    settings.remove(COMPILED_DIR_KEY);
+    for (key, relative) in &manifest.setting_paths {
+        settings.insert(key.clone(), serde_json::to_string(&target.join(relative))?);
     }
     let mut changed = Vec::new();
     for is_leading in [true, false] {
         let present = Config::load_valid_keys(Some(&file), std::iter::empty())?.0.changed_settings();
-        for (key, json) in &wanted {
+        for (key, json) in &settings {
             if LEADING_KEYS.contains(&key.as_str()) != is_leading || present.get(key) == Some(json) {
                 continue;
             }
@@ -54,7 +54,7 @@ fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut
                     set(&mut table, key, value).with_context(|| format!("cannot set {key}"))?;
                     changed.push(format!("  {key} = {json}"));
                 }
-                _ => notes.push(format!("Set {key} again. It was not in the configuration file.")),
+                _ => notes.push(format!("{key} is not in the backup, because it may hold a secret. Set it again.")),
             }
         }
         if !changed.is_empty() {
@@ -64,8 +64,11 @@ fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut
     if changed.is_empty() {
         return Ok(());
     }
-    notes.push(format!("{CONFIG_NAME} has got these settings, from options, the environment or moved files:"));
+    notes.push(format!("These settings were added to {CONFIG_NAME}, or changed:"));
     notes.append(&mut changed);
+    if manifest.setting_paths.get("http.tls_cert").is_some_and(|relative| relative.starts_with("files/")) {
+        notes.push("Let the certificate's renewal write to its new path, or change that setting back.".to_owned());
+    }
     if !original.is_empty() {
         write_private_file(&file.with_added_extension("original"), &original)?;
         notes.push(format!("{CONFIG_NAME}.original is the file as it was, with its comments."));
@@ -87,8 +90,8 @@ fn adapt_site_file(
     target: &Path,
     notes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    for (written, place) in &manifest.site_paths {
-        let new_path = target.join(place);
+    for (written, relative) in &manifest.site_paths {
+        let new_path = target.join(relative);
         if normalize(&target.join(site_file).with_file_name(written)) == new_path {
             continue;
         }
@@ -111,9 +114,9 @@ fn adapt_site_file(
 /// Writes lines that both systemd and a shell read. They follow those of an existing file, and so override them.
 fn write_environment(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow::Result<()> {
     let mut variables = manifest.environment.clone();
-    for (name, place) in [("TIDEGATE_SITE", &manifest.site_file), ("TIDEGATE_VARIABLES", &manifest.variables_file)] {
-        if let Some(place) = place {
-            variables.insert(name.to_owned(), target.join(place).display().to_string());
+    for (name, relative) in [("TIDEGATE_SITE", &manifest.site_file), ("TIDEGATE_VARIABLES", &manifest.variables_file)] {
+        if let Some(relative) = relative {
+            variables.insert(name.to_owned(), target.join(relative).display().to_string());
         }
     }
     let file = staged.join(ENVIRONMENT_FILE);
@@ -123,10 +126,13 @@ fn write_environment(manifest: &Manifest, staged: &Path, target: &Path) -> anyho
         let escaped =
             ['\\', '"', '$', '`'].iter().fold(value.clone(), |value, it| value.replace(*it, &format!("\\{it}")));
         let line = format!("{name}=\"{escaped}\"");
-        let last_line = text.lines().rfind(|existing| existing.starts_with(&format!("{name}=")));
-        if is_name && last_line.is_none_or(|last| last != line && last != format!("{name}={value}")) {
-            text += if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-            text += &(line + "\n");
+        // systemd takes an unquoted value literally, but a shell would expand it.
+        let unquoted = format!("{name}={value}");
+        let is_plain = value.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
+        let kept: Vec<_> = text.lines().filter(|existing| is_plain || *existing != unquoted).collect();
+        let last_line = kept.iter().rfind(|existing| existing.starts_with(&format!("{name}=")));
+        if is_name && last_line.is_none_or(|last| *last != line && *last != unquoted) {
+            text = kept.into_iter().chain([line.as_str(), ""]).collect::<Vec<_>>().join("\n");
         }
     }
     Ok(write_private_file(&file, text.as_bytes())?)

@@ -1,6 +1,6 @@
-//! Finds the files of a complete backup, and gives each a place below the configuration directory.
+//! Finds the files of a complete backup, and gives each a path below the configuration directory.
 //!
-//! | File | Place |
+//! | File | Path |
 //! |---|---|
 //! | The configuration file | `tidegate.toml` |
 //! | Below the directory of that file | The same relative path |
@@ -40,6 +40,8 @@ pub struct SiteReferences {
     pub files: Vec<String>,
     /// The environment variables that are set.
     pub environment: BTreeMap<String, String>,
+    /// What it could not read.
+    pub errors: Vec<String>,
 }
 
 /// Reads a site file with its variables file.
@@ -48,6 +50,8 @@ pub type SiteReader = fn(&Path, Option<&Path>) -> anyhow::Result<SiteReferences>
 /// Everything in a complete backup except the database.
 pub struct Contents {
     manifest: Manifest,
+    /// The errors of the site file, unless the backup has a file that may set the missing variables.
+    pub site_errors: Vec<String>,
     /// The source of each entry.
     files: BTreeMap<String, PathBuf>,
     bytes: u64,
@@ -71,6 +75,7 @@ impl Contents {
                 settings: installation.settings.clone(),
                 ..Manifest::default()
             },
+            site_errors: Vec::new(),
             files: BTreeMap::new(),
             bytes: 0,
             config_dir: directory_of(CONFIG_FILE),
@@ -82,8 +87,8 @@ impl Contents {
         }
         for (purpose, path) in &installation.files {
             if ![CONFIG_FILE, SITE_FILE, VARIABLES_FILE, KEYS, COMPILED_DIR_KEY].contains(&purpose.as_str()) {
-                let place = contents.add_configuration(Path::new(path))?;
-                contents.manifest.setting_paths.insert(purpose.clone(), place);
+                let relative = contents.add_configuration(Path::new(path))?;
+                contents.manifest.setting_paths.insert(purpose.clone(), relative);
             }
         }
         if let Some(file) = path_of(SITE_FILE) {
@@ -109,33 +114,35 @@ impl Contents {
     fn add_site(&mut self, file: &Path, variables: Option<&Path>, read_site: SiteReader) -> anyhow::Result<()> {
         self.manifest.site_file = Some(self.add_configuration(file)?);
         self.manifest.variables_file = variables.map(|file| self.add_configuration(file)).transpose()?;
-        let SiteReferences { files, environment } = read_site(file, variables)?;
+        let SiteReferences { files, environment, errors } = read_site(file, variables)?;
         self.manifest.environment = environment;
         for written in files {
-            let place = self.add_configuration(&file.with_file_name(&written))?;
-            self.manifest.site_paths.insert(written, place);
+            let relative = self.add_configuration(&file.with_file_name(&written))?;
+            self.manifest.site_paths.insert(written, relative);
         }
         // Only root may be able to read it. A running gateway has its variables anyway.
         let environment_file = self.config_dir.as_ref().map(|directory| directory.join(ENVIRONMENT_FILE));
         if let Some(file) = environment_file.filter(|file| File::open(file).is_ok()) {
             self.add_configuration(&file)?;
+        } else {
+            self.site_errors = errors;
         }
         Ok(())
     }
 
-    /// Adds a file or a directory, and returns its place.
+    /// Adds a file or a directory, and returns its path.
     fn add_configuration(&mut self, path: &Path) -> anyhow::Result<String> {
         let path = normalize(path);
         let below = |directory: &Option<PathBuf>, prefix: &str| {
-            let place = Path::new(prefix).join(path.strip_prefix(directory.as_ref()?).ok()?);
-            let source = self.files.get(&format!("{CONFIG_PREFIX}/{}", place.display()));
-            (source.is_none_or(|source| *source == path) && place != Path::new(CONFIG_NAME)).then_some(place)
+            let relative = Path::new(prefix).join(path.strip_prefix(directory.as_ref()?).ok()?);
+            let source = self.files.get(&format!("{CONFIG_PREFIX}/{}", relative.display()));
+            (source.is_none_or(|source| *source == path) && relative != Path::new(CONFIG_NAME)).then_some(relative)
         };
-        let place = below(&self.config_dir, "").or_else(|| below(&self.site_dir, "site"));
-        let place = place.unwrap_or_else(|| Path::new("files").join(path.strip_prefix("/").unwrap_or(&path)));
-        let place = place.to_str().with_context(|| format!("the name of {} is not UTF-8", path.display()))?;
-        self.add(&format!("{CONFIG_PREFIX}/{place}"), &path)?;
-        Ok(place.to_owned())
+        let relative = below(&self.config_dir, "").or_else(|| below(&self.site_dir, "site"));
+        let relative = relative.unwrap_or_else(|| Path::new("files").join(path.strip_prefix("/").unwrap_or(&path)));
+        let relative = relative.to_str().with_context(|| format!("the name of {} is not UTF-8", path.display()))?;
+        self.add(&format!("{CONFIG_PREFIX}/{relative}"), &path)?;
+        Ok(relative.to_owned())
     }
 
     fn add(&mut self, entry: &str, path: &Path) -> anyhow::Result<()> {

@@ -1,8 +1,8 @@
 //! A directory of daily backups.
 //!
 //! A file is named `tidegate-SERIES-NUMBER-DATE.tar`. The series belongs to one gateway, so that several can share a
-//! directory, and a new gateway never deletes the backups of the one that it replaces. The number orders the files,
-//! because the date may be wrong.
+//! directory. A restore or a recovery starts a new series, so that it never rotates out the backups with the data that it
+//! lacks. The number orders the files, because the date may be wrong.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Seek as _, Write};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
-use tidegate_base::process::data_dir::{KEYS_DIR, flush_file};
+use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_base::process::fault_points;
 use tidegate_store::available_bytes;
 
@@ -39,11 +39,11 @@ pub struct WrittenBackup {
 }
 
 impl BackupDirectory {
-    /// Derives the series from a key in `data_dir`, which a restore keeps.
-    pub fn new(path: &Path, data_dir: &Path) -> anyhow::Result<Self> {
+    /// Derives the series from a key in `data_dir`, and from a number that each restore or recovery changes.
+    pub fn new(path: &Path, data_dir: &Path, generation: i64) -> anyhow::Result<Self> {
         let key = fs::read(data_dir.join(KEYS_DIR).join("consumer.key")).context("cannot read the gateway's keys")?;
         let digest = new_digest();
-        digest.borrow_mut().update(&[b"backup series", &key[..]].concat());
+        digest.borrow_mut().update(&[b"backup series", &key[..], &generation.to_be_bytes()].concat());
         Ok(Self { path: path.to_owned(), prefix: format!("tidegate-{:.8}-", to_hex(&digest)) })
     }
 
@@ -77,7 +77,7 @@ impl BackupDirectory {
     }
 
     /// Writes the backup of a database that has failed its check, outside the series. Returns the name of the file.
-    pub fn replace_unverified(
+    pub fn write_damaged(
         &self,
         contents: &Contents,
         database: &File,
@@ -118,7 +118,7 @@ impl BackupDirectory {
             write_verified(&temp_path, |output| contents.write(database, recipient, output)).and_then(|bytes| {
                 fault_points::point("backup-verified");
                 fs::rename(&temp_path, self.path.join(&name))?;
-                flush_file(File::open(&self.path)?)?;
+                File::open(&self.path)?.sync_all()?;
                 Ok(WrittenBackup { name, bytes })
             });
         if written.is_err() {

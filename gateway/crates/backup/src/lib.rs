@@ -21,4 +21,4 @@ mod tests;
 pub use self::contents::{CONFIG_FILE, Contents, KEYS, SITE_FILE, SiteReader, SiteReferences, VARIABLES_FILE};
 pub use self::directory::{BackupDirectory, WrittenBackup};
 pub use self::encryption::Recipient;
-pub use self::restore::{RestoreOptions, StagedRestore, is_archive};
+pub use self::restore::{RestoreOptions, StagedRestore, is_archive, is_restore_unfinished};

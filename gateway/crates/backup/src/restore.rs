@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -62,7 +62,7 @@ impl Drop for CreatedDirs {
 /// Whether the file is a complete backup.
 pub fn is_archive(file: &Path) -> io::Result<bool> {
     let start = read_start(&mut File::open(file)?)?;
-    Ok(archive::is_start(&start) || start.starts_with(encryption::MAGIC))
+    Ok(archive::has_magic(&start) || start.starts_with(encryption::MAGIC))
 }
 
 fn read_start(input: &mut impl Read) -> io::Result<Vec<u8>> {
@@ -92,7 +92,10 @@ impl StagedRestore {
                 notes = configuration::adapt(manifest, &staging.path().join(CONFIG_PREFIX), directory)?;
             }
             (Some(_), None) => {
-                notes.push("The configuration was not restored. --config-dir restores it too.".to_owned());
+                notes.push(
+                    "The configuration was not restored. To get it, run this again with --config-dir DIR --force."
+                        .to_owned(),
+                );
             }
             (None, _) => {
                 notes.push("This backup has only the database, without the keys and the configuration.".to_owned());
@@ -111,6 +114,7 @@ impl StagedRestore {
     /// with its target.
     fn changed_files(&self) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
         let keys = (self.staging.path().join(DATA_PREFIX).join(KEYS_DIR), self.data_dir.join(KEYS_DIR));
+        refuse_link(&keys.1)?;
         let configuration = self.config_dir.clone().map(|target| (self.staging.path().join(CONFIG_PREFIX), target));
         let mut directories: Vec<_> = configuration.into_iter().chain([keys]).collect();
         let mut files = Vec::new();
@@ -119,11 +123,8 @@ impl StagedRestore {
                 let entry = entry?;
                 let target = target.join(entry.file_name());
                 if entry.file_type()?.is_dir() {
+                    refuse_link(&target)?;
                     let name = target.display();
-                    ensure!(
-                        !target.is_symlink(),
-                        "{name} is a symbolic link, which a restore does not follow; remove it"
-                    );
                     ensure!(target.is_dir() || !target.exists(), "{name} is in the way of a directory; remove it");
                     directories.push((entry.path(), target));
                 } else if fs::read(&target).ok() != Some(fs::read(entry.path())?) {
@@ -151,8 +152,7 @@ impl StagedRestore {
             self.create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
             tempfile::tempfile_in(directory).with_context(|| format!("cannot write to {}", directory.display()))?;
         }
-        let mut candidates = (1u32..).map(|number| self.data_dir.join(format!("before-restore-{number}")));
-        let kept = candidates.find(|path| path.symlink_metadata().is_err()).context("invariant: a number is free")?;
+        let kept = self.kept_dir();
         let database_files = ["", "-wal", "-shm", "-journal"].map(|suffix| format!("{FILE_NAME}{suffix}"));
         for name in database_files.iter().map(String::as_str).chain([DAMAGE_MARKER_FILE, UNSEEN_LOSSES_FILE]) {
             if self.data_dir.join(name).symlink_metadata().is_ok() {
@@ -167,7 +167,10 @@ impl StagedRestore {
         self.set_owner(&self.database(), false)?;
         self.set_owner(&self.data_dir.join("lock"), false)?;
         self.rename(&self.database(), &self.data_dir.join(FILE_NAME))?;
-        self.remove_earlier_staging();
+        // A restore that was killed has left its directory behind.
+        for directory in staging_dirs(&self.data_dir) {
+            let _ = fs::remove_dir_all(directory);
+        }
         if kept.exists() {
             self.notes.push(format!("The replaced files are in {}. Delete it when all works.", kept.display()));
         }
@@ -189,12 +192,25 @@ impl StagedRestore {
         environment.into_iter().chain([format!("{serve} --config {}", quote(&directory.join(CONFIG_NAME)))]).collect()
     }
 
+    /// The directory for the replaced files. A repeated restore uses that of the interrupted one, so that a database and
+    /// its log stay together.
+    fn kept_dir(&self) -> PathBuf {
+        let path = |number: u32| self.data_dir.join(format!("before-restore-{number}"));
+        let free = (1..u32::MAX).find(|number| path(*number).symlink_metadata().is_err()).unwrap_or(u32::MAX);
+        let was_interrupted = staging_dirs(&self.data_dir).count() > 1 && !self.data_dir.join(FILE_NAME).exists();
+        path(if was_interrupted && free > 1 && !path(free - 1).is_symlink() { free - 1 } else { free })
+    }
+
     fn install_file(&self, staged: &Path, target: &Path, kept: &Path) -> anyhow::Result<()> {
-        if let Ok(content) = fs::read(target) {
+        if let Ok(existing) = target.symlink_metadata() {
             let kept_file = kept.join(staged.strip_prefix(self.staging.path())?);
             self.create_dir(kept_file.parent().unwrap_or(kept))?;
-            write_private_file(&kept_file, &content)?;
-            self.set_owner(&kept_file, false)?;
+            // As root, following a link could give the gateway's user a copy of any file.
+            if existing.is_symlink() {
+                symlink(fs::read_link(target)?, &kept_file)?;
+            } else {
+                write_private_file(&kept_file, &fs::read(target)?)?;
+            }
         }
         self.create_dir(target.parent().context("invariant: the path is absolute")?)?;
         write_private_file(target, &fs::read(staged)?)?;
@@ -227,15 +243,23 @@ impl StagedRestore {
         fault_points::point("restore-install");
         Ok(())
     }
+}
 
-    /// A restore that was killed has left its directory behind.
-    fn remove_earlier_staging(&self) {
-        for entry in fs::read_dir(&self.data_dir).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
-                let _ = fs::remove_dir_all(entry.path());
-            }
-        }
-    }
+fn refuse_link(directory: &Path) -> anyhow::Result<()> {
+    let name = directory.display();
+    ensure!(!directory.is_symlink(), "{name} is a symbolic link, which a restore does not follow; remove it");
+    Ok(())
+}
+
+/// Whether a restore into `data_dir` was interrupted. Until it is repeated, the directory may have no database.
+#[must_use]
+pub fn is_restore_unfinished(data_dir: &Path) -> bool {
+    staging_dirs(data_dir).next().is_some()
+}
+
+fn staging_dirs(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX)).map(|entry| entry.path())
 }
 
 /// Returns `None` for a backup of only the database.
@@ -256,7 +280,7 @@ fn unpack_plain(start: &[u8], rest: impl Read, target: &Path) -> anyhow::Result<
     }
     ensure!(!start.starts_with(GZIP_MAGIC), "it is compressed: unpack it with gunzip first");
     ensure!(
-        archive::is_start(start),
+        archive::has_magic(start),
         "it is not a file that `tidegate backup` has written, or it is cut short or altered"
     );
     archive::unpack(input, target).map(Some)

@@ -51,7 +51,7 @@ fn contents(root: &Path) -> Contents {
     };
     let read_site = |_: &Path, _: Option<&Path>| {
         let environment = [("TOKEN".to_owned(), "a\"$b".to_owned())].into();
-        Ok(SiteReferences { files: vec!["a.js".to_owned(), "../other/b".to_owned()], environment })
+        Ok(SiteReferences { files: vec!["a.js".to_owned(), "../other/b".to_owned()], environment, errors: Vec::new() })
     };
     Contents::collect(&root.join("data"), &installation, read_site).unwrap()
 }
@@ -109,7 +109,7 @@ fn the_configuration_is_adapted_to_its_new_directory() {
         format!("[http]\ntls_cert = \"/new/{other}/cert.pem\"\n\n[network]\nlan = true\n")
     );
     assert!(read("tidegate.toml.original").starts_with("# comment"));
-    assert!(notes.iter().any(|note| note.starts_with("Set kafka.password again")), "{notes:?}");
+    assert!(notes.iter().any(|note| note.starts_with("kafka.password is not in the backup")), "{notes:?}");
     assert_eq!(read("site/site.toml"), format!("a = {{ file = \"a.js\" }}\nb = {{ file = \"/new/{other}/b\" }}\n"));
     assert_eq!([read("site/a.js"), read(&format!("{other}/b"))], ["script", "secret"]);
     assert_eq!(read("site/site.env"), "TIDEGATE_SITE=\"/new/site/site.toml\"\nTOKEN=\"a\\\"\\$b\"\n");
@@ -145,7 +145,7 @@ fn rotation_deletes_only_the_oldest_of_its_own_series() {
     let root = tempfile::tempdir().unwrap();
     let target = tempfile::tempdir().unwrap();
     let contents = contents(root.path());
-    let backups = BackupDirectory::new(target.path(), &root.path().join("data")).unwrap();
+    let backups = BackupDirectory::new(target.path(), &root.path().join("data"), 0).unwrap();
     put(&target.path().join("tidegate-00000000-00001-2020-01-01.tar"), "of another gateway");
     // The clock is set back after the first backup.
     let names = ["2030-01-01", "2027-01-01", "2027-01-02"]

@@ -95,12 +95,7 @@ pub enum StoreError {
     /// The disk rejects writes, for example because it is mounted read-only.
     #[error("the disk is not writable")]
     Unwritable(#[source] SqliteCause),
-    /// The state of the disk is unknown. An open store enters the degraded mode instead of returning this.
-    #[error(
-        "the disk failed ({0}), so it is unknown whether the last commit was saved: check the disk, then start again"
-    )]
-    DiskFailed(String),
-    /// The disk has failed while the database was being opened.
+    /// The disk has failed. An open store enters the degraded mode instead of returning this.
     #[error("{0}: check the disk, then start again")]
     Disk(DiskFault),
     /// A read timed out, or was blocking the write-ahead log.
@@ -115,7 +110,7 @@ pub enum StoreError {
     /// The database file is missing or empty, although the key files show that it existed.
     #[error(
         "{FILE_NAME} is empty or gone, but its key files exist; restore a backup, or move the directory away; if \
-         `tidegate recover` was interrupted, run it again"
+         `tidegate recover` or `tidegate restore` was interrupted, run it again"
     )]
     Lost,
     /// The file is corrupt.
@@ -147,7 +142,7 @@ impl StoreError {
     /// Whether the error is independent of the transaction, so that any other commit would have failed too.
     #[must_use]
     pub fn affects_all_commits(&self) -> bool {
-        matches!(self, Self::Unwritable(_) | Self::DiskFailed(_) | Self::Locked)
+        matches!(self, Self::Unwritable(_) | Self::Disk(_) | Self::Locked)
     }
 }
 
@@ -186,7 +181,7 @@ impl StoreError {
                 Self::Database(cause)
             }
             // So does SQLITE_IOERR_NOMEM. After any other I/O error, the state of the disk is unknown.
-            (10, _) if code != 3082 => Self::DiskFailed(text),
+            (10, _) if code != 3082 => Self::Disk(DiskFault::Failed(text)),
             _ => Self::Database(cause),
         }
     }

@@ -44,6 +44,11 @@ pub(super) fn load(args: &ServeArgs, site_file_paths: &SiteFilePaths) -> anyhow:
     }
     check_addresses(&config, &mut errors);
     let tls = ListenerTls::load(&config, args.data.join(tidegate_store::FILE_NAME).exists(), &mut errors);
+    let is_in_data_dir =
+        |directory: &Path| Some(directory.canonicalize().ok()?.starts_with(args.data.canonicalize().ok()?));
+    if config.backup.directory.as_deref().and_then(is_in_data_dir) == Some(true) {
+        errors.add(anyhow!("backup.directory is inside the data directory; choose one on another disk"));
+    }
     if let Some(recipient) = &config.backup.recipient {
         errors.check(recipient.parse::<Recipient>().context("backup.recipient"));
     }

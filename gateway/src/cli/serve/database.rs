@@ -1,18 +1,20 @@
 //! Opens the database for `serve`: recovered if it is damaged, and in the degraded mode if its disk has failed.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use tidegate_admin::monitoring::losses::UnseenLosses;
+use nix::unistd::geteuid;
+use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_base::config::{Durability, StoreConfig};
 use tidegate_base::process::data_dir::DAMAGE_MARKER_FILE;
 use tidegate_core::App;
 use tidegate_server::access::{KeyKind, SigningKey};
 use tidegate_store::{DiskFault, PreparedRecovery, PreviousRun, RecoverError, Store, StoreError};
 
-/// Records that a run has begun in the degraded mode, which the database itself cannot.
+/// Records that the gateway has run in the degraded mode, which the database itself cannot.
 const DEGRADED_RUN_MARKER: &str = "degraded-run";
 pub(super) const DAMAGED: &str = "the database was damaged and has been recovered";
 const DAMAGED_WAL: &str = "the write-ahead log is damaged, so the database has been recovered";
@@ -21,7 +23,7 @@ const DAMAGED_WAL: &str = "the write-ahead log is damaged, so the database has b
 pub(super) struct Database {
     pub(super) dir: PathBuf,
     pub(super) config: StoreConfig,
-    pub(super) losses: Arc<UnseenLosses>,
+    pub(super) losses: Arc<UnacknowledgedLosses>,
     /// Set if the previous start could open the database, but not write to it.
     pub(super) known_fault: Option<DiskFault>,
     /// Whether a site file can set up an empty database.
@@ -46,12 +48,13 @@ impl Database {
                 let Some(fault) = self.fault_behind(&error) else { return Err(error) };
                 // If this fails too, the first error has the cause and the remedy.
                 let Ok(store) = Store::open_degraded(&self.dir, &self.config, fault).await else { return Err(error) };
-                tracing::error!("cannot use the database on the disk: {error:#}");
-                let _ = self.degraded_run_markers().find(|marker| File::create_new(marker).is_ok());
+                tracing::debug!("cannot use the database on the disk: {error:#}");
                 store
             }
         };
-        if self.degraded_run_markers().any(|marker| marker.exists()) {
+        // Other users can create files in the temporary directory.
+        let is_own = |marker: PathBuf| marker.symlink_metadata().is_ok_and(|file| file.uid() == geteuid().as_raw());
+        if self.degraded_run_markers().any(is_own) {
             store.previous_run = PreviousRun::Copy;
         }
         if let Some(loss) = &store.data_loss {
@@ -60,13 +63,30 @@ impl Database {
         Ok(store)
     }
 
-    /// Where a degraded run leaves its marker: in the data directory if that can be written, and otherwise in memory.
-    fn degraded_run_markers(&self) -> impl Iterator<Item = PathBuf> {
+    /// Where a degraded run leaves its marker: in memory, and in the data directory in case that still works.
+    fn degraded_run_markers(&self) -> impl Iterator<Item = PathBuf> + use<> {
         let dir = std::path::absolute(&self.dir).unwrap_or_default();
         let digest = tidegate_plugin::digest(dir.as_os_str().as_encoded_bytes());
         let runtime_dir = std::env::var_os("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
-        [dir.join(DEGRADED_RUN_MARKER), runtime_dir.join(format!("tidegate-{DEGRADED_RUN_MARKER}-{digest:.16}"))]
+        [runtime_dir.join(format!("tidegate-{DEGRADED_RUN_MARKER}-{digest:.16}")), dir.join(DEGRADED_RUN_MARKER)]
             .into_iter()
+    }
+
+    /// Makes the next start doubt the stored commands and the state of equipment. A hanging disk does not block this.
+    pub(super) fn mark_degraded_run(&self) {
+        let markers = self.degraded_run_markers();
+        tokio::task::spawn_blocking(move || {
+            for marker in markers {
+                let _ = File::create_new(marker).and_then(|file| file.sync_all());
+            }
+        });
+    }
+
+    /// Call this once the database has all that the degraded run did, or a start has taken that into account.
+    pub(super) fn forget_degraded_run(&self) {
+        for marker in self.degraded_run_markers() {
+            let _ = fs::remove_file(marker);
+        }
     }
 
     fn may_recover(&self) -> bool {
@@ -103,7 +123,7 @@ impl Database {
             }
             result => result?,
         };
-        let _ = fs::remove_file(self.damage_marker());
+        self.cancel_recovery();
         Ok(store)
     }
 
@@ -124,7 +144,9 @@ impl Database {
             match self.prepare_recovery().await {
                 Ok(None) => Ok(()),
                 Ok(Some(prepared)) => self.install(prepared, what_happened),
-                Err(RecoverError::Missing | RecoverError::NothingReadable) if self.has_site_file => {
+                Err(RecoverError::Missing | RecoverError::NothingReadable)
+                    if self.has_site_file && !tidegate_backup::is_restore_unfinished(&self.dir) =>
+                {
                     self.start_anew().await
                 }
                 Err(error) => Err(error),
@@ -143,6 +165,7 @@ impl Database {
         let name = report_path.file_name().unwrap_or_default().display();
         self.losses.add(format!("{what_happened}; {name} in the data directory lists what is lost; check the disk"));
         let report = prepared.install()?;
+        self.cancel_recovery();
         report.lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
         Ok(())
     }
@@ -182,15 +205,10 @@ impl Database {
     pub(super) async fn reset_previous_run(&self, app: &App) {
         let Some(statement) = app.previous_run.reset_statement().filter(|_| !app.writer.is_degraded()) else { return };
         match app.writer.commit_bookkeeping(vec![statement]).await {
-            Ok(()) => self.degraded_run_markers().for_each(|marker| remove_marker(&marker)),
+            Ok(()) => self.forget_degraded_run(),
             Err(error) => {
                 tracing::warn!(%error, "cannot record this start; the next one will also check the state of equipment");
             }
         }
     }
-}
-
-fn remove_marker(marker: &Path) {
-    // Usually there is none.
-    let _ = fs::remove_file(marker);
 }

@@ -14,7 +14,7 @@ use super::database::{DAMAGED, Database, NotOpened};
 use super::restart::Restart;
 
 const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
-/// How long the disk must work before the first return. The time doubles with each further one, to prevent flapping.
+/// How long the disk must work before the first restart. The time doubles with each further one, to prevent flapping.
 const FIRST_STABLE_TIME: Duration = Duration::from_secs(10);
 const MAX_STABLE_TIME: Duration = Duration::from_secs(3_600);
 /// A run that has stored data for this long has shown that the earlier faults are over.
@@ -28,8 +28,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const RECOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The decision to leave the degraded mode.
-pub(super) struct Return {
-    /// The number of recent returns, including this one.
+pub(super) struct RestartDecision {
+    /// The number of recent restarts, including this one.
     pub(super) count: u32,
     /// The database that replaces the damaged one. Without it, the pages in memory are written back.
     pub(super) recovery: Option<PreparedRecovery>,
@@ -37,12 +37,12 @@ pub(super) struct Return {
 
 /// Resolves when the gateway should restart, or with the error that it should exit with. `can_restart` tells whether a
 /// new start would accept the configuration.
-pub(super) async fn wait_for_return(
+pub(super) async fn wait_until_restart_is_due(
     database: &Database,
     overlay: &Arc<DiskOverlay>,
-    earlier_returns: u32,
+    earlier_restarts: u32,
     can_restart: impl Fn() -> bool,
-) -> anyhow::Result<Return> {
+) -> anyhow::Result<RestartDecision> {
     let started = Instant::now();
     tokio::select! {
         () = overlay.wait_for_fault() => {}
@@ -50,13 +50,14 @@ pub(super) async fn wait_for_return(
     }
     let fault = overlay.fault().expect("invariant: the store has just been degraded");
     tracing::error!(%fault, "running in the degraded mode: nothing is stored until the disk works again");
-    let count = if started.elapsed() < FORGET_TIME { earlier_returns } else { 0 };
+    database.mark_degraded_run();
+    let count = if started.elapsed() < FORGET_TIME { earlier_restarts } else { 0 };
     let stable_time = FIRST_STABLE_TIME.saturating_mul(2u32.saturating_pow(count)).min(MAX_STABLE_TIME);
     loop {
         let recovery = if matches!(fault, DiskFault::Damaged(_)) { prepare_recovery(database).await } else { None };
         wait_for_working_disk(overlay, stable_time).await;
         if can_restart() {
-            return Ok(Return { count: count.saturating_add(1), recovery });
+            return Ok(RestartDecision { count: count.saturating_add(1), recovery });
         }
         sleep(RECOVERY_RETRY_INTERVAL).await;
     }
@@ -108,18 +109,24 @@ async fn wait_for_working_disk(overlay: &Arc<DiskOverlay>, stable_time: Duration
 /// failure, the next start finds the files as they were at the fault.
 pub(super) fn leave(database: &Database, overlay: &DiskOverlay, recovery: Option<PreparedRecovery>) {
     if let Some(prepared) = recovery {
-        match database.install(prepared, DAMAGED) {
-            Ok(()) => database.cancel_recovery(),
-            Err(error) => tracing::error!(%error, "cannot put the recovered database in place"),
+        if let Err(error) = database.install(prepared, DAMAGED) {
+            tracing::error!(%error, "cannot put the recovered database in place");
         }
-    } else if let Err(error) = overlay.write_back() {
-        tracing::warn!(%error, "the alarms and the states of rules from the degraded mode were not saved");
+        return;
+    }
+    match overlay.write_back() {
+        Ok(()) => database.forget_degraded_run(),
+        Err(error) => {
+            tracing::warn!(%error, "the alarms and the states of rules from the degraded mode were not saved");
+            // The fault may have begun during the shutdown.
+            database.mark_degraded_run();
+        }
     }
 }
 
 /// Handles a start that has failed. Returns the error, unless a new start can recover the database or do without the disk.
 pub(super) fn retry_start(error: anyhow::Error, database: &Database, previous: Restart) -> anyhow::Result<Restart> {
-    // Opening has already tried both.
+    // `Database::open` has already tried recovery and the degraded mode.
     if error.is::<NotOpened>() {
         return Err(error);
     }

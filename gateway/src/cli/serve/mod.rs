@@ -17,18 +17,20 @@ mod systemd;
 
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use axum::response::IntoResponse as _;
+use futures_util::FutureExt as _;
 use tidegate_admin::api::outputs::queues;
 use tidegate_admin::api::overview;
 use tidegate_admin::api::plugins::canary;
 use tidegate_admin::jobs::retention::site_shares;
 use tidegate_admin::jobs::{backups, full_topic_alarms, problem_alarms, store_growth};
-use tidegate_admin::monitoring::losses::UnseenLosses;
+use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_admin::monitoring::{restore_check, site_report};
 use tidegate_admin::site_file::{finish_at_startup, retry_unfinished};
 use tidegate_admin::{AdminState, login_sessions, routes};
@@ -56,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::args::ServeArgs;
 use self::configuration::CheckedConfig;
 use self::database::Database;
-use self::degraded_mode::Return;
+use self::degraded_mode::RestartDecision;
 use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
 use self::restart::Restart;
@@ -74,7 +76,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     // and end the process before the error is printed.
     let runtime = ManuallyDrop::new(tokio::runtime::Runtime::new()?);
     if let Some(restart) = runtime.block_on(Box::pin(serve(args, Restart::inherited())))? {
-        return restart.run();
+        return restart.exec();
     }
     // A thread that is blocked on file I/O must not keep the process alive.
     ManuallyDrop::into_inner(runtime).shutdown_timeout(Duration::from_secs(1));
@@ -117,7 +119,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     let database = Database {
         dir: args.data.clone(),
         config: config.store.clone(),
-        losses: Arc::new(UnseenLosses::load(&args.data)),
+        losses: Arc::new(UnacknowledgedLosses::load(&args.data)),
         known_fault: previous.fault.clone(),
         has_site_file: matches!(site, Some(Ok(_))),
     };
@@ -125,7 +127,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     let StartedGateway { app, writer, overlay, first_admin, pending_subscriptions } =
         match StoreAdmission::despite_faults().enter(starting).await {
             Ok(gateway) => gateway,
-            Err(error) => return degraded_mode::retry_start(error, &database, previous).map(Some),
+            Err(error) => return Ok(signals.unless_received(degraded_mode::retry_start(error, &database, previous)?)),
         };
     let load_task = tokio::spawn(supervised("plugin loading", load_plugins(app.core.clone(), pending_subscriptions)));
     if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
@@ -213,11 +215,11 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
         let loaded = configuration::load(&args, &site_file_paths);
         loaded.inspect_err(|error| tracing::error!("cannot leave the degraded mode: {error:#}")).is_ok()
     };
-    let returning = tokio::select! {
+    let mut decision = tokio::select! {
         () = signals.wait() => None,
-        decision = degraded_mode::wait_for_return(&database, &overlay, previous.count, can_restart) => Some(decision?),
+        result = degraded_mode::wait_until_restart_is_due(&database, &overlay, previous.count, can_restart) => Some(result?),
     };
-    if returning.is_some() {
+    if decision.is_some() {
         tracing::info!("the disk works again; restarting to leave the degraded mode");
         systemd::notify_reloading();
     } else {
@@ -229,11 +231,15 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
         }
     }
     stop.cancel();
-    let stopped = tokio::select! {
-        stopped = shut_down(&app, listener_task, (commands_stop, commands_task), mqtt_server, writer) => stopped,
-        () = signals.wait() => bail!("shutdown was aborted by a second signal"),
+    let mut stopping = pin!(shut_down(&app, listener_task, (commands_stop, commands_task), mqtt_server, writer));
+    let stopped = loop {
+        tokio::select! {
+            stopped = &mut stopping => break stopped,
+            // The first signal turns a restart into a stop.
+            () = signals.wait() => ensure!(decision.take().is_some(), "shutdown was aborted by a second signal"),
+        }
     };
-    let Some(Return { count, recovery }) = returning else {
+    let Some(RestartDecision { count, recovery }) = decision else {
         stopped?;
         if overlay.is_degraded() {
             degraded_mode::leave(&database, &overlay, None);
@@ -245,7 +251,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
         Ok(()) => degraded_mode::leave(&database, &overlay, recovery),
         Err(error) => tracing::error!("{error:#}"),
     }
-    Ok(Some(Restart { count, fault: None, addresses: serde_json::from_value(addresses)? }))
+    Ok(signals.unless_received(Restart { count, fault: None, addresses: serde_json::from_value(addresses)? }))
 }
 
 /// Finishes the changes that the last run has left, and applies the site file.
@@ -326,6 +332,11 @@ impl ShutdownSignals {
         // disk.
         drop(signal(SignalKind::from_raw(libc::SIGXFSZ))?);
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// Drops a restart if a signal is pending, which the new process would not see.
+    fn unless_received(&mut self, restart: Restart) -> Option<Restart> {
+        self.wait().now_or_never().is_none().then_some(restart)
     }
 
     pub(super) async fn wait(&mut self) {

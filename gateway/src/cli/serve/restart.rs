@@ -55,7 +55,7 @@ impl Restart {
     }
 
     /// Replaces this process. Returns only if that fails.
-    pub(super) fn run(&self) -> anyhow::Result<()> {
+    pub(super) fn exec(&self) -> anyhow::Result<()> {
         let mut arguments = std::env::args_os();
         let mut command = Command::new(executable_path()?);
         command.arg0(arguments.next().unwrap_or_default()).args(arguments);

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use tidegate_admin::monitoring::losses::UnseenLosses;
+use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_server::access::{KeyError, KeyKind, SigningKey};
 
-/// Fails if a key needs a person, before the start writes anything.
+/// Fails for an error that replacing the key would not fix, such as unsafe permissions, before
+/// the start writes anything.
 pub(super) fn check(data_dir: &Path) -> Result<(), KeyError> {
     KeyKind::ALL.into_iter().try_for_each(|kind| match SigningKey::check(data_dir, kind) {
-        Err(error) if is_damaged(&error) => Ok(()),
+        Err(KeyError::Damaged { .. }) => Ok(()),
+        Err(error) if is_unreadable(&error) => Ok(()),
         result => result,
     })
 }
@@ -18,30 +20,29 @@ pub(super) fn open(
     data_dir: &Path,
     kind: KeyKind,
     is_degraded: bool,
-    losses: &UnseenLosses,
+    losses: &UnacknowledgedLosses,
 ) -> Result<SigningKey, KeyError> {
     let name = kind.as_str();
     let opened = if is_degraded { SigningKey::read(data_dir, kind) } else { SigningKey::open(data_dir, kind) };
-    match opened {
-        Err(error) if is_degraded => {
-            tracing::warn!(%error, "the tokens of the {name} key are valid only until the next start");
-            Ok(SigningKey::ephemeral())
+    let opened = match opened {
+        Err(KeyError::Damaged { .. }) if !is_degraded => {
+            losses.add(format!("the key file keys/{name}.key was damaged, so its clients need new tokens"));
+            SigningKey::set_aside(data_dir, kind).and_then(|()| SigningKey::open(data_dir, kind))
         }
-        Err(error) if is_damaged(&error) => {
-            losses.add(format!(
-                "the key file keys/{name}.key was damaged and has been replaced, so its clients need new tokens"
-            ));
-            let replaced = SigningKey::set_aside(data_dir, kind).and_then(|()| SigningKey::open(data_dir, kind));
-            Ok(replaced.unwrap_or_else(|_| SigningKey::ephemeral()))
+        // The error may pass, so the file stays.
+        Err(error) if is_unreadable(&error) => {
+            losses.add(format!("the key file keys/{name}.key was unreadable at a start, so its tokens were refused"));
+            Err(error)
         }
+        Err(error) if !is_degraded => return Err(error),
         result => result,
-    }
+    };
+    Ok(opened.unwrap_or_else(|error| {
+        tracing::warn!(%error, "the new tokens of the {name} key are valid only until the next start");
+        SigningKey::ephemeral()
+    }))
 }
 
-fn is_damaged(error: &KeyError) -> bool {
-    match error {
-        KeyError::Damaged { .. } => true,
-        KeyError::Io { source, .. } => source.raw_os_error() == Some(libc::EIO),
-        KeyError::InsecurePermissions { .. } => false,
-    }
+fn is_unreadable(error: &KeyError) -> bool {
+    matches!(error, KeyError::Io { source, .. } if source.raw_os_error() == Some(libc::EIO))
 }

@@ -57,7 +57,9 @@ fn read_valid(paths: &SiteFilePaths) -> anyhow::Result<Option<SiteFile>> {
 /// Fails only if the gateway must not start.
 pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
     let Err(error) = try_apply(app, site).await else { return Ok(()) };
-    if app.config.startup.on_site_error == OnSiteError::Stop {
+    // A full or failing store is no error of the file, and must not keep the stored rules from running.
+    let is_store_error = app.writer.is_rejecting() && !error.is::<InvalidSiteFile>();
+    if app.config.startup.on_site_error == OnSiteError::Stop && !is_store_error {
         return Err(error);
     }
     // An interrupted file has its own problem, which ends when the gateway has applied the rest.

@@ -124,7 +124,13 @@ pub(super) async fn start_components(
         database.open().await?;
     let current_values =
         CurrentValues::load(write_connection.live_values(), &long_reads, &clock).await.with_context(open_error)?;
-    let backups = Backups::load(data_dir, config.backup.directory.as_deref(), installation.clone(), find_references);
+    let backups = Backups::load(
+        data_dir,
+        config.backup.directory.as_deref(),
+        installation.clone(),
+        find_references,
+        write_connection.live_values().0,
+    );
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
     restore_check.keep_restored_data(&mut config);
     let metrics = metrics.await?.context("cannot initialize metrics")?;

@@ -173,11 +173,9 @@ pub(in crate::cli) fn find_references(file: &Path, values: Option<&Path>) -> any
         environment.borrow_mut().insert(name.to_owned(), value.clone());
         Some(value)
     };
-    let files = SiteFile::read_with(file, values, &record)
-        .context("cannot find the files that the site file names")?
-        .report
-        .files;
-    Ok(SiteReferences { files, environment: environment.into_inner() })
+    let site = SiteFile::read_with(file, values, &record).context("cannot find the files that the site file names")?;
+    let errors = site.error_lines(Vec::new());
+    Ok(SiteReferences { files: site.report.files, environment: environment.into_inner(), errors })
 }
 
 fn print_errors(name: String, lines: Vec<String>) -> anyhow::Error {

@@ -27,12 +27,12 @@ pub const LOSSES_PATH: &str = "/tidegate/v1/losses";
 const MAX_LOSSES: usize = 20;
 
 /// The losses that nobody has acknowledged, oldest first.
-pub struct UnseenLosses {
+pub struct UnacknowledgedLosses {
     file: PathBuf,
     lines: Mutex<Vec<String>>,
 }
 
-impl UnseenLosses {
+impl UnacknowledgedLosses {
     /// Reads the losses of earlier runs.
     #[must_use]
     pub fn load(data_dir: &Path) -> Self {
@@ -96,10 +96,10 @@ mod tests {
     fn the_newest_losses_last_until_they_are_acknowledged() {
         let dir = tempfile::tempdir().unwrap();
         for number in (0..=MAX_LOSSES).chain([MAX_LOSSES]) {
-            UnseenLosses::load(dir.path()).add(number.to_string());
+            UnacknowledgedLosses::load(dir.path()).add(number.to_string());
         }
         let expected: Vec<_> = (1..=MAX_LOSSES).map(|number| number.to_string()).collect();
-        assert_eq!(UnseenLosses::load(dir.path()).acknowledge().unwrap(), expected);
-        assert_eq!(UnseenLosses::load(dir.path()).list(), [""; 0]);
+        assert_eq!(UnacknowledgedLosses::load(dir.path()).acknowledge().unwrap(), expected);
+        assert_eq!(UnacknowledgedLosses::load(dir.path()).list(), [""; 0]);
     }
 }

@@ -34,6 +34,9 @@ pub fn describe(config: &Config, data_dir: &Path, given_files: [Option<&Path>; 3
         let path = std::path::absolute(&path).unwrap_or(path);
         (purpose, path.display().to_string())
     });
+    // A restored gateway may have another working directory.
+    let mut config = config.clone();
+    config.backup.directory = config.backup.directory.map(|path| std::path::absolute(&path).unwrap_or(path));
     Installation { settings: config.changed_settings(), files: files.collect() }
 }
 

@@ -650,7 +650,8 @@ pub struct StoreConfig {
     /// [reduces flash wear](storage.md#flash-wear).
     pub max_commit_delay_ms: u64,
     /// [Copies the database](backups.md#undo-an-upgrade) within the data directory before a newer version migrates it.
-    /// If unset, the upgrade goes on without a copy that does not fit or takes too long. With `true`, it stops then.
+    /// If unset, the upgrade goes on without a copy that does not fit or takes too long. With `true`, the start
+    /// fails if the copy cannot be made.
     pub backup_before_upgrade: Option<bool>,
     /// If unset, a damaged database is [recovered](storage.md#recover-a-damaged-database) at startup, and in the
     /// degraded mode while the gateway runs. With `true`, a running gateway that finds damage exits instead, so that its

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct StartupConfig {
     /// What happens if the site file has an error. With `stop`, the gateway does not start. With `continue`, it runs
-    /// with its stored setup, and `tidegate status` reports the error.
+    /// with its stored setup, and `tidegate status` reports the error. A full or failing store never stops the start.
     pub on_site_error: OnSiteError,
 }
 

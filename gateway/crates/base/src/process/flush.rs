@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::fault_points;
 
@@ -21,22 +23,37 @@ struct Flusher {
     results: Receiver<io::Result<()>>,
 }
 
+/// The results of the flushes that have timed out, until they end.
+static STUCK: Mutex<Vec<Receiver<io::Result<()>>>> = Mutex::new(Vec::new());
+
 thread_local! {
     static FLUSHER: Cell<Option<Flusher>> = const { Cell::new(None) };
 }
 
 /// Runs `flush`, which has `bytes` to write. Fails with [`io::ErrorKind::TimedOut`] if it takes too long, and then leaves
-/// it running.
+/// it running. Until it ends, all further flushes fail at once, so use this only for the disk of the data directory.
 pub fn run_with_flush_timeout(bytes: u64, flush: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    if has_stuck_flush() {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
     let Some(flusher) = FLUSHER.take().or_else(|| Flusher::spawn().ok()) else {
         // A process that has run out of threads can still flush.
         return flush();
     };
     flusher.flushes.send(Box::new(flush)).map_err(|_| io::Error::other("the flush thread has ended"))?;
     let timeout = BASE_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
-    let result = flusher.results.recv_timeout(timeout).map_err(|_| io::ErrorKind::TimedOut)?;
+    let Ok(result) = flusher.results.recv_timeout(timeout) else {
+        STUCK.lock().push(flusher.results);
+        return Err(io::ErrorKind::TimedOut.into());
+    };
     FLUSHER.set(Some(flusher));
     result
+}
+
+fn has_stuck_flush() -> bool {
+    let mut stuck = STUCK.lock();
+    stuck.retain(|results| matches!(results.try_recv(), Err(TryRecvError::Empty)));
+    !stuck.is_empty()
 }
 
 impl Flusher {

@@ -10,7 +10,7 @@ use tidegate_core::App;
 use tidegate_core::device_data::table_mapping::StoredObject as _;
 use tidegate_core::operations::executor::CommandExecutor;
 use tidegate_core::operations::operation::Operation;
-use tidegate_store::StoreError;
+use tidegate_store::{PreviousRun, StoreError};
 use tokio::time::Instant;
 
 use super::Commands;
@@ -22,7 +22,8 @@ use super::outbox::PendingCommand;
 use super::record::recorded_outcome;
 use crate::Inputs;
 
-const FROM_COPY: &str = "the database was restored or recovered, and the command may have finished before that";
+const FROM_COPY: &str =
+    "the database was restored, recovered or degraded, and the command may have finished before that";
 
 impl Commands {
     /// Loads the stored commands. Nothing is sent before [`Commands::run`].
@@ -44,7 +45,10 @@ impl Commands {
             commands.outbox.state.lock().memory = DeviceMemory::new(start_ms);
             let stored = load_commands(app).await?;
             if !stored.is_empty() {
-                commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
+                // A run that the database knows nothing of may have replaced any of them.
+                let is_outdated = app.previous_run == PreviousRun::Copy;
+                let first_valid_id = if is_outdated { u64::MAX } else { first_id_after_copy(app).await? };
+                commands.restore(stored, load_outcomes(app).await?, first_valid_id);
             }
             let executor: Arc<dyn CommandExecutor> = commands.clone();
             app.commands.get_or_init(|| Arc::downgrade(&executor));
@@ -52,7 +56,7 @@ impl Commands {
         })
     }
 
-    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>, first_id_after_copy: u64) {
+    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>, first_valid_id: u64) {
         let now = Instant::now();
         let now_ms = self.app.clock.now_ms();
         let trusted_now_ms = self.app.clock.is_trusted().then_some(now_ms);
@@ -69,7 +73,7 @@ impl Commands {
                     Some(CommandOutcome::new(CommandState::Cancelled, "its operation was deleted"))
                 }
                 // An at-most-once command becomes unknown instead, so that no rule repeats it.
-                _ if command.id < first_id_after_copy && !command.body.policy.is_sent_once() => {
+                _ if command.id < first_valid_id && !command.body.policy.is_sent_once() => {
                     Some(CommandOutcome::new(CommandState::Discarded, FROM_COPY))
                 }
                 _ => outcome_at_restart(command.body.policy, trusted_now_ms),

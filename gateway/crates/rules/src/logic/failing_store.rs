@@ -1,8 +1,8 @@
 //! What rules may do while the store is full or failing.
 //!
 //! Their states and timers are then only in memory, and a device repeats the message that was not acknowledged. A rule
-//! with a state goes on, because the next reading restores a lost decision. Other rules send absolute
-//! values. Some sources stop delivering without
+//! with a state goes on, because the next reading restores a lost decision. A rule without a state sends only
+//! the `set` commands that do not depend on their target's value. Some sources stop delivering without
 //! acknowledgements, so a rule whose readings stay away takes its safe branch.
 
 use super::engine::RuleEngine;

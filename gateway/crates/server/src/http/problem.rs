@@ -368,7 +368,9 @@ impl From<BackupError> for Problem {
             BackupError::InsufficientSpace { .. } | BackupError::Full => {
                 Self::new(ProblemKind::StoreFull, error.to_string())
             }
-            BackupError::Busy | BackupError::Interrupted => Self::unavailable(error.to_string()),
+            BackupError::Busy | BackupError::Interrupted | BackupError::ReadOnly => {
+                Self::unavailable(error.to_string())
+            }
             BackupError::Store(error) => error.into(),
             BackupError::Io(ref cause) => {
                 tracing::error!(%cause, "failed to create a backup");

@@ -44,6 +44,9 @@ pub enum BackupError {
     /// The disk filled up during the backup.
     #[error("the disk has no space left for the backup")]
     Full,
+    /// The copy cannot be created.
+    #[error("the disk is read-only, so it cannot hold a copy of the database; try `--complete --without-history`")]
+    ReadOnly,
     /// Another backup is in progress.
     #[error("another backup is in progress; try again when it is done")]
     Busy,
@@ -99,7 +102,7 @@ impl DatabaseCopy {
         DirBuilder::new().mode(0o700).create(parent.join(TEMP_DIR_NAME)).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => BackupError::Busy,
             io::ErrorKind::StorageFull => BackupError::Full,
-            io::ErrorKind::ReadOnlyFilesystem => StoreError::Unwritable(error.into()).into(),
+            io::ErrorKind::ReadOnlyFilesystem => BackupError::ReadOnly,
             _ => error.into(),
         })?;
         Ok(Self { parent: parent.to_owned() })

@@ -34,7 +34,7 @@ pub(super) async fn copy(file: &Path, target: &Path, reserve_bytes: u64) -> Resu
 fn copy_tables(connection: &Connection, source: &str, max_pages: u64) -> rusqlite::Result<()> {
     connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.execute_batch(&format!(
-        "PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = INCREMENTAL; PRAGMA synchronous = OFF;
+        "PRAGMA synchronous = OFF; PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = INCREMENTAL;
          PRAGMA foreign_keys = OFF; PRAGMA max_page_count = {max_pages}"
     ))?;
     connection.execute("ATTACH ? AS source", [source])?;

@@ -127,6 +127,12 @@ impl UnsavedMeasurements {
         state.watermark = Some(watermark);
     }
 
+    /// Makes the writer save the current numbers after its next batch.
+    pub fn request_save(&self) {
+        let mut state = self.0.lock();
+        state.is_save_requested |= state.committed > 0;
+    }
+
     pub(crate) fn is_save_due(&self) -> bool {
         let state = self.0.lock();
         let limit = (MEASUREMENTS_PER_SAVED * state.entry_count).clamp(MIN_MEASUREMENTS, MAX_MEASUREMENTS);

@@ -8,6 +8,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::PAGE_BYTES;
 
 pub(super) type Block = [u8; PAGE_BYTES as usize];
@@ -85,19 +87,22 @@ impl MemoryFile {
     }
 
     /// Fills `buffer`, with zeros beyond the end of the file. Returns whether the file has all of it.
-    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+    pub(super) fn read(file: &Mutex<Self>, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
         let end = offset + buffer.len() as u64;
         for number in block_numbers(offset..end) {
             let (in_block, in_buffer) = overlap(number, offset..end);
-            match self.blocks.get(&number) {
-                Some(block) => buffer[in_buffer].copy_from_slice(&block[in_block]),
-                None => {
-                    let start = number * PAGE_BYTES + in_block.start as u64;
-                    read_disk(self.disk.as_deref(), self.disk_len, &mut buffer[in_buffer], start)?;
-                }
+            let locked = file.lock();
+            if let Some(block) = locked.blocks.get(&number) {
+                buffer[in_buffer].copy_from_slice(&block[in_block]);
+                continue;
             }
+            let disk = locked.disk.clone();
+            let disk_len = locked.disk_len;
+            // A read from a dead disk may never return, and must not block the commits in memory.
+            drop(locked);
+            read_disk(disk.as_deref(), disk_len, &mut buffer[in_buffer], number * PAGE_BYTES + in_block.start as u64)?;
         }
-        Ok(end <= self.len)
+        Ok(end <= file.lock().len)
     }
 
     pub(super) fn write(&mut self, data: &[u8], offset: u64) -> io::Result<()> {

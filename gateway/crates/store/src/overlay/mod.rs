@@ -2,8 +2,7 @@
 //!
 //! SQLite reaches the database and its write-ahead log through the VFS in `vfs.rs`. While the disk works, the VFS passes
 //! everything on. After a fault, the files on disk stay as a kill at that moment would have left them, and changed
-//! blocks are kept in memory on top of them. So all code above runs unchanged, and still sees history and queues. A copy
-//! of only the set-up would need a second set of components, and would show empty history as if it were complete.
+//! blocks are kept in memory on top of them. So all code above runs unchanged, and still sees history and queues.
 //!
 //! ```text
 //! Disk ── a fault, on any thread ──▶ Frozen ── the writer, between two commits ──▶ Memory
@@ -12,7 +11,7 @@
 //! # Invariants
 //!
 //! - Every write fails while the files are frozen. So a commit that began on the disk never succeeds in memory.
-//! - Only a [`crate::Transaction`] with `may_stay_in_memory` is committed in memory. Nobody is told that it is stored.
+//! - Only a [`crate::Transaction`] with `may_stay_in_memory` is committed in memory. No client gets an acknowledgement for it.
 //! - Whatever was not flushed before the fault is copied to memory, because Linux may drop it after a failed flush.
 //! - There is no way back to `Disk`. The process closes the database, calls [`DiskOverlay::write_back`], and starts anew.
 
@@ -27,7 +26,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -100,6 +99,8 @@ pub struct DiskOverlay {
     /// Set if the database was opened in the degraded mode. SQLite then opens no file itself.
     wal_index: Option<MemoryWalIndex>,
     stamp: OnceLock<DiskStamp>,
+    /// The number of writes that SQLite has attempted on the log.
+    wal_writes: AtomicU64,
 }
 
 impl DiskOverlay {
@@ -117,6 +118,7 @@ impl DiskOverlay {
             fault: watch::Sender::default(),
             wal_index: fault.is_some().then(MemoryWalIndex::default),
             stamp: OnceLock::new(),
+            wal_writes: AtomicU64::new(0),
         });
         if let Some(fault) = fault {
             overlay.database.open_on_disk()?;
@@ -195,6 +197,11 @@ impl DiskOverlay {
         self.mode.compare_exchange(Mode::Frozen as u8, Mode::Memory as u8, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
+    /// Changes whenever a commit writes a page.
+    pub(crate) fn wal_writes(&self) -> u64 {
+        self.wal_writes.load(Ordering::Relaxed)
+    }
+
     /// Flushes the write-ahead log. A failure enters the degraded mode.
     pub(crate) fn flush_wal(&self) -> io::Result<()> {
         self.flush(FileKind::Wal)
@@ -232,6 +239,7 @@ impl DiskOverlay {
         let is_admitted = !self.is_degraded();
         if is_admitted {
             content.record_unflushed(range);
+            self.wal_writes.fetch_add(u64::from(kind == FileKind::Wal), Ordering::Relaxed);
         }
         is_admitted
     }
@@ -252,7 +260,6 @@ impl DiskFault {
         match error {
             StoreError::Full | StoreError::DiskFull => Some(Self::Full),
             StoreError::Unwritable(_) => Some(Self::Unwritable),
-            StoreError::DiskFailed(text) => Some(Self::Failed(text.clone())),
             StoreError::Disk(fault) => Some(fault.clone()),
             _ => None,
         }

@@ -135,18 +135,19 @@ proptest! {
         let mut file = MemoryFile::new(1 << 20);
         file.disk = Some(Arc::new(disk.reopen().unwrap()));
         file.freeze();
+        let file = parking_lot::Mutex::new(file);
         for (value, (truncates, offset, bytes)) in (1..).zip(steps) {
             if truncates {
-                file.truncate(offset as u64);
+                file.lock().truncate(offset as u64);
                 model.resize(offset, 0);
             } else {
-                file.write(&vec![value; bytes], offset as u64).unwrap();
+                file.lock().write(&vec![value; bytes], offset as u64).unwrap();
                 model.resize(model.len().max(offset + bytes), 0);
                 model[offset..offset + bytes].fill(value);
             }
             let start = bytes.min(model.len());
             let mut buffer = vec![0xff; model.len() - start + 1];
-            prop_assert!(!file.read(&mut buffer, start as u64).unwrap());
+            prop_assert!(!MemoryFile::read(&file, &mut buffer, start as u64).unwrap());
             prop_assert!(buffer == [&model[start..], &[0]].concat());
         }
     }

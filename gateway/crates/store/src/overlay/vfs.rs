@@ -23,6 +23,7 @@ use rusqlite::ffi::{
 };
 use tidegate_base::process::fault_points;
 
+use super::memory_file::MemoryFile;
 use super::wal_index::HeldLocks;
 use super::{DiskOverlay, FileKind};
 use crate::PAGE_BYTES;
@@ -193,7 +194,7 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, bytes: c
         buffer.cast::<u8>().write_bytes(0, bytes as usize);
         slice::from_raw_parts_mut(buffer.cast(), bytes as usize)
     };
-    match handle.overlay.file(handle.kind).content.lock().read(buffer, offset.cast_unsigned()) {
+    match MemoryFile::read(&handle.overlay.file(handle.kind).content, buffer, offset.cast_unsigned()) {
         Ok(true) => SQLITE_OK,
         Ok(false) => SQLITE_IOERR_SHORT_READ,
         Err(_) => SQLITE_IOERR_READ,

@@ -1,7 +1,7 @@
 //! The end of the degraded mode: tests whether the disk works again, and saves the pages that are in memory.
 //!
 //! The pages become a new write-ahead log with one commit, which replaces the old log atomically. They include
-//! everything of the old log that the database file may lack, so nothing that the failing disk was given is trusted.
+//! every page that may not have reached the database file, so the result does not depend on unflushed writes.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
@@ -28,9 +28,7 @@ impl DiskOverlay {
     /// Tests whether the disk takes and flushes writes, and has the space to start again. It blocks for as long as the
     /// disk hangs.
     pub fn probe_disk(&self) -> io::Result<()> {
-        self.stamp.get_or_init(|| self.read_stamp());
-        // The index describes frames that are only in memory, so no other process may use it.
-        let _ = fs::remove_file(with_suffix(&self.database.path, "-shm"));
+        self.disown_files();
         let directory = self.directory();
         // The pages need their space in the log, and then in the database.
         if available_bytes(directory)? < 2 * (self.changed_bytes() + START_RESERVE_BYTES) {
@@ -81,6 +79,13 @@ impl DiskOverlay {
         })();
         let _ = fs::remove_file(temp_path);
         saved
+    }
+
+    /// Prepares for another program that opens the files, which becomes possible as soon as the disk works.
+    fn disown_files(&self) {
+        self.stamp.get_or_init(|| self.read_stamp());
+        // The index describes frames that are only in memory.
+        let _ = fs::remove_file(with_suffix(&self.database.path, "-shm"));
     }
 
     fn directory(&self) -> &Path {

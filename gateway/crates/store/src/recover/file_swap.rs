@@ -8,8 +8,8 @@
 //! 3. The WAL is renamed to match.
 //! 4. `recovering-N.db` is renamed to `tidegate.db`.
 //!
-//! The directory is synced after each step. Between steps 2 and 4 there is no database, so the gateway refuses to
-//! start.
+//! The directory is synced after each step. Between steps 2 and 4 there is no database, and the next start or
+//! `tidegate recover` finishes the steps.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

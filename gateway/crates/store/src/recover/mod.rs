@@ -153,8 +153,8 @@ pub async fn prepare_empty_database(dir: &Path) -> Result<PreparedRecovery, Reco
     Ok(PreparedRecovery { files, report: Some(report) })
 }
 
-/// The first part of [`recover`], which changes nothing. The database may be open in the degraded mode. Returns `None` if
-/// it is intact.
+/// The first part of [`recover`], which builds the new database next to the old one. The old one does not change,
+/// and may be open in the degraded mode. Returns `None` if it is intact.
 pub async fn prepare_recovery(
     dir: &Path,
     show_progress: impl Fn(&str),

@@ -138,7 +138,7 @@ pub enum WriteEffect {
 pub struct Transaction {
     /// Decides whether the limits of the store apply.
     pub effect: WriteEffect,
-    /// Nobody is told that the rows are stored, so the degraded mode may commit them to memory.
+    /// No client gets an acknowledgement for these rows, so the degraded mode may commit them to memory.
     pub may_stay_in_memory: bool,
     /// How far a write that a full store allows may exceed the usual reserve.
     pub extra_reserve_bytes: u64,

@@ -21,7 +21,7 @@ use tidegate_base::process::data_dir::write_private_file;
 use tidegate_base::time::timestamps;
 use tidegate_core::site::time_zone;
 use tidegate_server::access::DEFAULT_TENANT;
-use tidegate_store::{BackupError, BackupScope, DatabaseCopy, Installation, StoreError};
+use tidegate_store::{BackupError, BackupScope, DatabaseCopy, Installation, StoreError, UnsavedMeasurements};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -36,6 +36,7 @@ pub struct Backups {
     data_dir: PathBuf,
     installation: Installation,
     read_site: SiteReader,
+    unsaved: UnsavedMeasurements,
     /// `None` without `backup.directory`.
     state: Option<Mutex<BackupState>>,
 }
@@ -43,13 +44,19 @@ pub struct Backups {
 impl Backups {
     /// Reads the record of the last backup into `directory`.
     #[must_use]
-    pub fn load(data_dir: &Path, directory: Option<&Path>, installation: Installation, read_site: SiteReader) -> Self {
+    pub fn load(
+        data_dir: &Path,
+        directory: Option<&Path>,
+        installation: Installation,
+        read_site: SiteReader,
+        unsaved: UnsavedMeasurements,
+    ) -> Self {
         let state = directory.map(|directory| {
             let json = fs::read(data_dir.join(LAST_BACKUP_FILE)).unwrap_or_default();
             let last = serde_json::from_slice(&json).ok().filter(|last: &LastBackup| last.directory == directory);
             Mutex::new(BackupState { last, ..BackupState::default() })
         });
-        Self { data_dir: data_dir.to_owned(), installation, read_site, state }
+        Self { data_dir: data_dir.to_owned(), installation, read_site, unsaved, state }
     }
 
     /// Finds the files besides the database. It blocks.
@@ -73,6 +80,12 @@ pub(crate) async fn copy_database(
     scope: BackupScope,
     spare_dir: Option<&Path>,
 ) -> Result<DatabaseCopy, BackupError> {
+    if scope == BackupScope::WithoutHistory {
+        // Most current numbers are stored only in the newest measurements. The save follows the first of these batches.
+        app.backups.unsaved.request_save();
+        app.writer.wait_until_written().await;
+        app.writer.wait_until_written().await;
+    }
     let copy_to =
         |parent| tidegate_store::back_up_running(&app.long_reads, scope, parent, app.config.store.reserve_bytes);
     let Some(spare_dir) = spare_dir else { return copy_to(&app.backups.data_dir).await };
@@ -81,6 +94,7 @@ pub(crate) async fn copy_database(
             Err(
                 BackupError::InsufficientSpace { .. }
                 | BackupError::Full
+                | BackupError::ReadOnly
                 | BackupError::Store(StoreError::Unwritable(_)),
             ) => {}
             result => return result,
@@ -184,7 +198,9 @@ fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> 
         bail!("the gateway's user cannot write there; the packaged service also needs the directory in ReadWritePaths");
     }
     let recipient = config.recipient.as_deref().map(str::parse::<Recipient>).transpose()?;
-    let backups = BackupDirectory::new(directory, &app.backups.data_dir)?;
+    let generation =
+        sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_id_after_copy'").fetch_optional(&app.store);
+    let backups = BackupDirectory::new(directory, &app.backups.data_dir, runtime.block_on(generation)?.unwrap_or(0))?;
     let contents = app.backups.contents()?;
     let scope = if config.history { BackupScope::Everything } else { BackupScope::WithoutHistory };
     // The copy is not encrypted, so it must stay off a disk that is not trusted.
@@ -193,8 +209,11 @@ fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> 
     if let Some(finding) = runtime.block_on(tidegate_store::check(&copy.path()))?.findings.first() {
         // It may be the only backup of the newest data, so it is kept, but outside the rotation.
         let file = File::open(copy.path())?;
-        let name = backups.replace_unverified(&contents, &file, recipient.as_ref(), app.config.store.reserve_bytes)?;
-        bail!("the database is damaged ({finding}), so {name} replaces no older backup; run `tidegate recover`");
+        let name = backups.write_damaged(&contents, &file, recipient.as_ref(), app.config.store.reserve_bytes)?;
+        bail!(
+            "the database is damaged ({finding}); the backup was saved as {name}, and older ones were kept; stop the \
+             gateway, and run `tidegate recover`"
+        );
     }
     let file = File::open(copy.path())?;
     drop(copy);

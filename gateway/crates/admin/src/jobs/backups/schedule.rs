@@ -51,8 +51,10 @@ impl BackupState {
     }
 
     pub(super) fn check(&self, wall_ms: i64, monotonic_ms: i64) -> (String, Vec<(Condition, String)>) {
-        let summary =
-            self.last.as_ref().map_or_else(|| "there is no backup yet".to_owned(), |last| last.describe(wall_ms));
+        let summary = self
+            .last
+            .as_ref()
+            .map_or_else(|| "this gateway has written no backup there yet".to_owned(), |last| last.describe(wall_ms));
         let error = self.directory_error.as_ref().or(self.failure.as_ref().map(|(error, _)| error));
         let problem = if self.busy_since_ms.is_some_and(|since_ms| monotonic_ms - since_ms >= OVERDUE_MS) {
             Some((

@@ -31,6 +31,9 @@ fn check_expiry(validity: &Range<i64>, now_ms: i64) -> Result<String, (Condition
     let warning_ms = EXPIRY_WARNING_MS.min((validity.end - validity.start) / SHORT_LIFETIME_DIVISOR);
     if now_ms >= validity.end {
         Err((Condition::Failing, format!("http.tls_cert expired at {end}, so clients refuse it: renew it")))
+    } else if now_ms < validity.start {
+        let start = format_ms(validity.start);
+        Err((Condition::Failing, format!("http.tls_cert is not valid before {start}: check it, and the clock")))
     } else if now_ms >= validity.end - warning_ms {
         Err((Condition::Expiring, format!("http.tls_cert expires at {end}: renew it")))
     } else {
@@ -50,6 +53,7 @@ mod tests {
             (3_650, 22, None),
             (6, 2, None),
             (6, 1, Some(Condition::Expiring)),
+            (90, 91, Some(Condition::Failing)),
             (90, 0, Some(Condition::Failing)),
         ] {
             let checked = check_expiry(&(0..lifetime_days * DAY_MS), (lifetime_days - days_left) * DAY_MS);

@@ -181,6 +181,9 @@ impl CommitLoop {
             // `maintain_wal` notices the end of this cause, which refuses only writes that add data.
             Some(WriteError::Unwritable) if self.write_connection.checkpoints_keep_failing() => false,
             Some(WriteError::Unwritable) => self.write_connection.commit(&probe_transaction()).await.is_ok(),
+            Some(WriteError::StoreFull) if self.write_connection.is_disk_refusing() => {
+                self.write_connection.commit(&probe_transaction()).await.is_ok()
+            }
             _ => true,
         };
         if is_writable {

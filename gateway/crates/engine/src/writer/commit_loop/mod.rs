@@ -324,7 +324,10 @@ impl CommitLoop {
 
     pub(super) fn record_failure(&mut self, error: &StoreError) {
         self.health.set_accepts_growth(false);
-        self.maintenance.postpone_probe();
+        // Producers that keep retrying must not keep the probe from deciding about the degraded mode.
+        if !self.write_connection.is_disk_refusing() {
+            self.maintenance.postpone_probe();
+        }
         if self.health.record_failure(to_write_error(error))
             && let Some(suppressed) = self.outage_log.record_rejection(Instant::now().into_std())
         {

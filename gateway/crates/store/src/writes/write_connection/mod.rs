@@ -93,7 +93,7 @@ pub struct WriteConnection {
     next_truncate: Option<Instant>,
     periodic_flush: Option<PeriodicFlush>,
     waits_for_locks: bool,
-    /// Since when the disk has refused even the commits that the degraded mode would accept.
+    /// Since when the disk has refused every commit.
     refused_since: Option<Instant>,
 }
 
@@ -207,7 +207,7 @@ impl WriteConnection {
         }
         self.maintain_wal().await;
         // The maintenance itself may have found a fault.
-        self.follow_overlay();
+        self.switch_to_memory_if_frozen();
         if self.overlay.is_degraded() && !transaction.may_stay_in_memory {
             return Err(self.overlay.refusal());
         }
@@ -223,6 +223,7 @@ impl WriteConnection {
         if fault_points::commits_fail() {
             return Err(StoreError::Unwritable("failure injected by TIDEGATE_FAULT_SWITCHES".into()));
         }
+        let wal_writes = self.overlay.wal_writes();
         let committed = if grows {
             self.try_commit(transaction).await
         } else if transaction.statements.iter().any(|statement| statement.sql == audit_rows::INSERT) {
@@ -230,7 +231,7 @@ impl WriteConnection {
         } else {
             self.commit_using_reserve(transaction, FULL_STORE_RESERVE_PAGES).await
         };
-        self.track_refusals(transaction, &committed);
+        self.track_refusals(transaction.effect, wal_writes, &committed);
         committed?;
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
@@ -330,7 +331,7 @@ impl WriteConnection {
     async fn save_current_numbers(&mut self) -> Result<(), StoreError> {
         let Some(save) = self.unsaved.begin_save() else { return Ok(()) };
         for transaction in save {
-            self.commit_rows(&transaction).await?;
+            self.commit_rows(&Transaction { may_stay_in_memory: true, ..transaction }).await?;
         }
         self.unsaved.finish_save();
         Ok(())
@@ -356,13 +357,10 @@ impl WriteConnection {
     /// Saves the current numbers, and moves measurements into the index by source, if too many are pending; see
     /// `measurements/`.
     pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
-        if self.overlay.is_degraded() {
-            return Ok(());
-        }
         if self.unsaved.is_save_due() {
             self.save_current_numbers().await?;
         }
-        while self.indexer.needs_move() {
+        while self.indexer.needs_move() && !self.overlay.is_degraded() {
             fault_points::point("place");
             let transaction =
                 self.indexer.next_move(&self.direct_connection).map_err(|error| self.record_error(error))?;
@@ -454,10 +452,10 @@ impl WriteConnection {
     pub async fn close(mut self) -> Result<(), StoreError> {
         // After an error, the next start reads the measurements again.
         let _ = self.save_current_numbers().await;
-        self.follow_overlay();
+        self.switch_to_memory_if_frozen();
         let Self { direct_connection, mut connection, checkpointer, directory, overlay, wal, .. } = self;
         drop((direct_connection, checkpointer, wal));
-        // A run in the degraded mode has not stored all that it did.
+        // In the degraded mode the marker stays, so that the next start treats this run as a crash.
         if !overlay.is_degraded()
             && let Err(error) = connection.execute(CLEAR_RUNNING).await
         {

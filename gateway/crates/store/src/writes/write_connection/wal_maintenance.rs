@@ -38,7 +38,7 @@ impl WriteConnection {
     /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
     /// next commit does.
     pub async fn maintain_wal(&mut self) {
-        self.follow_overlay();
+        self.switch_to_memory_if_frozen();
         if self.overlay.is_degraded() {
             // This lets the log restart, so that it takes little memory. The next commit tries again after an error.
             if self.pending_maintenance.take().is_some() {
