@@ -129,7 +129,7 @@ wait_for() { until tidegate input "$1" "$2" | grep --quiet "$3"; do sleep 0.2; d
 tidegate input create box --host --seconds 1
 for value in cpu memory disk uptime; do wait_for samples box "\"$value\""; done
 # A pseudo-terminal stands in for a serial port, which the service may use only with the lines in its unit file's comment.
-systemd-run script --command 'chown :dialout $(tty); chmod 660 $(tty); ln -s $(tty) /dev/ttyTEST; sleep 240' /dev/null
+systemd-run script --command 'chown :dialout $(tty); chmod 660 $(tty); ln -s $(tty) /dev/ttyTEST; sleep 300' /dev/null
 until [[ -e /dev/ttyTEST ]]; do sleep 0.2; done
 tidegate input create meter --connect 'serial:///dev/ttyTEST?baud=115200' --driver p1
 wait_for show meter connectionError
@@ -138,6 +138,30 @@ sed -n 's/^#   //p' /usr/lib/systemd/system/tidegate.service >/etc/systemd/syste
 systemctl daemon-reload
 systemctl restart tidegate
 wait_for show meter 'isConnected: true'
+# A daily backup replaces a destroyed machine, whose new disk then becomes read-only for a while.
+wait_for_status() { until tidegate status 2>&1 | grep --quiet "$1"; do sleep 0.5; done; }
+install -d -m 700 -o tidegate -g tidegate /srv/backups
+printf '%s\n' '[Service]' ReadWritePaths=-/srv/backups >/etc/systemd/system/tidegate.service.d/backup.conf
+cp /etc/tidegate/tidegate.toml /packaged.toml
+sed -i 's|^#directory = .*|directory = "/srv/backups"|' /etc/tidegate/tidegate.toml
+systemctl daemon-reload
+systemctl restart tidegate
+wait_for_status 'the last backup was'
+systemctl stop tidegate
+mount -t tmpfs -o "mode=700,uid=$(id -u tidegate),gid=$(id -g tidegate)" tmpfs /var/lib/tidegate
+cp /packaged.toml /etc/tidegate/tidegate.toml
+systemctl start tidegate
+tidegate restore /srv/backups/*.tar --data /var/lib/tidegate --config-dir /etc/tidegate --force
+wait_for show meter 'isConnected: true'
+wait_for_status 'the last backup was'
+systemctl stop tidegate
+mount -o remount,ro /var/lib/tidegate
+systemctl start tidegate
+wait_for_status 'degraded mode'
+before=$(systemctl show --property MainPID tidegate)
+mount -o remount,rw /var/lib/tidegate
+wait_for_status 'accepting requests'
+[[ $(systemctl show --property MainPID tidegate) == "$before" && $(systemctl is-active tidegate) == active ]]
 echo all checks passed
 END
   } >"$root/check"
@@ -146,7 +170,7 @@ END
     StandardOutput=file:/said StandardError=inherit >"$root/etc/systemd/system/check.service"
   umount "$root/proc"
   # On a real machine, systemd has CAP_NET_ADMIN. Without it, new kernels hide the addresses from a sandboxed service.
-  timeout 240 systemd-nspawn --capability=CAP_NET_ADMIN --quiet --register=no --keep-unit --directory "$root" --boot \
+  timeout 300 systemd-nspawn --capability=CAP_NET_ADMIN --quiet --register=no --keep-unit --directory "$root" --boot \
     systemd.unit=check.service >"$root/console" 2>&1 || fail "$(cat "$root/console")"
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"

@@ -9,8 +9,8 @@ use crate::compatibility::ngsi::PUSH_CONFIG;
 use crate::devices::drivers::ModbusMock;
 use crate::devices::inputs::{create_input, json_input};
 use crate::harness::{
-    Gateway, GatewayBuilder, MockBroker, MockEndpoint, MqttClient, PASSWORD, USER, component, eventually, measurement,
-    measurement_subscription, typed_subscription,
+    Gateway, GatewayBuilder, MockBroker, MockEndpoint, MqttClient, PASSWORD, TestCa, USER, component, eventually,
+    measurement, measurement_subscription, typed_subscription,
 };
 use crate::mqtt::bridges::put_bridge;
 use crate::operation::sites::MockSite;
@@ -113,7 +113,10 @@ async fn start_with_traffic(setup: GatewayBuilder) -> (Gateway, String) {
 
 #[tokio::test]
 async fn reference_lists_exactly_the_exported_metrics() {
-    let (gateway, _) = start_with_traffic(Gateway::builder().config(PUSH_CONFIG)).await;
+    let ca = TestCa::new();
+    let backups = tempfile::tempdir().unwrap();
+    let config = format!("{PUSH_CONFIG}\n{}\n[backup]\ndirectory = {:?}", ca.config(), backups.path());
+    let (gateway, _) = start_with_traffic(Gateway::builder().config(&config)).await;
     let endpoint = MockEndpoint::start().await;
     let output = json!({"subscription": "Sub1", "subscriber": "hook", "push": {"uri": endpoint.url("/")}});
     gateway.post("/tidegate/v1/consumers", &output).await.expect(201);
@@ -129,9 +132,10 @@ async fn reference_lists_exactly_the_exported_metrics() {
     put_bridge(&gateway, "office", &json!({"uri": format!("mqtt://{}", broker.addr), "out": ["a"]})).await.expect(201);
     MockSite::enrol(&gateway, "north").await.report(&gateway, &json!({"diskPercent": 1})).await.expect(204);
     let documented = documented_families();
-    let exported = eventually("retention has run once", async || {
+    let exported = eventually("retention and the backup have run once", async || {
         let exported = parse_families(&gateway.get("/metrics").await.expect(200).text());
-        exported.contains_key("tidegate_objects_deleted_total").then_some(exported)
+        let names = ["tidegate_objects_deleted_total", "tidegate_backup_timestamp_seconds"];
+        names.iter().all(|name| exported.contains_key(*name)).then_some(exported)
     })
     .await;
     for (name, family) in &documented {

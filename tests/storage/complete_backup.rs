@@ -112,7 +112,7 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
         let found = gateway.get("/inventory/managedObjects?text=pump").await.expect(200).json();
         assert_eq!(found["managedObjects"][0]["id"], json!(device), "{file}");
         let current = gateway.get(&format!("/tidegate/v1/devices/id:{device}")).await.expect(200).json();
-        assert_eq!(current["values"][0]["value"], count.max(1), "{file}: {current}");
+        assert_eq!(current["values"]["c8y_Reading.R"]["value"], count.max(1), "{file}: {current}");
         gateway.measure(&device, "t", 3).await;
         gateway.stop().await;
     }

@@ -57,9 +57,10 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
     let mut signals = ShutdownSignals::new()?;
     tokio::select! {
-        written = write(args, parent_dir, temp_file.as_file_mut()) => {
-            written.with_context(|| format!("{} was not written", file.display()))?;
-        }
+        written = write(args, parent_dir, temp_file.as_file_mut()) => written.map_err(|error| {
+            let is_full = error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::StorageFull);
+            if is_full { error.context(write_error()) } else { error }
+        })?,
         () = signals.wait() => bail!("interrupted; {} was not written", file.display()),
     }
     temp_file.as_file().sync_all().with_context(write_error)?;

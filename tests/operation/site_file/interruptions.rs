@@ -31,8 +31,9 @@ fn site(number: u32) -> Value {
         "topics": {"All": {"ttlSeconds": 1000 * number}},
         "subscriptions": {"All": {"filters": [{"plugin": own}, {"plugin": "same"}]}},
         "outputs": {
-            &own: {"uri": format!("stream:{own}/a")},
-            "cloud": {"uri": format!("https://{own}.example"), "ttlSeconds": 1000 * number, "paused": true},
+            // With measurements in it, deleting the stream would free space in a full store at some later time.
+            &own: {"uri": format!("stream:{own}/a"), "apis": ["alarms"]},
+            "cloud": {"uri": format!("https://{own}.example"), "ttlSeconds": 1000 * number, "paused": true, "apis": ["alarms"]},
         },
         "devices": {"room": {"name": own, "values": {"t": {"max": number}}}, &own: {"area": "Hall"}},
         "inputs": {"room": input("room"), &own: input(&own)},

@@ -243,7 +243,7 @@ impl Store {
             let mut store = Self::connect(dir, config, overlay, wal.as_ref()).await?;
             // An earlier start may have run in this mode too, and has left no trace of what it did.
             wal::unclean_stop::skip_unrecorded_message_ids(store.writer.connection()).await?;
-            store.previous_run = PreviousRun::Copy;
+            store.previous_run = PreviousRun::Degraded;
             Ok(store)
         })
     }

@@ -20,10 +20,12 @@ pub enum PreviousRun {
     Clean = 0,
     /// The previous run did not close the database, so its last moments may be missing.
     Unclean = 1,
-    /// The database is a restored backup, was recovered, is known to have lost commits, or lacks a degraded run.
-    /// The previous run may have
+    /// The database is a restored backup, was recovered, or is known to have lost commits. The previous run may have
     /// done anything since the state that it has.
     Copy = 2,
+    /// Like `Copy`, because a run in the degraded mode may have ended without saving. It may also have replaced any stored
+    /// command. The database never records this value.
+    Degraded = 3,
 }
 
 impl PreviousRun {

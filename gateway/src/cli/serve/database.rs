@@ -55,7 +55,7 @@ impl Database {
         // Other users can create files in the temporary directory.
         let is_own = |marker: PathBuf| marker.symlink_metadata().is_ok_and(|file| file.uid() == geteuid().as_raw());
         if self.degraded_run_markers().any(is_own) {
-            store.previous_run = PreviousRun::Copy;
+            store.previous_run = PreviousRun::Degraded;
         }
         if let Some(loss) = &store.data_loss {
             tracing::error!("{loss}");

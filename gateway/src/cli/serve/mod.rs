@@ -90,7 +90,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     let given_files = [&args.config, &site_file_paths.site, &site_file_paths.variables].map(Option::as_deref);
     let installation = restore_check::describe(&config, &args.data, given_files);
     telemetry::start_logging(&config.log)?;
-    let startup = StartupGuard::begin();
+    let startup = StartupGuard::begin(previous.count > 0);
     let _lock =
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();

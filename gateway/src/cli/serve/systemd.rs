@@ -14,12 +14,14 @@ const EXTEND_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct StartupGuard(JoinHandle<()>);
 
 impl StartupGuard {
-    pub(super) fn begin() -> Self {
-        Self(tokio::spawn(async {
+    /// The watchdog is already running if the gateway has restarted itself.
+    pub(super) fn begin(is_restart: bool) -> Self {
+        Self(tokio::spawn(async move {
             loop {
-                // The watchdog is already running if the gateway has restarted itself.
-                let watchdog = sd_notify::watchdog_enabled().map(|_| NotifyState::Watchdog);
-                notify(&[&[NotifyState::ExtendTimeoutUsec(STARTUP_EXTENSION_MICROS)], watchdog.as_slice()].concat());
+                notify(&[NotifyState::ExtendTimeoutUsec(STARTUP_EXTENSION_MICROS)]);
+                if is_restart {
+                    notify(&[NotifyState::Watchdog]);
+                }
                 tokio::time::sleep(EXTEND_INTERVAL).await;
             }
         }))

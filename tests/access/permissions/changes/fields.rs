@@ -247,7 +247,11 @@ async fn update(gateway: &Gateway, item: &Item, fields: &Value, changed: &Value)
         "outputs" => {
             // A field that this request omits keeps its value, but `push` is replaced whole.
             let mut body = output_body(changed);
-            body["push"] = output_body(fields)["push"].take();
+            if body["push"] == json!({}) {
+                body.as_object_mut().unwrap().remove("push");
+            } else {
+                body["push"] = output_body(fields)["push"].take();
+            }
             Attempt::json("PUT", &output_path(gateway, item.name()).await, &body)
         }
         "subscriptions" => Attempt::json("PUT", &own_path(item), &subscription_body(item, fields)),

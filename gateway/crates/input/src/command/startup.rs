@@ -45,8 +45,7 @@ impl Commands {
             commands.outbox.state.lock().memory = DeviceMemory::new(start_ms);
             let stored = load_commands(app).await?;
             if !stored.is_empty() {
-                // A run that the database knows nothing of may have replaced any of them.
-                let is_outdated = app.previous_run == PreviousRun::Copy;
+                let is_outdated = app.previous_run == PreviousRun::Degraded;
                 let first_valid_id = if is_outdated { u64::MAX } else { first_id_after_copy(app).await? };
                 commands.restore(stored, load_outcomes(app).await?, first_valid_id);
             }
