@@ -205,6 +205,11 @@ test("setting up a site", async (t) => {
   });
 
   await t.test("a bridge keeps its password through an edit, and carries what the explorer publishes", async () => {
+    // The bridge lets another broker publish here.
+    async function confirmWithPassword() {
+      await label("Your own password").fill(PASSWORD);
+      await confirm("Confirm");
+    }
     await open("Bridges");
     await follow("New bridge");
     await label("Name").fill("office");
@@ -215,6 +220,7 @@ test("setting up a site", async (t) => {
     await label("Receive").fill("orders/#");
     await click("Create bridge");
     await click("Allow it and save");
+    await confirmWithPassword();
     await follow("Edit");
     await page.getByText("More settings").click();
     await label("Prefix on the other broker").fill("site1/");
@@ -222,6 +228,7 @@ test("setting up a site", async (t) => {
     await label("Notify only this broker").selectOption("Yes");
     await checkPage(page, "bridge-form");
     await click("Save");
+    await confirmWithPassword();
     await see("Connected");
     await see("site1/online");
     await see("notes/# (remote: site1/notes/#)");

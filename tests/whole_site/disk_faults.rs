@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::invariants::control::MAX_GRID_WATTS;
-use super::invariants::{Invariants, settle};
+use super::invariants::{Invariants, check_healthy, settle};
 use super::log;
 use super::site::{CENTRE_PREFIX, Site};
 use crate::harness::{SeededRng, wait_for_cpu, with_timeout};
@@ -47,6 +47,8 @@ async fn control_and_alarms_outlive_the_disk() {
         site.gateway.wait_until_ready().await;
         with_timeout("the pump's reading is acknowledged", pump).await.unwrap();
         drop(pause);
+        // A rule that published before its subscriber had reconnected is failing until its sensor reports again.
+        check_healthy(&site).await;
         invariants.check_all(&site).await;
         forget_alarm(&mut site).await;
     }
@@ -92,5 +94,5 @@ async fn forget_alarm(site: &mut Site) {
     site.gateway.put("/alarm/alarms?type=tidegate_Problem_gateway&resolved=false", &json!({"status": "CLEARED"})).await;
     site.gateway.stop().await;
     site.start_gateway().await;
-    super::invariants::check_healthy(site).await;
+    check_healthy(site).await;
 }

@@ -169,7 +169,8 @@ def points(text):
     """Replaces each `TIME_MARK` and the number after it with a time of its own."""
     now_ms = int(time.time() * 1000)
     text = re.sub(TIME_MARK + r"(\d+)", lambda match: str(now_ms - int(match[1])), text)
-    return Request("POST", "/influx/write?db=load&precision=ms", gzip.compress(text.encode(), 1), {"Content-Encoding": "gzip"})
+    body = gzip.compress(text.encode(), 1)
+    return Request("POST", "/influx/write?db=load&precision=ms", body, {"Content-Encoding": "gzip"})
 
 
 def wide_points(sender):
