@@ -214,6 +214,67 @@ async fn a_thermostat_heats_again_after_a_kill_in_the_degraded_mode() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn changes_of_the_broker_outlast_the_degraded_mode() {
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().start().await;
+    let login = Mqtt5Login::new("panel").persistent(86_400);
+    let mut panel = login.connect(gateway.listener_addr("mqtt")).await;
+    for filter in ["removed", "kept"] {
+        assert_eq!(panel.subscribe(filter, 1).await, 1);
+    }
+    switches.set_disk_fault("failing-flush");
+    assert!(!try_publish(&gateway, publication("kept", 2, "refused")).await);
+    gateway.wait_for_status("gateway", "degraded").await;
+    panel.start_publishing(MqttPublish { retain: true, ..publication("mode", 0, "away") }).await;
+    panel.unsubscribe("removed").await;
+    switches.set_disk_fault("");
+    gateway.stop().await;
+
+    gateway.start_process().await;
+    let mut panel = login.connect(gateway.listener_addr("mqtt")).await;
+    for topic in ["removed", "kept"] {
+        panel.publish(topic, 0, topic).await;
+    }
+    assert_eq!(panel.receive().await.payload, b"kept");
+    panel.subscribe("mode", 0).await;
+    assert_eq!(panel.receive().await.payload, b"away");
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn a_delayed_safe_command_for_an_absent_device_outlasts_the_degraded_mode() {
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().config(CONFIG).start().await;
+    create_plug_input(&gateway).await;
+    register_device(&gateway, "bell", "bell").await;
+    let mut actuators = Actuators::connect(&gateway).await;
+    publish(&mut actuators.client, "up/heater", r#"{"power":false}"#).await;
+    wait_until_settable(&gateway, "heater", "power").await;
+    let actions = json!([
+        {"set": "heater/power", "to": true},
+        {"set": "heater/power", "to": false, "after": "3s", "timeout": "1h"},
+        {"publish": "timer", "payload": "due", "after": "3s", "safe": true},
+    ]);
+    put_rule(&gateway, "boost", &json!({"values": {"n": "bell/n"}, "on": "n", "then": actions})).await.expect(201);
+    let mut watcher = connect(&gateway, "watcher").await;
+    watcher.subscribe("timer", 0).await;
+    publish(&mut watcher, "up/bell", r#"{"n":1}"#).await;
+    actuators.expect("heater", "ON").await;
+    actuators.client.disconnect().await;
+    switches.set_disk_fault("failing-flush");
+    assert!(!try_publish(&gateway, publication("up/other", 2, temperature(1))).await);
+    gateway.wait_for_status("gateway", "degraded").await;
+    watcher.receive().await;
+    switches.set_disk_fault("");
+    gateway.stop().await;
+
+    gateway.start_process().await;
+    actuators.client = Actuators::login(&gateway).await;
+    actuators.expect("heater", "OFF").await;
+}
+
+#[tokio::test]
 async fn control_goes_on_with_a_full_store() {
     let gateway = Gateway::with_config(&format!("{CONFIG}[store]\nmax_bytes = 1048576")).await;
     let mut house = HeatedHouse::start(&gateway).await;

@@ -118,6 +118,10 @@ pub(super) static CONTROLS: [Scenario; 2] = [
 const FEW_ROUNDS: u64 = 5;
 
 impl Scenario {
+    pub(super) fn has_degraded_run(&self) -> bool {
+        matches!(self.script, Script::FailedFlush | Script::FailedFlushAndStop | Script::FailedAfterDelivery)
+    }
+
     pub(super) async fn record(&self, machine: &Machine, rng: &mut SeededRng) -> History {
         let image = match self.script {
             Script::FirstStart(existing) => directories(existing),

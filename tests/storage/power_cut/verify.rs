@@ -47,6 +47,8 @@ pub(super) struct Check<'a> {
     pub(super) data: PathBuf,
     /// Whether the scenario allows the cut to lose the most recent confirmations.
     pub(super) has_grace_period: bool,
+    /// Whether a workload has run into the degraded mode.
+    pub(super) has_degraded_run: bool,
     confirmations: Vec<Confirmation<&'a Value>>,
     checked: usize,
     lost: Vec<String>,
@@ -170,8 +172,16 @@ async fn check_promises(
             .filter(|(name, ..)| *name == promise.name)
             .map(|(_, fact, time_ms)| Confirmation { fact: *fact, must_survive: time_ms + scenario.grace_ms <= cut_ms })
             .collect();
-        let (data, has_grace_period) = (machine.root().join(DATA), scenario.grace_ms > 0);
-        let mut check = Check { client, setup, data, has_grace_period, confirmations, checked: 0, lost: Vec::new() };
+        let mut check = Check {
+            client,
+            setup,
+            data: machine.root().join(DATA),
+            has_grace_period: scenario.grace_ms > 0,
+            has_degraded_run: scenario.has_degraded_run(),
+            confirmations,
+            checked: 0,
+            lost: Vec::new(),
+        };
         if let Err(error) = catch_panic((promise.check)(&mut check)).await {
             outcome.problems.push(format!("{}: {error:#}", promise.name));
         }

@@ -80,6 +80,7 @@ impl Broker {
 
     /// Writes all pending changes. Call it at shutdown, after the connections have ended.
     pub async fn flush(&self) {
+        self.state.lock().writes.is_closing = true;
         // A failed attempt shows that the store is full, so the second one can use its reserve.
         for is_last_attempt in [false, true] {
             let flushed = self.state.lock().writes.flush(None);

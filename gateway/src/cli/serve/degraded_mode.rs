@@ -117,7 +117,7 @@ pub(super) fn leave(database: &Database, overlay: &DiskOverlay, recovery: Option
     match overlay.write_back() {
         Ok(()) => database.forget_degraded_run(),
         Err(error) => {
-            tracing::warn!(%error, "the alarms and the states of rules from the degraded mode were not saved");
+            tracing::warn!(%error, "the degraded mode could not save its alarms, rule states and MQTT changes");
             // The fault may have begun during the shutdown.
             database.mark_degraded_run();
         }

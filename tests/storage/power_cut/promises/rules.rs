@@ -94,7 +94,7 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
         check.expect(&confirmation, survived);
     }
     ensure!(readings.last() == Some(&AFTER_CUT), "the reading after the cut is missing: {readings:?}");
-    check_transitions(client, readings).await?;
+    check_transitions(client, readings, check.has_degraded_run).await?;
     for lamp in &lamps {
         check_commands(client, *lamp).await?;
     }
@@ -109,14 +109,31 @@ fn in_creation_order(objects: Vec<Value>) -> Result<Vec<Value>> {
     Ok(by_id.into_values().collect())
 }
 
-async fn check_transitions(client: &Client<'_>, readings: Vec<u64>) -> Result<()> {
-    let mut expected = readings;
-    expected.dedup_by_key(|number| *number % 2);
+fn transitions(mut readings: Vec<u64>) -> Vec<u64> {
+    readings.dedup_by_key(|number| *number % 2);
+    readings
+}
+
+/// In the degraded mode, a rule also follows the reading that is refused. Its state is saved, but its event is not.
+fn transitions_after_refused_reading(mut readings: Vec<u64>) -> Vec<u64> {
+    let [first, _] = numbers_of(1);
+    let stored_before = readings.iter().zip(first..).take_while(|(reading, number)| *reading == number).count();
+    let refused = first + stored_before as u64;
+    readings.insert(stored_before, refused);
+    transitions(readings).into_iter().filter(|number| *number != refused).collect()
+}
+
+async fn check_transitions(client: &Client<'_>, readings: Vec<u64>, has_degraded_run: bool) -> Result<()> {
+    let expected = transitions(readings.clone());
     let mut decided: Vec<u64> = Vec::new();
     for event in in_creation_order(client.list("/event/events?type=rule:parity&pageSize=2000", "/events").await?)? {
         decided.push(string_field(&event, "text")?.parse()?);
     }
-    ensure!(decided == expected, "the rule decided {decided:?} instead of {expected:?}");
+    let has_followed_refused_reading = has_degraded_run && decided == transitions_after_refused_reading(readings);
+    ensure!(
+        decided == expected || has_followed_refused_reading,
+        "the rule decided {decided:?} instead of {expected:?}"
+    );
     Ok(())
 }
 

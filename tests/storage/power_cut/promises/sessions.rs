@@ -71,6 +71,13 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
                     || confirmations.iter().any(|later| later.fact == Fact::Unsubscribing(round))
             }
             Fact::Unsubscribing(_) => continue,
+            // The degraded mode removes a subscription only in memory, and then refuses the next round's message.
+            Fact::Unsubscribed(round)
+                if check.has_degraded_run
+                    && !confirmations.iter().any(|later| later.fact == Fact::Queued(round + 2)) =>
+            {
+                continue;
+            }
             Fact::Unsubscribed(round) => !subscribed.contains(&round),
         };
         check.expect(confirmation, survived);

@@ -49,6 +49,8 @@ pub(super) struct Commit {
     earlier_offers: Option<OfferBarrier>,
     /// Set if nobody waits for the commit.
     defer_until: Option<Instant>,
+    /// Set for the last changes at shutdown, which the degraded mode then saves with its own.
+    may_stay_in_memory: bool,
     adding: Vec<Statement>,
     freeing: Vec<Statement>,
     retained_batches: Vec<RetainedBatch>,
@@ -143,6 +145,8 @@ impl Commit {
             commit.add_write(state, write);
         }
         commit.has_emptied_queue = state.writes.queue.is_empty();
+        commit.may_stay_in_memory =
+            state.writes.is_closing && commit.writes.iter().all(|planned| planned.write.routed().is_none());
         commit.plan_messages(state);
         if commit.writes.is_empty() {
             commit.defer_until = state.writes.due_at.map(|due_at| due_at + DEFERRED_LEAD_TIME);

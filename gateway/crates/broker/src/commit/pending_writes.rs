@@ -191,6 +191,8 @@ pub(crate) struct PendingWrites {
     pub(crate) reserved_space: ReservedSpace,
     /// When to write `dirty`, and delete the unneeded messages.
     pub(crate) due_at: Option<Instant>,
+    /// Set at shutdown, once no client waits for an acknowledgement any more.
+    pub(crate) is_closing: bool,
     /// Wakes the commit task.
     pub(crate) wakeup: Arc<Notify>,
 }
@@ -211,6 +213,7 @@ impl PendingWrites {
             dirty: DirtyState::default(),
             released: SharedReleasedRows::default(),
             reserved_space: ReservedSpace::default(),
+            is_closing: false,
             due_at: None,
             wakeup: Arc::default(),
         }

@@ -19,9 +19,11 @@ use crate::stored::statements;
 const OFFER_SHARING_TIME: Duration = Duration::from_millis(5);
 
 /// Changes that are submitted together.
+#[derive(Default)]
 struct Submission {
     changes: Vec<(Change, CommitReply)>,
     may_be_delayed: bool,
+    may_stay_in_memory: bool,
     defer_until: Option<Instant>,
 }
 
@@ -39,6 +41,7 @@ impl Submission {
                 effect,
                 statements,
                 only_appends: self.may_be_delayed,
+                may_stay_in_memory: self.may_stay_in_memory,
                 defer_until: self.defer_until,
                 ..Change::default()
             };
@@ -125,7 +128,12 @@ impl Commit {
         // A handshake waits for a flush, so `store.max_commit_delay_ms` must not delay it.
         let may_be_delayed = !self.writes.iter().any(|planned| matches!(planned.write, QueuedWrite::Flush(..)));
         let defer_until = if self.is_offered { Some(Instant::now() + OFFER_SHARING_TIME) } else { self.defer_until };
-        let mut submission = Submission { changes: Vec::new(), may_be_delayed, defer_until };
+        let mut submission = Submission {
+            changes: Vec::new(),
+            may_be_delayed,
+            may_stay_in_memory: self.may_stay_in_memory,
+            defer_until,
+        };
         let adding = submission.add(WriteEffect::Grows, std::mem::take(&mut self.adding));
         let freeing = submission.add(WriteEffect::Frees, std::mem::take(&mut self.freeing));
         let will_rows = submission.add(WriteEffect::Grows, std::mem::take(&mut self.will_rows));
@@ -213,7 +221,7 @@ impl Commit {
             }
         }
         let tickets = stage_messages(self.writes.iter_mut().filter(|planned| planned.is_in_reserve), &mut statements);
-        let mut submission = Submission { changes: Vec::new(), may_be_delayed: false, defer_until: None };
+        let mut submission = Submission::default();
         let result = submission.add(WriteEffect::Bookkeeping, statements);
         submission.submit(writer).await;
         let is_stored = result.await == Some(Ok(()));
