@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use nix::unistd::geteuid;
 use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_base::config::{Durability, StoreConfig};
-use tidegate_base::process::data_dir::DAMAGE_MARKER_FILE;
+use tidegate_base::process::data_dir::{DAMAGE_MARKER_FILE, flush_file};
 use tidegate_core::App;
 use tidegate_server::access::{KeyKind, SigningKey};
 use tidegate_store::{DiskFault, PreparedRecovery, PreviousRun, RecoverError, Store, StoreError};
@@ -75,10 +75,12 @@ impl Database {
     /// Makes the next start doubt the stored commands and the state of equipment. A hanging disk does not block this.
     pub(super) fn mark_degraded_run(&self) {
         let markers = self.degraded_run_markers();
+        let dir = self.dir.clone();
         tokio::task::spawn_blocking(move || {
             for marker in markers {
-                let _ = File::create_new(marker).and_then(|file| file.sync_all());
+                let _ = File::create_new(marker);
             }
+            let _ = File::open(dir).and_then(|dir| dir.sync_all());
         });
     }
 
@@ -87,6 +89,8 @@ impl Database {
         for marker in self.degraded_run_markers() {
             let _ = fs::remove_file(marker);
         }
+        // Otherwise a power cut could bring the marker back, and the next start would discard valid commands.
+        let _ = File::open(&self.dir).and_then(flush_file);
     }
 
     fn may_recover(&self) -> bool {
