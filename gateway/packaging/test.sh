@@ -155,7 +155,9 @@ tidegate restore /srv/backups/*.tar --data /var/lib/tidegate --config-dir /etc/t
 wait_for show meter 'isConnected: true'
 wait_for_status 'the last backup was'
 systemctl stop tidegate
+# As after a disk error, the file system is read-only, but its mount point is not.
 mount -o remount,ro /var/lib/tidegate
+mount -o remount,bind,rw /var/lib/tidegate
 systemctl start tidegate
 wait_for_status 'degraded mode'
 before=$(systemctl show --property MainPID tidegate)

@@ -62,6 +62,11 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let mut lines = staged.install()?;
     drop(lock);
     lines.insert(0, format!("Restored {name} into {}.", args.data.display()));
+    if has_service {
+        lines.push(
+            "The passwords are those of the backup, so admin.env may have one that is no longer valid.".to_owned(),
+        );
+    }
     // Starting the database of an earlier version would upgrade it again.
     let is_upgrade_copy =
         args.file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("before-upgrade-"));
