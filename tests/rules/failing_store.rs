@@ -274,6 +274,38 @@ async fn a_delayed_safe_command_for_an_absent_device_outlasts_the_degraded_mode(
     actuators.expect("heater", "OFF").await;
 }
 
+// A run on a read-only disk may have switched the cable, and a reboot removes the only record of that run.
+#[tokio::test]
+async fn safe_values_are_sent_again_after_a_reboot() {
+    let mut gateway = Gateway::start().await;
+    create_plug_input(&gateway).await;
+    register_device(&gateway, "room", "room").await;
+    let mut actuators = Actuators::connect(&gateway).await;
+    for (device, condition) in [("cable", "t < 18"), ("unfired", "t < 3")] {
+        let switch = |payload| json!([{"publish": format!("down/{device}"), "payload": payload}]);
+        let rule = json!({
+            "values": {"t": "room/t"}, "when": condition, "safe": "else", "then": switch("ON"), "else": switch("OFF"),
+        });
+        put_rule(&gateway, device, &rule).await.expect(201);
+    }
+    for (t, payload) in [(15, "ON"), (22, "OFF")] {
+        publish(&mut actuators.client, "up/room", temperature(t)).await;
+        actuators.expect("cable", payload).await;
+    }
+    actuators.client.ping().await;
+    gateway.stop().await;
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(gateway.data_dir().join("tidegate.db"));
+    let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
+    sqlx::raw_sql("UPDATE meta SET v = v + 1 WHERE k = 'boot_id'").execute(&mut database).await.unwrap();
+    sqlx::Connection::close(database).await.unwrap();
+
+    gateway.start_process().await;
+    let mut actuators = Actuators::connect(&gateway).await;
+    actuators.expect("cable", "OFF").await;
+    publish(&mut actuators.client, "up/room", temperature(23)).await;
+    actuators.expect("unfired", "OFF").await;
+}
+
 #[tokio::test]
 async fn control_goes_on_with_a_full_store() {
     let gateway = Gateway::with_config(&format!("{CONFIG}[store]\nmax_bytes = 1048576")).await;

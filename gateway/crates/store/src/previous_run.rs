@@ -9,7 +9,7 @@
 
 use sqlx::sqlite::SqliteConnection;
 
-use crate::{Statement, StoreError};
+use crate::{Statement, StoreError, Value};
 
 pub(crate) const DELETE_PREVIOUS_RUN: &str = "DELETE FROM meta WHERE k = 'previous_run'";
 
@@ -26,6 +26,15 @@ pub enum PreviousRun {
     /// Like `Copy`, because a run in the degraded mode may have ended without saving. It may also have replaced any stored
     /// command. The database never records this value.
     Degraded = 3,
+    /// `Clean` or `Unclean`, but the machine has booted since. A run in the degraded mode then leaves no trace if its disk
+    /// was not writable. The database never records this value.
+    BeforeReboot = 4,
+}
+
+/// Identifies the current boot of the machine. It is 0 if the system does not tell.
+fn boot_id() -> i64 {
+    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    uuid.trim().rsplit('-').next().and_then(|digits| i64::from_str_radix(digits, 16).ok()).unwrap_or(0)
 }
 
 impl PreviousRun {
@@ -48,9 +57,13 @@ impl PreviousRun {
         }
         if worst == Self::Copy {
             // The database may have sessions that were ended later, such as that of a stolen phone.
-            sqlx::query("DELETE FROM login_session").execute(connection).await?;
+            sqlx::query("DELETE FROM login_session").execute(&mut *connection).await?;
         }
-        Ok(worst)
+        let insert = sqlx::query("INSERT OR IGNORE INTO meta(k, v) VALUES ('boot_id', ?)");
+        insert.bind(boot_id()).execute(&mut *connection).await?;
+        let last_boot_id: i64 =
+            sqlx::query_scalar("SELECT v FROM meta WHERE k = 'boot_id'").fetch_one(connection).await?;
+        Ok(if worst != Self::Copy && last_boot_id != boot_id() { Self::BeforeReboot } else { worst })
     }
 
     fn from_number(number: i64) -> Self {
@@ -65,8 +78,8 @@ impl PreviousRun {
     /// `None` if there is nothing to reset.
     #[must_use]
     pub fn reset_statement(self) -> Option<Statement> {
-        let sql = "UPDATE meta SET v = 0 WHERE k = 'previous_run'";
-        (self != Self::Clean).then(|| Statement { sql, values: Vec::new() })
+        let sql = "INSERT OR REPLACE INTO meta(k, v) VALUES ('previous_run', 0), ('boot_id', ?)";
+        (self != Self::Clean).then(|| Statement { sql, values: vec![Value::Int(boot_id())] })
     }
 }
 

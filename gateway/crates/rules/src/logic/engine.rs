@@ -37,8 +37,8 @@ pub(super) struct RunningRule {
     pub(crate) common_totals: Vec<DailyTotal>,
     /// When a device last got no instance.
     pub(crate) refused_ms: Option<i64>,
-    /// Whether it comes from a copy of the database, which may lack instances that have fired since.
-    pub(crate) is_restored: bool,
+    /// Whether the database may lack instances that have fired, because it is a copy or a run has left no record.
+    pub(crate) may_have_fired: bool,
 }
 
 pub(crate) struct RuleEngine {
@@ -134,7 +134,7 @@ impl RuleEngine {
             common_values: LatestValues::new(&rule),
             common_totals: Vec::new(),
             refused_ms: None,
-            is_restored: false,
+            may_have_fired: false,
         };
         self.rules.insert(rule.name.clone(), running);
         for (instance, (fingerprint, state)) in states {
@@ -330,7 +330,7 @@ impl RuleEngine {
         if is_edited {
             instance.adapt_to_edit(&running.rule);
         }
-        instance.state.must_secure |= running.is_restored && instance.is_unfired(&running.rule);
+        instance.state.must_secure |= running.may_have_fired && instance.is_unfired(&running.rule);
         self.instance_count += running.rule.instance_weight();
         self.environment.usage.add(&instance.state);
         running.instances.insert(key.instance.clone(), Box::new(instance));

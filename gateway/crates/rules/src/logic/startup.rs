@@ -19,6 +19,7 @@ impl RuleEngine {
     pub(super) fn review_after_start(&mut self, doubt: Doubt, is_clock_trusted: bool) {
         let now_ms = self.environment.now_ms;
         let is_restored = doubt == Doubt::AnyValue;
+        let may_have_fired = is_restored || doubt == Doubt::UnrecordedRun;
         // A rule that is damaged or no longer valid does not run.
         let owners = self.environment.reconciler.table.owners();
         let mut ended: Vec<_> = owners.filter(|owner| !self.has_instance(owner)).cloned().collect();
@@ -29,13 +30,13 @@ impl RuleEngine {
         }
         let mut keys = Vec::new();
         for running in self.rules.values_mut() {
-            running.is_restored = is_restored;
+            running.may_have_fired = may_have_fired;
             keys.extend(running.keys(None));
         }
         keys.sort_unstable();
         for key in keys {
             self.step(&key, &[], |step| {
-                step.instance.state.must_secure |= is_restored && step.instance.is_unfired(step.rule);
+                step.instance.state.must_secure |= may_have_fired && step.instance.is_unfired(step.rule);
                 step.instance.restored_ms = is_restored.then_some(now_ms);
                 // The outage may have been much longer than the clock shows.
                 for delayed in step.instance.state.delayed.iter_mut().filter(|_| !is_clock_trusted) {

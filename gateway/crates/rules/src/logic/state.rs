@@ -47,7 +47,7 @@ pub(super) struct InstanceState {
     /// The targets may differ from what the current branch sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_resume: bool,
-    /// After a restore, the targets may be in any state although the rule seems never to have fired.
+    /// After a restore or a reboot, the targets may be in any state although the rule seems never to have fired.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_secure: bool,
     /// A backlog has changed the state, and the actions that are not harmless wait for a live reading.

@@ -369,7 +369,7 @@ impl InstanceStep<'_> {
         }
     }
 
-    /// The safe actions of a restored rule that seems never to have fired.
+    /// The safe actions of a rule that seems never to have fired, but whose record of that may be lost.
     fn take_actions_for_restore(&mut self) -> Vec<DelayedAction> {
         if !std::mem::take(&mut self.instance.state.must_secure) || !self.instance.is_unfired(self.rule) {
             return Vec::new();

@@ -141,6 +141,7 @@ impl LiveRules {
         let doubt = match previous_run {
             PreviousRun::Clean => Doubt::None,
             PreviousRun::Unclean => Doubt::SafeValues,
+            PreviousRun::BeforeReboot => Doubt::UnrecordedRun,
             PreviousRun::Copy | PreviousRun::Degraded => Doubt::AnyValue,
         };
         self.events.push(Event::Started { doubt, is_clock_trusted: app.clock.is_trusted() });

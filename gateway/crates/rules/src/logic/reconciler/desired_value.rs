@@ -455,7 +455,12 @@ impl DesiredValue {
             return;
         }
         let may_have_expired = self.is_held() && self.options().upkeep.lease_ms.is_some();
-        if may_have_expired || (doubt == Doubt::AnyValue && (self.is_held() || self.is_safe())) {
+        let may_have_changed = match doubt {
+            Doubt::None | Doubt::SafeValues => false,
+            Doubt::UnrecordedRun => self.is_safe(),
+            Doubt::AnyValue => self.is_held() || self.is_safe(),
+        };
+        if may_have_expired || may_have_changed {
             self.distrust(now_ms);
         } else if doubt == Doubt::SafeValues && self.is_safe() && matches!(self.command, Effect::Set { .. }) {
             self.is_unverified = true;
@@ -600,6 +605,8 @@ pub(crate) enum Doubt {
     None,
     /// The last commits may be missing, so safe values are compared with the next reports.
     SafeValues,
+    /// A run on an unwritable disk may have left the safe states, so they are sent again. A recorded manual change stands.
+    UnrecordedRun,
     /// The database is a copy, and anything may have been sent since it was made.
     AnyValue,
 }

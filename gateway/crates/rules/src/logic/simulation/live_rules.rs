@@ -122,6 +122,7 @@ impl SimulatedRules {
         let doubt = match previous_run {
             PreviousRun::Clean => Doubt::None,
             PreviousRun::Unclean => Doubt::SafeValues,
+            PreviousRun::BeforeReboot => Doubt::UnrecordedRun,
             PreviousRun::Copy | PreviousRun::Degraded => Doubt::AnyValue,
         };
         self.events.push(Event::Started { doubt, is_clock_trusted: world.clock.is_trusted });
