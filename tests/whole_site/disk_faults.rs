@@ -55,7 +55,7 @@ async fn control_and_alarms_outlive_the_disk() {
 }
 
 async fn check_degraded_site(site: &Site, since: Instant) {
-    settle(site, "the phone is told", async || {
+    settle(site, "the phone gets the alarm", async || {
         let alerts = site.destinations.received.alerts.lock();
         if alerts.iter().any(|alert| alert.contains(ALERT)) { Vec::new() } else { vec![format!("it has {alerts:?}")] }
     })
