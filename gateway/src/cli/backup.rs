@@ -10,11 +10,11 @@ use clap::Args;
 use hyper::{Method, StatusCode};
 use tempfile::NamedTempFile;
 use tidegate_admin::api::storage::backup::{BACKUP_PATH, COMPLETE_BACKUP_PATH};
+use tidegate_admin::site_file::source::find_references;
 use tidegate_backup::{Contents, Recipient};
 use tidegate_store::{BackupScope, FILE_NAME, Installation};
 
 use super::serve::ShutdownSignals;
-use super::site_file::reader::find_references;
 use super::terminal::{ByteProgress, eprint, print};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
 

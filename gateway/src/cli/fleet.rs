@@ -9,14 +9,19 @@ use clap::{Args, Subcommand};
 use hyper::Uri;
 use serde_json::json;
 use tempfile::NamedTempFile;
-use tidegate_admin::api::sites::{NewSite, SITES_PATH, SiteEnrolment, SiteList};
+use tidegate_admin::api::devices::Device;
+use tidegate_admin::api::sites::{NewSite, SITES_PATH, SiteAlarm, SiteDetails, SiteEnrolment, SiteList};
 use tidegate_admin::monitoring::status::format_bytes;
 use tidegate_admin::site_file::toml_writer::format_string;
 use tidegate_base::text::text_encoding::read_small_text;
+use tidegate_fleet::report::{ProblemDetails, SiteHealth};
+use tidegate_fleet::rollouts::{RevisionState, SiteRevision};
 use tidegate_fleet::sites::{SiteLimits, SiteLimitsPatch, SiteState, SiteStatus};
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, decode};
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::device::lookup::fetch_by_ids;
+use super::rollout::explanations;
 use super::terminal::{eprint, optional_cell, print, print_response, print_table, print_text, table};
 
 /// `tidegate site`
@@ -36,7 +41,7 @@ enum SiteCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show a site's problems and limits
+    /// Show a site's alarms, problems, revision, devices and limits
     Show {
         /// The site's name
         name: String,
@@ -132,7 +137,11 @@ pub(crate) async fn run(args: SiteArgs) -> anyhow::Result<()> {
             let notice = "There are no sites. Add one with `tidegate site create NAME`.";
             print_table(json, client.get_unlimited(SITES_PATH).await?, site_table, notice)
         }
-        SiteCommand::Show { name, json } => print_response(json, &client.get(&path(&name, "")).await?, details),
+        SiteCommand::Show { name, json } => {
+            let response = client.get(&path(&name, "")).await?;
+            print_response(json, &response, details)?;
+            if json { Ok(()) } else { print_devices(&client, &decode(&response)?).await }
+        }
         SiteCommand::Update { name, limits } => {
             let patch = SiteLimitsPatch::from(limits);
             if patch == SiteLimitsPatch::default() {
@@ -230,7 +239,10 @@ fn variables(SiteEnrolment { name, key, central, ca, .. }: &SiteEnrolment) -> St
     text
 }
 
-const COLUMNS: [&str; 8] = ["SITE", "STATE", "VERSION", "SET-UP", "PROBLEMS", "DISK", "BACKLOG", "DEVICES"];
+const COLUMNS: [&str; 10] =
+    ["SITE", "STATE", "VERSION", "SET-UP", "PROBLEMS", "DISK", "BACKLOG", "DEVICES", "ALARMS", "REVISION"];
+/// The rest of the devices are in `tidegate device list`.
+const MAX_LISTED_DEVICES: usize = 200;
 
 fn cells(site: &SiteStatus) -> Vec<String> {
     let report = site.report.as_ref();
@@ -250,6 +262,8 @@ fn cells(site: &SiteStatus) -> Vec<String> {
         optional_cell(report.and_then(|report| report.disk_percent).map(|percent| format!("{percent}%"))),
         optional_cell(report.map(|report| report.backlog_messages)),
         site.devices.to_string(),
+        site.open_alarms.to_string(),
+        revision_cell(site),
     ]
 }
 
@@ -257,13 +271,106 @@ fn site_table(list: &SiteList) -> Vec<String> {
     table(&COLUMNS, 4, list.sites.iter().map(cells))
 }
 
-fn details(site: &SiteStatus) -> Vec<String> {
+/// Such as `4`, `4, edited` or `4, 5 refused`.
+fn revision_cell(site: &SiteStatus) -> String {
+    let Some(SiteRevision { running, wanted, state, .. }) = &site.revision else { return optional_cell(None::<u32>) };
+    let mut parts = vec![optional_cell(*running)];
+    match (state, wanted) {
+        (RevisionState::Current, _) => {}
+        (RevisionState::Trial | RevisionState::Ahead, _) | (_, None) => parts.push(state.to_string()),
+        (_, Some(wanted)) => parts.push(format!("{wanted} {state}")),
+    }
+    let report = site.report.as_ref().and_then(|report| report.revisions.as_ref());
+    if report.is_some_and(|report| !report.local_edits.is_empty()) {
+        parts.push("edited".to_owned());
+    }
+    parts.join(", ")
+}
+
+fn details(SiteDetails { status: site, alarms, .. }: &SiteDetails) -> Vec<String> {
     let SiteLimits { max_devices, max_values, disk_weight } = site.limits;
     let mut facts: Vec<_> = COLUMNS.into_iter().zip(cells(site)).collect();
+    facts.extend(site.revision.iter().flat_map(explanations).map(|reason| ("", reason.clone())));
+    if let Some(report) = site.report.as_ref().and_then(|report| report.revisions.as_ref()) {
+        facts.extend(report.local_edits.iter().map(|edit| ("local edit", edit.clone())));
+        let kept = |item| format!("{item} has left the revisions, but holds data; a roll-out with --prune deletes it");
+        facts.extend(report.leftovers.iter().map(|item| ("leftover", kept(item))));
+        facts.extend(report.warnings.iter().map(|line| ("warning", line.trim_start_matches("warning: ").to_owned())));
+    }
     facts.push(("last seen", optional_cell(site.last_seen.as_ref())));
     facts.push(("stored", format!("{} of {}", format_bytes(site.stored_bytes), format_bytes(site.max_bytes))));
     facts.push(("limits", format!("devices {max_devices}, values {max_values}, disk weight {disk_weight}")));
     facts.extend(site.refusal.iter().map(|reason| ("refused", reason.clone())));
-    facts.extend(site.report.iter().flat_map(|report| &report.problems).map(|problem| ("problem", problem.clone())));
-    facts.into_iter().map(|(label, value)| format!("{:<11}{value}", label.to_lowercase())).collect()
+    facts.extend(site.report.iter().flat_map(problem_facts));
+    let mut lines: Vec<_> =
+        facts.into_iter().map(|(label, value)| format!("{:<11}{value}", label.to_lowercase())).collect();
+    if let Some(alarms) = alarms.as_ref().filter(|alarms| !alarms.is_empty()) {
+        let cells = |alarm: &SiteAlarm| {
+            let SiteAlarm { id, device, severity, status, text, since, .. } = alarm;
+            vec![
+                id.clone(),
+                severity.to_lowercase(),
+                status.to_lowercase(),
+                since.clone(),
+                optional_cell(device.as_ref()),
+                text.clone(),
+            ]
+        };
+        lines.push(String::new());
+        lines.extend(table(&["ALARM", "SEVERITY", "STATUS", "SINCE", "DEVICE", "TEXT"], 6, alarms.iter().map(cells)));
+    }
+    lines
+}
+
+fn problem_facts(report: &SiteHealth) -> Vec<(&'static str, String)> {
+    // An older site sends only the sentences.
+    if report.details.is_empty() {
+        return report.problems.iter().map(|problem| ("problem", problem.clone())).collect();
+    }
+    let mut facts = Vec::new();
+    for ProblemDetails { summary, cause, remedy } in &report.details {
+        facts.push(("problem", summary.clone()));
+        facts.extend(cause.iter().map(|cause| ("  cause", cause.clone())));
+        facts.push(("  remedy", remedy.clone()));
+    }
+    if report.details.iter().any(|details| details.cause.is_none()) {
+        facts.push(("", "operators see the causes if the site's output has `statusDetails = true`".to_owned()));
+    }
+    facts
+}
+
+/// Prints nothing for a user who may not list devices.
+async fn print_devices(client: &GatewayClient, site: &SiteDetails) -> anyhow::Result<()> {
+    let ids: Vec<_> = site.object_ids.iter().take(MAX_LISTED_DEVICES).map(String::as_str).collect();
+    let mut devices: Vec<Device> = fetch_by_ids(client, &ids).await?.into_values().collect();
+    if devices.is_empty() {
+        return Ok(());
+    }
+    let without_reading = |device: &Device| {
+        let values = device.values.iter().flatten();
+        let names = values.filter_map(|(name, value)| Some(format!("{name} {}", json!(value)["quality"].as_str()?)));
+        names.collect::<Vec<_>>().join(", ")
+    };
+    devices.sort_by_cached_key(|device| {
+        (device.online != Some(false), without_reading(device).is_empty(), device.id.clone())
+    });
+    let cells = |device: &Device| {
+        let availability = device.online.map(|is_online| if is_online { "online" } else { "offline" });
+        vec![
+            device.id.clone(),
+            optional_cell(availability),
+            optional_cell(device.last_seen.as_ref()),
+            without_reading(device),
+        ]
+    };
+    print(&[""])?;
+    print(&table(
+        &["DEVICE", "AVAILABILITY", "LAST MESSAGE", "WITHOUT A CURRENT READING"],
+        4,
+        devices.iter().map(cells),
+    ))?;
+    if site.object_ids.len() > ids.len() {
+        eprint(&format!("there are more devices; run `tidegate device list {}:device:`", site.status.name));
+    }
+    Ok(())
 }

@@ -17,7 +17,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Inputs, rules and outputs", &["input", "rule", "output", "destination", "plugin", "table"]),
     ("Deliver to your own programs", &["subscription", "queue", "consumer", "listen", "explain"]),
     ("Set up from files", &["apply", "export", "schema", "import"]),
-    ("MQTT and remote gateways", &["mqtt", "bridge", "site"]),
+    ("MQTT and remote gateways", &["mqtt", "bridge", "site", "rollout"]),
     ("Access", &["user", "tenant", "session", "audit", "ca"]),
     ("Storage", &["retention", "backup", "restore", "check", "recover", "compact"]),
     ("Messaging API and NGSI-LD", &["api-client", "messaging", "context"]),

@@ -37,6 +37,7 @@ mod queue;
 mod replay;
 mod restore;
 mod retention;
+mod rollout;
 mod rule;
 mod save_mode;
 mod secrets;
@@ -87,6 +88,7 @@ use self::problem_alarms::ProblemAlarmsArgs;
 use self::queue::QueueArgs;
 use self::restore::RestoreArgs;
 use self::retention::RetentionArgs;
+use self::rollout::RolloutArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
 use self::session_commands::SessionArgs;
@@ -163,6 +165,8 @@ enum Command {
     Bridge(BridgeArgs),
     /// Manage sites: the remote gateways that report to this one
     Site(SiteArgs),
+    /// Send a site file with its plugins and tables to the sites of this gateway
+    Rollout(RolloutArgs),
     /// Manage users, their roles and their passwords
     User(UserArgs),
     /// Manage tenants, which keep their users and data apart
@@ -244,9 +248,10 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Apply(args)) => run(site_file::apply::run(args)),
         Some(Command::Export(args)) => run(site_file::export::run(args)),
         Some(Command::Schema) => {
-            terminal::print_text(&format!("{:#}", site_file::variables::schema::site_file_schema()))
+            terminal::print_text(&format!("{:#}", tidegate_admin::site_file::source::site_file_schema()))
         }
         Some(Command::Site(args)) => run(fleet::run(args)),
+        Some(Command::Rollout(args)) => run(rollout::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

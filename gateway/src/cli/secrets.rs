@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidegate_base::text::text_encoding::{read_small_file, read_small_text};
-use tidegate_base::tls::pem;
+pub(super) use tidegate_base::process::current_process::read_variable;
+use tidegate_base::text::text_encoding::{decode_with_lf, read_small_file};
 
 /// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
 /// it, because it may still be set from an earlier command.
@@ -22,17 +22,7 @@ pub(super) fn read_secret_file(file: &Path) -> anyhow::Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// The value of an environment variable, unless it is empty.
-pub(super) fn read_variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
 /// Reads a text file of at most 1 MiB. The result does not depend on its byte order mark or line endings.
 pub(super) fn read_text_with_lf(file: &Path) -> io::Result<String> {
-    let text = read_small_text(file).map_err(|error| {
-        let is_binary = error.kind() == io::ErrorKind::InvalidData;
-        let description = is_binary.then(|| pem::describe_binary(&read_small_file(file).ok()?)).flatten();
-        description.map_or(error, |description| io::Error::new(io::ErrorKind::InvalidData, description))
-    })?;
-    Ok(text.replace("\r\n", "\n"))
+    decode_with_lf(read_small_file(file)?)
 }

@@ -5,6 +5,7 @@
 //!
 //! - [`AdminState`] and [`routes`]: the state of the handlers, and the router that includes all protocol families.
 //! - [`api`]: the handlers of `/tidegate/v1`. [`site`]: applies and exports the site file.
+//! - [`revisions`]: at a site, applies and tries the revisions of its central gateway.
 //! - [`monitoring`]: health probes, metrics and the status report.
 //! - [`jobs`]: retention, eviction and other background work. [`login_sessions`]: "Keep me logged in".
 
@@ -16,6 +17,7 @@ pub mod jobs;
 pub mod login_sessions;
 pub mod monitoring;
 mod openapi;
+pub mod revisions;
 pub mod routes;
 pub mod site_file;
 mod unknown_paths;
@@ -57,6 +59,12 @@ pub struct AdminState {
     pub sites: Arc<tidegate_fleet::sites::Sites>,
     /// The central end of their links.
     pub centre: Arc<tidegate_fleet::link::Centre>,
+    /// The revisions that this gateway offers to its sites.
+    pub rollouts: Arc<tidegate_fleet::rollouts::Rollouts>,
+    /// The links of this gateway as a site.
+    pub links: Arc<tidegate_fleet::link::SiteLinks>,
+    /// The revisions that it takes as a site.
+    pub revisions: revisions::SiteRevisions,
     /// The commands that are pending.
     pub commands: Arc<Commands>,
     /// The rules and site settings of all tenants.

@@ -109,6 +109,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::login::routes(),
         api::sessions::routes(),
         api::sites::routes(),
+        api::rollouts::routes(),
         api::subscriptions::routes(),
         api::mqtt::bridges::routes(),
         api::mqtt::broker::routes(),

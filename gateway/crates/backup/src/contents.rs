@@ -91,9 +91,13 @@ impl Contents {
                 contents.manifest.setting_paths.insert(purpose.clone(), relative);
             }
         }
+        let variables = path_of(VARIABLES_FILE);
+        contents.manifest.variables_file =
+            variables.as_ref().map(|file| contents.add_configuration(file)).transpose()?;
         if let Some(file) = path_of(SITE_FILE) {
-            contents.add_site(&file, path_of(VARIABLES_FILE).as_deref(), read_site)?;
+            contents.add_site(&file, variables.as_deref(), read_site)?;
         }
+        contents.add_revision_sources(installation)?;
         Ok(contents)
     }
 
@@ -113,7 +117,6 @@ impl Contents {
 
     fn add_site(&mut self, file: &Path, variables: Option<&Path>, read_site: SiteReader) -> anyhow::Result<()> {
         self.manifest.site_file = Some(self.add_configuration(file)?);
-        self.manifest.variables_file = variables.map(|file| self.add_configuration(file)).transpose()?;
         let SiteReferences { files, environment, errors } = read_site(file, variables)?;
         self.manifest.environment = environment;
         for written in files {
@@ -126,6 +129,23 @@ impl Contents {
             self.add_configuration(&file)?;
         } else {
             self.site_errors = errors;
+        }
+        Ok(())
+    }
+
+    /// Adds what a revision may read. The revision itself is in the database.
+    fn add_revision_sources(&mut self, installation: &Installation) -> anyhow::Result<()> {
+        let list = |key: &str| -> Vec<String> {
+            let text = installation.settings.get(key).and_then(|json| serde_json::from_str::<String>(json).ok());
+            text.iter().flat_map(|text| text.split(',')).map(|item| item.trim().to_owned()).collect()
+        };
+        for name in list("rollouts.environment") {
+            if let Ok(value) = std::env::var(&name) {
+                self.manifest.environment.insert(name, value);
+            }
+        }
+        for path in list("rollouts.files").iter().map(Path::new).filter(|path| path.is_file()) {
+            self.add_configuration(path)?;
         }
         Ok(())
     }

@@ -162,6 +162,14 @@ impl ClientConnector {
             rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
                 return Some("the host in the URI must be a name in the server's certificate");
             }
+            rustls::Error::InvalidCertificate(
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+            ) => {
+                return Some("this machine's clock is probably behind; set it, or let it reach a time server");
+            }
+            rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+                return Some("renew the server's certificate, or correct this machine's clock if it is ahead");
+            }
             _ => return None,
         };
         let is_about_certificate = matches!(

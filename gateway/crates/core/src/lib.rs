@@ -123,6 +123,8 @@ pub struct App {
     pub subscription_index: Arc<SubscriptionIndex>,
     /// Announces devices that have a new operation.
     pub new_operations: broadcast::Sender<u64>,
+    /// Announces devices whose alarms have changed.
+    pub alarm_changes: broadcast::Sender<alarms::transaction::AlarmChange>,
     /// Limits the document trees that requests build.
     pub json_trees: TreeBudget,
     /// Issues and verifies consumer tokens.

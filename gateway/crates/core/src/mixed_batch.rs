@@ -15,6 +15,7 @@ use tidegate_server::http::request::json_limits;
 use tidegate_store::{FeedEntry, FeedValues, WriteEffect};
 
 use super::App;
+use super::alarms::alarm::NewAlarm;
 use super::alarms::transaction::AlarmTransaction;
 use super::current_values::retained;
 use super::current_values::source_clocks::DatedReading;
@@ -43,6 +44,8 @@ pub enum BatchOrigin {
     Previewed(ValuePreview),
     /// A client of an API. Its values are stored as written, so no range applies.
     Posted,
+    /// The history of a site. Rules and commands do not see it, and it is no sign of life.
+    Replayed,
 }
 
 /// What [`store_objects`] has committed and left out.
@@ -73,8 +76,9 @@ pub fn store_objects<'a: 'f, 'f>(
         classify_times(app, &mut objects, reports);
         let checked = match origin {
             BatchOrigin::Decoded | BatchOrigin::Previewed(_) => ranges::enforce(app, tenant, &mut objects, reports),
-            BatchOrigin::Posted => Vec::new(),
+            BatchOrigin::Posted | BatchOrigin::Replayed => Vec::new(),
         };
+        let is_replayed = matches!(origin, BatchOrigin::Replayed);
         // The preview lives until the commit ends, because it keeps the uncommitted values for the rules.
         let mut preview = if let BatchOrigin::Previewed(preview) = origin { preview } else { ValuePreview::default() };
         let object_count = objects.len();
@@ -83,10 +87,15 @@ pub fn store_objects<'a: 'f, 'f>(
         }
         // Inputs start before rules, which must not miss the messages that were stored raw.
         let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
-        let mut observed = observer.observe(tenant, &mut reported(&objects, reports));
-        observed.retain(|report| !preview.has_seen(report.arrival.sequence));
+        let mut observed = Vec::new();
+        if !is_replayed {
+            observed = observer.observe(tenant, &mut reported(&objects, reports));
+            observed.retain(|report| !preview.has_seen(report.arrival.sequence));
+        }
         let has_retained = stage_retained(&mut objects, reports, &mut change);
-        record_activity(app, &objects, reports);
+        if !is_replayed {
+            record_activity(app, &objects, reports);
+        }
         let (mut request, decided) = preview.take_request(change);
         let reaction = match decided {
             Some(reaction) => reaction,
@@ -143,7 +152,7 @@ pub async fn show_unstored(
 }
 
 /// Decides what the times of the readings mean.
-fn classify_times(app: &App, objects: &mut [(u64, ParsedObject)], reports: &mut [(u64, DiscreteReport)]) {
+pub(crate) fn classify_times(app: &App, objects: &mut [(u64, ParsedObject)], reports: &mut [(u64, DiscreteReport)]) {
     let numbers = objects.iter_mut().filter_map(|(device, object)| match object {
         ParsedObject::Measurement(new) if new.has_live_numbers() => Some(DatedReading {
             device: *device,
@@ -168,7 +177,7 @@ fn record_activity(app: &App, objects: &[(u64, ParsedObject)], reports: &[(u64, 
 
 /// Adds the values that skip the history to `change`, and removes their measurements from `objects`. Returns whether
 /// there are any.
-fn stage_retained(
+pub(crate) fn stage_retained(
     objects: &mut Vec<(u64, ParsedObject)>,
     reports: &[(u64, DiscreteReport)],
     change: &mut Change,
@@ -322,8 +331,12 @@ async fn stage_objects(
             ParsedObject::Event(new) => {
                 add_to_request::<Event>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
             }
+            ParsedObject::Alarm(new) if !new.is_cleared() && app.availability.is_in_maintenance(source) => {}
+            ParsedObject::Alarm(mut new @ NewAlarm { origin: Some(origin), .. }) => {
+                new.object.source = source;
+                transaction.mirror(id, new, origin).await?;
+            }
             ParsedObject::Alarm(new) if new.is_cleared() => transaction.clear(source, &new.object.kind).await?,
-            ParsedObject::Alarm(_) if app.availability.is_in_maintenance(source) => {}
             ParsedObject::Alarm(mut new) => {
                 new.object.source = source;
                 new.updates_open_alarm |= is_reaction;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_engine::output::target_options::OutputTarget;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
 
 use crate::App;
 use crate::error::ApiError;
@@ -23,6 +23,15 @@ pub fn of_target(app: &App, tenant: &Tenant, name: &str, target: &OutputTarget, 
     if target.is_uplink() {
         for role in UPLINK_ROLES {
             add("is an uplink", Right::Role(role));
+        }
+    }
+    if let Some(link) = target.site_link() {
+        if link.sends_status_details {
+            add("sends the details of the status", Right::Role(Role::TidegateOperator));
+        }
+        if tenant.as_str() == DEFAULT_TENANT && app.config.rollouts.accept_from.as_deref() == Some(name) {
+            add("brings revisions", Right::Role(Role::TidegateOperator));
+            add("lets another machine change the set-up", Right::Password(target.to_stored_json()));
         }
     }
     if let Some(home_assistant) = target.home_assistant() {

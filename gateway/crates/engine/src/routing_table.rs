@@ -3,6 +3,7 @@
 //! A `SubscriptionRoute` is replaced atomically, so a message sees either the old or the new version of a plugin.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -218,6 +219,20 @@ impl RoutingTable {
             routes.states.remove(&id);
             routes.remove(id)
         })
+    }
+
+    /// While this is on, the state of a filter or transform outlasts its replacement, so that it can come back.
+    pub fn keep_replaced_state(&self, keeps: bool) {
+        let tenants = self.write();
+        let has_kept = self.state_pool.keeps_replaced.swap(keeps, Ordering::Relaxed);
+        if keeps || !has_kept {
+            return;
+        }
+        for routes in tenants.values() {
+            for (state, route) in routes.states.iter().filter_map(|(id, state)| Some((state, routes.by_id.get(id)?))) {
+                state.follow_route(route);
+            }
+        }
     }
 
     /// Loads the stored state of the subscriptions' plugins. Their routes may be inserted before or after.

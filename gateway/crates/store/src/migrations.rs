@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 64] = files![
+const FILES: [(&str, &str); 66] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -79,6 +79,8 @@ const FILES: [(&str, &str); 64] = files![
     "0063_site_file_items",
     "0064_site_file_journal",
     "0065_reported_devices",
+    "0066_link_state",
+    "0067_rollouts",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.

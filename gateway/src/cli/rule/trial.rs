@@ -8,6 +8,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::rules::{NewRuleTrial, RuleTrial, TRIALS_PATH, TrialProgress};
+use tidegate_admin::site_file::source::SiteFile;
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 
@@ -15,7 +16,7 @@ use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::csv_options::CsvArgs;
 use crate::cli::site_file::apply::field_errors;
-use crate::cli::site_file::reader::SiteFile;
+use crate::cli::site_file::print_errors;
 use crate::cli::terminal::{eprint, print_response, show_progress, text};
 
 /// Keeps a wrong path from filling the memory. The gateway has its own limit.
@@ -53,11 +54,16 @@ pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) ->
         to: args.to.clone(),
         ..NewRuleTrial::default()
     };
-    let site_file = args.site.as_deref().map(|path| SiteFile::read(path, args.variables.as_deref())).transpose()?;
+    let site_file = args
+        .site
+        .as_deref()
+        .map(|path| SiteFile::read(path, args.variables.as_deref()))
+        .transpose()
+        .map_err(print_errors)?;
     if let Some(file) = &site_file {
         // The secrets of inputs and outputs need not be available.
-        file.require_readable(&["site"])?;
-        file.require_readable(&["rules", &args.name])?;
+        file.require_readable(&["site"]).map_err(print_errors)?;
+        file.require_readable(&["rules", &args.name]).map_err(print_errors)?;
         request.rule = Some(find_rule(&file.site, &args.name)?);
         request.site = file.site.get("site").cloned();
     }
@@ -102,7 +108,7 @@ fn locate_errors(error: anyhow::Error, file: Option<&SiteFile>, name: &str) -> a
             _ => return error,
         }
     }
-    file.report_errors(errors)
+    print_errors(file.report_errors(errors))
 }
 
 async fn send(client: &GatewayClient, request: &NewRuleTrial) -> anyhow::Result<Value> {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use axum::response::IntoResponse as _;
 use futures_util::FutureExt as _;
 use tidegate_admin::api::outputs::queues;
@@ -33,7 +33,7 @@ use tidegate_admin::jobs::{backups, full_topic_alarms, problem_alarms, store_gro
 use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_admin::monitoring::{restore_check, site_report};
 use tidegate_admin::site_file::{finish_at_startup, retry_unfinished};
-use tidegate_admin::{AdminState, login_sessions, routes};
+use tidegate_admin::{AdminState, login_sessions, revisions, routes};
 use tidegate_base::clock::Clock;
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
 use tidegate_base::process::supervisor::supervised;
@@ -123,7 +123,15 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
         known_fault: previous.fault.clone(),
         has_site_file: matches!(site, Some(Ok(_))),
     };
-    let starting = start_components(config, installation, &database, clock, &listeners, &base_url);
+    let starting = start_components(
+        config,
+        installation,
+        site_file_paths.variables.clone(),
+        &database,
+        clock,
+        &listeners,
+        &base_url,
+    );
     let StartedGateway { app, writer, overlay, first_admin, pending_subscriptions } =
         match StoreAdmission::despite_faults().enter(starting).await {
             Ok(gateway) => gateway,
@@ -164,7 +172,12 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     app.tasks.spawn(supervised("forecasts", forecasts::run(app.core.clone(), base_url.clone())));
     app.tasks.spawn(supervised("sites", app.sites.clone().monitor()));
     tokio::spawn(supervised("disk shares of sites", site_shares::run(app.sites.clone())));
+    tokio::spawn(supervised("updates for sites", app.centre.clone().announce_updates()));
     site_report::start(&app);
+    // The run that ends the degraded mode reads the revisions.
+    if !overlay.is_degraded() {
+        tokio::spawn(supervised("revisions", revisions::run(app.clone())));
+    }
     tokio::spawn(supervised("unfinished site files", retry_unfinished(app.clone())));
     tokio::spawn(supervised("audit log", tidegate_audit::maintain(app.core.clone())));
     tokio::spawn(supervised("session cleanup", login_sessions::run_cleanup(app.clone())));
@@ -254,13 +267,15 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     Ok(signals.unless_received(Restart { count, fault: None, addresses: serde_json::from_value(addresses)? }))
 }
 
-/// Finishes the changes that the last run has left, and applies the site file.
+/// Finishes the changes that the last run has left, and applies the revision or else the site file.
 async fn update_setup(app: &Arc<AdminState>, site: Option<site_file::StartupSiteFile>) -> anyhow::Result<()> {
     queues::changes::remove_leftovers(app).await?;
     finish_at_startup(app).await?;
+    let has_revision =
+        revisions::resume_at_startup(app).await.map_err(|error| anyhow!("cannot read the revision: {error}"))?;
     match site {
-        Some(site) => site_file::apply(app, site).await,
-        None => Ok(()),
+        Some(site) if !has_revision => site_file::apply(app, site).await,
+        _ => Ok(()),
     }
 }
 

@@ -3,16 +3,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail};
 use tidegate_admin::AdminState;
+use tidegate_admin::revisions::record_startup_file;
+use tidegate_admin::site_file::source::{InvalidSiteFile, SiteFile};
 use tidegate_admin::site_file::{SiteFileError, apply_at_startup};
-use tidegate_base::config::OnSiteError;
+use tidegate_base::config::{Config, OnSiteError};
 use tidegate_base::text::shorten;
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::args::ServeArgs;
 use crate::cli::site_file::apply::change_lines;
-use crate::cli::site_file::reader::{InvalidSiteFile, SiteFile};
+use crate::cli::site_file::print_errors;
 
 /// Keeps the status readable. The log has every error in full.
 const MAX_REASON_CHARS: usize = 400;
@@ -38,20 +40,27 @@ impl SiteFilePaths {
 }
 
 /// Fails only if the gateway must not start.
-pub(super) fn read(paths: &SiteFilePaths, on_error: OnSiteError) -> anyhow::Result<Option<StartupSiteFile>> {
-    match read_valid(paths) {
-        Err(error) if on_error == OnSiteError::Stop => Err(error),
-        result => Ok(result.transpose()),
+pub(super) fn read(paths: &SiteFilePaths, config: &Config) -> anyhow::Result<Option<StartupSiteFile>> {
+    let variables = paths.variables.as_deref();
+    if config.rollouts.accept_from.is_some() {
+        // The errors of the file do not matter if a revision has taken its place, which only the store knows.
+        return Ok(paths.site.as_ref().map(|path| SiteFile::read_beside_revisions(path, variables).and_then(validate)));
+    }
+    let result = match &paths.site {
+        Some(path) => SiteFile::read(path, variables).and_then(validate),
+        None if variables.is_some() => {
+            Err(anyhow!("a variables file needs a site file; add --site, or set TIDEGATE_SITE"))
+        }
+        None => return Ok(None),
+    };
+    match result {
+        Err(error) if config.startup.on_site_error == OnSiteError::Stop => Err(print_errors(error)),
+        result => Ok(Some(result)),
     }
 }
 
-fn read_valid(paths: &SiteFilePaths) -> anyhow::Result<Option<SiteFile>> {
-    let Some(path) = &paths.site else {
-        ensure!(paths.variables.is_none(), "a variables file needs a site file; add --site, or set TIDEGATE_SITE");
-        return Ok(None);
-    };
-    let file = SiteFile::read(path, paths.variables.as_deref())?;
-    if file.has_errors() { Err(file.report_errors(Vec::new())) } else { Ok(Some(file)) }
+fn validate(file: SiteFile) -> StartupSiteFile {
+    if file.has_errors() { Err(file.report_errors(Vec::new())) } else { Ok(file) }
 }
 
 /// Fails only if the gateway must not start.
@@ -80,9 +89,15 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
 }
 
 async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
-    let mut file = site?;
+    let mut file = site.map_err(print_errors)?;
+    let for_revisions = app.config.rollouts.accept_from.is_some().then(|| file.site.clone());
     match apply_at_startup(app, file.site.take(), file.hash).await {
         Ok(report) => {
+            if let Some(document) = for_revisions {
+                record_startup_file(app, &document)
+                    .await
+                    .map_err(|error| anyhow!("cannot record the site file: {error}"))?;
+            }
             let changes = change_lines(&report);
             for change in &changes {
                 tracing::info!(change, "the site file changed the gateway");
@@ -93,7 +108,7 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Resu
             tracing::info!(changes = changes.len(), "applied the site file");
             Ok(())
         }
-        Err(SiteFileError::Invalid(errors)) => Err(file.report_errors(errors)),
+        Err(SiteFileError::Invalid(errors)) => Err(print_errors(file.report_errors(errors))),
         Err(SiteFileError::Failed(reason)) => bail!("cannot apply the site file: {reason}"),
     }
 }

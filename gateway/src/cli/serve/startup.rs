@@ -1,6 +1,6 @@
 //! Opens the store and starts all components in dependency order.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use tidegate_admin::jobs::full_store_eviction::Eviction;
 use tidegate_admin::jobs::retention::expiry::RetentionTask;
 use tidegate_admin::jobs::tenant_cleanup::TenantCleanup;
 use tidegate_admin::monitoring::restore_check::RestoreCheck;
+use tidegate_admin::revisions::SiteRevisions;
+use tidegate_admin::site_file::source::find_references;
 use tidegate_base::clock::Clock;
 use tidegate_base::config;
 use tidegate_base::config::{Config, Durability, FullStorePolicy};
@@ -63,6 +65,7 @@ use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::tables::{TableLimits, TableRegistry};
 use tidegate_engine::writer::{ConsumerLimits, Writer};
 use tidegate_fleet::link::{Centre, SiteLinks};
+use tidegate_fleet::rollouts::Rollouts;
 use tidegate_fleet::sites::Sites;
 use tidegate_homeassistant::{HomeAssistantContext, HomeAssistantOutputs};
 use tidegate_input::command::Commands;
@@ -86,7 +89,6 @@ use super::database::Database;
 use super::first_start::{FirstAdmin, create_first_admin};
 use super::listeners::Listeners;
 use super::signing_keys;
-use crate::cli::site_file::reader::find_references;
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -104,6 +106,7 @@ pub(super) struct StartedGateway {
 pub(super) async fn start_components(
     mut config: Config,
     installation: Installation,
+    variables_file: Option<PathBuf>,
     database: &Database,
     clock: Clock,
     listeners: &Listeners,
@@ -185,6 +188,8 @@ pub(super) async fn start_components(
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
     let pending_subscriptions = activate_stored(&readers, &registry, &subscription_index, &routes).await?;
+    // A revision may be on trial. `revisions::resume_at_startup` finds that out.
+    routes.keep_replaced_state(config.rollouts.accept_from.is_some());
     routes.load_states(&readers).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
@@ -322,6 +327,7 @@ pub(super) async fn start_components(
         subscription_index,
         json_trees,
         new_operations: announcement_channel(),
+        alarm_changes: tidegate_core::alarms::transaction::change_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
@@ -339,13 +345,15 @@ pub(super) async fn start_components(
     devices.set_inputs(&inputs);
     // Held messages must see the announced areas too. The inputs' own messages wait for the rules.
     tokio::spawn(supervised("held messages", held_retrier.run(core.stopping.clone())));
-    let centre = Centre::new(sites.clone(), dsh.closing.clone());
+    let rollouts = Rollouts::load(&sites).await?;
+    let centre = Centre::new(sites.clone(), rollouts.clone(), dsh.closing.clone());
     inputs.sites.get_or_init(|| centre.clone());
     let bridges = Bridges::load(&core, &core.broker).await?;
     let commands = Commands::load(&core, inputs.clone(), base_url).await?;
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
     tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
-    core.outputs.set_link_factory(SiteLinks::new(&sites, &inputs, &commands));
+    let links = SiteLinks::new(&sites, &inputs, &commands);
+    core.outputs.set_link_factory(links.clone());
     Replays::resume(&core).await?;
     // An uplink can bring commands.
     core.outputs.resume(&core.store).await?;
@@ -360,6 +368,9 @@ pub(super) async fn start_components(
         bridges,
         sites,
         centre,
+        rollouts,
+        links,
+        revisions: SiteRevisions::new(variables_file),
         commands,
         rules,
         tables,

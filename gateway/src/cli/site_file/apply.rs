@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
+use tidegate_admin::site_file::source::SiteFile;
 use tidegate_admin::site_file::{DocumentErrors, FieldError, ItemKind, ReportedChange, SITE_FILE_PATH, SiteFileReport};
 use tidegate_engine::audit::FieldChange;
 use tidegate_server::http::open_enum::OpenEnum;
 
-use super::reader::SiteFile;
+use super::print_errors;
 use crate::cli::client::{self, ClientArgs, decode};
 use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::terminal::{eprint, print};
@@ -42,9 +43,11 @@ pub(crate) struct ApplyArgs {
 ///
 /// # Errors
 /// Fails if the file has errors, or if the gateway is unreachable or refuses the request.
-pub(crate) async fn run(
-    ApplyArgs { file, variables, dry_run, prune, keep, json, gateway }: ApplyArgs,
-) -> anyhow::Result<()> {
+pub(crate) async fn run(args: ApplyArgs) -> anyhow::Result<()> {
+    apply(args).await.map_err(print_errors)
+}
+
+async fn apply(ApplyArgs { file, variables, dry_run, prune, keep, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
     let file = SiteFile::read(&file, variables.as_deref())?;
     if file.lacks_variables() {
         return Err(file.report_errors(Vec::new()));

@@ -1,11 +1,16 @@
-//! The site file: `tidegate apply` and `tidegate export`. The gateway validates and applies a site file as JSON. This module
-//! converts between that JSON and the TOML file with the files and environment variables that it refers to.
+//! The site file: `tidegate apply` and `tidegate export`.
 
 pub(super) mod apply;
-mod converter;
 pub(super) mod export;
-pub(super) mod reader;
-mod syntax;
-mod syntax_slips;
-mod toml_terms;
-pub(super) mod variables;
+
+use tidegate_admin::site_file::source::InvalidSiteFile;
+
+use super::terminal::eprint;
+
+/// Prints the lines of an invalid site file, whose error only counts them.
+pub(super) fn print_errors(error: anyhow::Error) -> anyhow::Error {
+    for line in error.downcast_ref::<InvalidSiteFile>().iter().flat_map(|file| &file.lines) {
+        eprint(line);
+    }
+    error
+}

@@ -32,6 +32,8 @@ fn omitted_verbs(noun: &str) -> &'static [&'static str] {
         "destination" => &["show", "update"],
         // A login creates a session, and the list shows all its fields.
         "session" => &["show", "create", "update"],
+        // A revision never changes, and the oldest are deleted automatically.
+        "rollout" => &["update", "delete"],
         // There is always exactly one.
         "retention" => &["list", "create", "delete"],
         _ => &[],

@@ -16,6 +16,7 @@ pub mod outputs;
 pub mod overview;
 pub mod plugins;
 pub mod replay;
+pub mod rollouts;
 pub mod rules;
 pub mod sessions;
 pub mod sites;

@@ -1,5 +1,7 @@
 //! `/tidegate/v1/sites`: enrols, lists and revokes the sites of a central gateway.
 
+use std::collections::HashMap;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use hyper::StatusCode;
@@ -8,6 +10,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::config::ListenAddr;
 use tidegate_base::spec;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::error::ApiError;
 use tidegate_fleet::sites::{SiteLimitsPatch, SiteStatus};
 use tidegate_server::access::Role;
@@ -60,6 +64,44 @@ pub struct SiteList {
     pub sites: Vec<SiteStatus>,
 }
 
+/// One site with its alarms and devices.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteDetails {
+    /// What the list has too.
+    #[serde(flatten)]
+    pub status: SiteStatus,
+    /// Up to 100 open alarms of its devices, the most urgent first. Needs `ROLE_ALARM_READ`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarms: Option<Vec<SiteAlarm>>,
+    /// The object ids of its devices, for the parameter `ids` of `/tidegate/v1/devices`.
+    #[serde(default)]
+    pub object_ids: Vec<String>,
+}
+
+/// An open alarm.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct SiteAlarm {
+    /// Its id on this gateway.
+    pub id: String,
+    /// The object id of its device.
+    pub object_id: String,
+    /// The name of its device.
+    pub device: Option<String>,
+    /// `CRITICAL`, `MAJOR`, `MINOR` or `WARNING`.
+    pub severity: String,
+    /// `ACTIVE` or `ACKNOWLEDGED`.
+    pub status: String,
+    /// What is wrong.
+    pub text: String,
+    /// The time of its first occurrence.
+    #[schemars(extend("format" = "date-time"))]
+    pub since: String,
+}
+
+const MAX_LISTED_ALARMS: u32 = 100;
 const READERS: Access = Access::AnyRole(&[Role::TidegateMetricsRead, Role::TidegateOperator]);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -90,17 +132,69 @@ fn describe_list() -> Operation {
     Operation::new(TAG, "List the sites").response(200, "The sites.", schema::<SiteList>())
 }
 
-async fn list(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
-    Ok(ok(&SiteList { sites: app.sites.statuses() }))
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    let sql = "SELECT site.name, count(*) FROM alarm INDEXED BY alarm_open_type
+               CROSS JOIN site_device ON device = source CROSS JOIN site ON site.id = site_device.site
+               WHERE status <> 'CLEARED' GROUP BY site.name";
+    let counts: Vec<(String, u32)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+    let counts: HashMap<_, _> = counts.into_iter().collect();
+    let mut sites = app.sites.statuses();
+    for site in &mut sites {
+        site.open_alarms = counts.get(&site.name).copied().unwrap_or(0);
+        complete(&app, &caller, site);
+        if let Some(report) = &mut site.report {
+            report.details.clear();
+        }
+    }
+    Ok(ok(&SiteList { sites }))
+}
+
+/// Adds the site's revision, and removes what can quote payloads and logins unless the caller is an operator.
+fn complete(app: &AdminState, caller: &Caller, site: &mut SiteStatus) {
+    if let Some(report) = site.report.as_mut().filter(|_| !caller.principal.allows(Role::TidegateOperator)) {
+        for details in &mut report.details {
+            details.cause = None;
+        }
+        if let Some(attempt) = report.revisions.as_mut().and_then(|revisions| revisions.attempt.as_mut()) {
+            attempt.reasons.truncate(1);
+        }
+    }
+    site.revision = app.rollouts.progress(site);
 }
 
 fn describe_get() -> Operation {
     let operation = Operation::new(TAG, "Get a site");
-    operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
+    operation.response(200, "The site.", schema::<SiteDetails>()).errors(&[404])
 }
 
-async fn get(State(app): AdminStateExtractor, PathParams(name): PathParams<String>) -> Result<Response, ApiError> {
-    Ok(ok(&app.sites.status(&*app.sites.require(&name)?)))
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let site = app.sites.require(&name)?;
+    let mut status = app.sites.status(&site);
+    complete(&app, &caller, &mut status);
+    let sql =
+        "SELECT alarm.id, source, severity, status, ifnull(('{' || CAST(alarm.body AS TEXT) || '}') ->> 'text', ''),
+                      first, count(*) OVER ()
+               FROM json_each(?) CROSS JOIN alarm INDEXED BY alarm_open_type ON source = value
+               WHERE status <> 'CLEARED' ORDER BY status = 'ACTIVE' DESC, severity, time DESC LIMIT ?";
+    let devices = app.sites.devices_of(&site);
+    let query = sqlx::query_as(sql).bind(id_list(&devices)).bind(MAX_LISTED_ALARMS);
+    let rows: Vec<(u64, u64, String, String, String, i64, u32)> = query.fetch_all(&app.store).await?;
+    status.open_alarms = rows.first().map_or(0, |row| row.6);
+    let to_alarm = |(id, device, severity, status, text, first_ms, _): (u64, u64, _, _, _, _, _)| SiteAlarm {
+        id: id.to_string(),
+        object_id: device.to_string(),
+        device: app.inventory.name(device).map(|name| name.to_string()),
+        severity,
+        status,
+        text,
+        since: format_ms(first_ms),
+    };
+    let alarms = caller.principal.allows(Role::AlarmRead).then(|| rows.into_iter().map(to_alarm).collect());
+    Ok(ok(&SiteDetails { status, alarms, object_ids: devices.iter().map(u64::to_string).collect() }))
 }
 
 fn describe_enrol() -> Operation {
@@ -152,17 +246,18 @@ fn enrolment(app: &AdminState, caller: &Caller, name: String, key: String) -> Re
 
 fn describe_set_limits() -> Operation {
     let operation = Operation::new(TAG, "Change a site's limits").body(schema::<SiteLimitsPatch>());
-    operation.response(200, "The site.", schema::<SiteStatus>()).errors(&[404])
+    operation.response(200, "The site.", schema::<SiteDetails>()).errors(&[404])
 }
 
 async fn set_limits(
     State(app): AdminStateExtractor,
+    caller: Caller,
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let patch = spec::parse(&read_object(&app, request, &[]).await?)?;
     app.sites.set_limits(&name, patch).await?;
-    get(State(app), PathParams(name)).await
+    get(State(app), caller, PathParams(name)).await
 }
 
 fn describe_revoke() -> Operation {

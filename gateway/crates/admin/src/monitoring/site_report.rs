@@ -1,25 +1,30 @@
 //! Collects the report that a site sends to its central gateway.
 //!
-//! Problems are the fixed sentences of alarms. The descriptions of the status can quote addresses and payloads, and
-//! their counts would change the report with every heartbeat.
+//! Problems are the fixed sentences of alarms. The descriptions of the status can quote addresses and payloads, so they
+//! are sent as causes only if the output asks for that.
 
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
+use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps::{DAY_MS, format_duration};
 use tidegate_engine::backlog::TopicStatistics;
-use tidegate_fleet::report::{SiteHealth, SiteReporter};
+use tidegate_fleet::report::{ProblemDetails, SiteHealth, SiteReporter};
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::endpoint_health::EndpointHealth;
-use super::status::{SharedChecks, problem_sentence, tenant_problems};
+use super::status::{ProblemViewer, SharedChecks, TenantProblem, problem_sentence, tenant_problems};
 use super::store_forecast::StoreUsage;
-use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::site_file::setup_hash;
+use crate::{AdminState, revisions};
 
 /// A queue counts as a backlog once its oldest message has this age.
 const MIN_BACKLOG_AGE_MS: u64 = 5_000;
+/// A step of the clock by this much is reported, and for this long.
+const MIN_CLOCK_JUMP_MS: i64 = 10 * 60_000;
+const CLOCK_WARNING_MS: i64 = DAY_MS;
 
 /// Lets the outputs to central gateways report. Call it once the set-up is complete.
 pub fn start(app: &Arc<AdminState>) {
@@ -39,9 +44,10 @@ impl SiteReporter for StatusReporter {
             let is_default = tenant.as_str() == DEFAULT_TENANT;
             let shared =
                 if is_default { Some(SharedChecks { usage: StoreUsage::read_size(&app).await }) } else { None };
+            let revisions = revisions::report(&app, output).await.ok()?;
             let tenant = tenant.clone();
             let report = tokio::task::spawn_blocking(move || check(&app, &tenant, shared, output)).await.ok()?;
-            Some(SiteHealth { setup_hash, ..report }.within_limits())
+            Some(SiteHealth { setup_hash, revisions, ..report }.within_limits())
         })
     }
 }
@@ -49,8 +55,19 @@ impl SiteReporter for StatusReporter {
 fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output: u64) -> SiteHealth {
     let topics = monitored_statistics(app, Some(tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
-    let problems = tenant_problems(app, tenant, shared, &topics, &endpoints);
-    let mut problems: Vec<_> = problems.iter().map(|(subject, state)| problem_sentence(subject, "", *state)).collect();
+    let link = app.outputs.get(tenant, output).map(|output| output.settings());
+    let has_causes = link.is_some_and(|link| link.target.site_link().is_some_and(|link| link.sends_status_details));
+    let viewer = if has_causes { ProblemViewer::Administrator } else { ProblemViewer::Anybody };
+    let to_details = |TenantProblem { subject, condition, description, remedy }| ProblemDetails {
+        summary: problem_sentence(&subject, "", condition),
+        cause: has_causes.then_some(description),
+        remedy: remedy.to_owned(),
+    };
+    let mut details: Vec<_> =
+        tenant_problems(app, tenant, viewer, shared, &topics, &endpoints).into_iter().map(to_details).collect();
+    details.extend(check_dates(&app.clock));
+    details.dedup();
+    let mut problems: Vec<_> = details.iter().map(|details| details.summary.clone()).collect();
     problems.dedup();
     let usage = shared.and_then(|shared| shared.usage);
     SiteHealth {
@@ -61,7 +78,30 @@ fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output
         disk_percent: usage.map(|usage| (100.0 * usage.used as f64 / usage.capacity as f64) as u8),
         backlog_messages: backlog(&topics, &endpoints, output).unwrap_or(0),
         is_store_failing: app.writer.is_rejecting(),
+        details,
+        revisions: None,
     }
+}
+
+/// A site's own status tolerates a clock that may be behind. At the centre, its readings stand beside correct ones.
+fn check_dates(clock: &Clock) -> Option<ProblemDetails> {
+    let jump_ms = clock.forward_jump_ms(CLOCK_WARNING_MS);
+    let cause = if jump_ms >= MIN_CLOCK_JUMP_MS {
+        let jump = format_duration(jump_ms.unsigned_abs() / 1000);
+        format!(
+            "its clock has been set forward by {jump} in the last day, so the readings before that are dated too early"
+        )
+    } else if !clock.is_trusted() {
+        "its clock may be behind by the time for which it was off, because it has not reached a time server since"
+            .to_owned()
+    } else {
+        return None;
+    };
+    Some(ProblemDetails {
+        summary: "Readings may be dated too early".to_owned(),
+        cause: Some(cause),
+        remedy: "Give the gateway a battery-backed clock, or a time server in its own network.".to_owned(),
+    })
 }
 
 fn backlog(topics: &[TopicStatistics], endpoints: &EndpointHealth, output: u64) -> Option<u64> {

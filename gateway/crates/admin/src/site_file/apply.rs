@@ -15,7 +15,7 @@ use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::record_file;
 use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
-use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
+use super::journal::{self, ApplyOptions, DataPolicy, JournalEntry, PlanSize};
 use super::plan::{AttachedFile, ChangeOrder, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
 use super::{
@@ -46,27 +46,31 @@ pub(super) async fn preview(
     caller: &Caller,
     document: Value,
     options: ApplyOptions,
+    deletable: Option<ItemNames>,
 ) -> Result<SiteFileReport, DocumentError> {
     audit::skip();
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let mut compiled_digests = Vec::new();
-    let report = Plan::new(app, caller, document, options, None, &mut compiled_digests).await.map(|plan| plan.report);
+    let report =
+        Plan::new(app, caller, document, options, deletable, &mut compiled_digests).await.map(|plan| plan.report);
     delete_unused_code(app, compiled_digests).await;
     report
 }
 
-/// Applies a site file to the caller's tenant, and returns the report. It must run to completion.
+/// Applies a site file to the caller's tenant, and returns the report. `deletable` limits what pruning deletes. It must run
+/// to completion.
 pub(super) async fn apply(
     app: &AdminState,
     caller: &Caller,
     document: Value,
     options: ApplyOptions,
+    deletable: Option<ItemNames>,
 ) -> Result<SiteFileReport, DocumentError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let entry = JournalEntry::new(caller, &document, options);
     let mut compiled_digests = Vec::new();
     let applying = async {
-        let plan = Plan::new(app, caller, document, options, None, &mut compiled_digests).await?;
+        let plan = Plan::new(app, caller, document, options, deletable, &mut compiled_digests).await?;
         Ok(plan.execute(entry).await?)
     };
     let report = applying.await;
@@ -120,11 +124,19 @@ impl<'a> Plan<'a> {
         let mut planner = Planner::new(app, caller, options.prune, errors);
         planner.accepted_deletions = accepted_deletions;
         let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
-        let described = described_items(&items);
-        if options.occasion == Occasion::Startup {
-            records.keep_disabled(app, &mut items, &mut planner.warnings);
+        let mut described = described_items(&items);
+        match options.occasion {
+            Occasion::Startup => records.keep_disabled(app, &mut items, &mut planner.warnings),
+            Occasion::Revision => records.keep_disabled_in_revision(app, &mut items, &mut described),
+            Occasion::Request | Occasion::RequestToKeep => {}
+        }
+        planner.data = options.data;
+        if options.data != DataPolicy::Delete {
+            let query = sqlx::query_scalar("SELECT DISTINCT owner FROM plugin_state");
+            planner.state_owners = query.fetch_all(&app.store).await.map_err(ApiError::from)?;
         }
         plan(&mut planner, items, compiled_digests).await?;
+        described.extend(planner.disabled.iter().map(|item| (item.clone(), false)));
         let Planner { errors, warnings, mut changes, mut steps, mut control, files, unchanged, undescribed, .. } =
             planner;
         errors.into_result()?;

@@ -9,7 +9,7 @@ use tidegate_core::error::ApiError;
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{Fields, into_fields};
 use super::plan::Planner;
-use super::secrets::SecretPath;
+use super::secrets::{SecretForm, SecretPath};
 use crate::AdminState;
 use crate::api::mqtt::bridges::{check_rights, remove, store};
 
@@ -24,7 +24,8 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>
         plan_item(planner, item, &mut bridges)?;
     }
     for bridge in undescribed {
-        let Some(mut change) = planner.prune(KIND, &bridge.definition.name, false) else { continue };
+        let must_stay = bridge.status.queued > 0 && !planner.deletes_data();
+        let Some(mut change) = planner.prune(KIND, &bridge.definition.name, must_stay) else { continue };
         if bridge.status.queued > 0 {
             change.add_note(&format!("discards its queued messages: {}", bridge.status.queued));
         }
@@ -63,10 +64,10 @@ fn plan_item(
     Ok(())
 }
 
-pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
+pub(super) fn export(app: &AdminState, tenant: &Tenant, secrets: SecretForm) -> Vec<(String, Fields)> {
     let render = |definition: Arc<BridgeDefinition>| {
         let mut fields = definition.redacted_fields();
-        SecretPath::new(&["bridge", &definition.name], "").replace_redacted(&mut fields, &definition.fields);
+        SecretPath::new(&["bridge", &definition.name], "").replace_redacted(&mut fields, &definition.fields, secrets);
         (definition.name.clone(), into_fields(fields))
     };
     app.bridges.definitions(tenant).into_iter().map(render).collect()

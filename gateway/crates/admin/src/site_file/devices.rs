@@ -128,9 +128,11 @@ impl DevicePlan {
     async fn check_kept_rules(&self, planner: &mut Planner<'_>, site_rules: &[SiteFileItem]) -> Result<(), ApiError> {
         let (app, principal) = (planner.app, &planner.caller.principal);
         let names: HashSet<&str> = site_rules.iter().map(|item| item.name.as_str()).collect();
-        let is_pruned = planner.prune && principal.allows(ItemKind::Rule.role());
         let mut kept = app.rules.compiled(planner.tenant);
-        kept.retain(|rule| !is_pruned && !names.contains(&*rule.name));
+        kept.retain(|rule| {
+            let is_pruned = planner.prunes(ItemKind::Rule, &rule.name) && principal.allows(ItemKind::Rule.role());
+            !is_pruned && !names.contains(&*rule.name)
+        });
         let ranges = ValueRanges::new(self.described_settings());
         for (address, warning) in rule_conflicts(app, principal, &kept, &ranges).await? {
             warn(planner, &self.described[&address].0, warning);

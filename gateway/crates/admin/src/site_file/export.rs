@@ -7,6 +7,7 @@ use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, build_section};
 use super::plugins::PluginForm;
+use super::secrets::SecretForm;
 use super::{
     bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
     subscriptions, tables, topics,
@@ -17,11 +18,16 @@ use crate::AdminState;
 /// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.
 pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
-    describe(app, caller, PluginForm::Content).await
+    describe(app, caller, PluginForm::Content, SecretForm::Reference).await
 }
 
 /// The caller holds the tenant's setup lock.
-pub(super) async fn describe(app: &AdminState, caller: &Caller, plugin_form: PluginForm) -> Result<Value, ApiError> {
+pub(super) async fn describe(
+    app: &AdminState,
+    caller: &Caller,
+    plugin_form: PluginForm,
+    secrets: SecretForm,
+) -> Result<Value, ApiError> {
     let tenant = &caller.principal.tenant;
     let (plugin_items, labels) = plugins::export(app, caller, plugin_form).await?;
     let sections = [
@@ -30,12 +36,12 @@ pub(super) async fn describe(app: &AdminState, caller: &Caller, plugin_form: Plu
         (ItemKind::Table, tables::export(app, caller, plugin_form).await?),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
-        (ItemKind::Output, outputs::export(app, tenant, &labels)),
+        (ItemKind::Output, outputs::export(app, tenant, &labels, secrets)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::DeviceSettings, devices::export(app, tenant)),
-        (ItemKind::Input, inputs::export(app, tenant, &labels)),
+        (ItemKind::Input, inputs::export(app, tenant, &labels, secrets)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
-        (ItemKind::Bridge, bridges::export(app, tenant)),
+        (ItemKind::Bridge, bridges::export(app, tenant, secrets)),
         (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),
         (ItemKind::Site, settings::export(app, tenant)),
         (ItemKind::Rule, rules::export(app, tenant, &labels)),

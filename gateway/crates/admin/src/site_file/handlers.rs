@@ -179,7 +179,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     }
     let occasion = if keeps_leftovers { Occasion::RequestToKeep } else { Occasion::Request };
     let is_dry_run = parse_flag(&query, "dryRun")?;
-    let options = ApplyOptions { prune: parse_flag(&query, "prune")?, file_hash, occasion };
+    let options = ApplyOptions { prune: parse_flag(&query, "prune")?, file_hash, occasion, ..ApplyOptions::default() };
     let (body, _reservation) = read_with_reservation(&app, &headers, body, body_limit(&app, &caller)).await?;
     check_body(&app, &body)?;
     let _tree_permit = app.json_trees.reserve(&body, 0).await?;
@@ -187,9 +187,9 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     // Free the text now, because planning makes two more copies of each plugin.
     drop(body);
     let result = if is_dry_run {
-        preview(&app, &caller, document, options).await
+        preview(&app, &caller, document, options, None).await
     } else {
-        apply(&app, &caller, document, options).await
+        apply(&app, &caller, document, options, None).await
     };
     match result {
         Ok(report) => Ok(ok(&report)),
@@ -198,7 +198,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
 }
 
 /// The limit of a bulk request, plus the size of all plugins in Base64. Lookup tables share that allowance.
-fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
+pub(crate) fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
     if !caller.principal.allows(Role::TidegatePluginAdmin) {
         return app.bulk_limit();
     }

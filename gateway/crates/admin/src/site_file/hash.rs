@@ -15,6 +15,7 @@ use tidegate_store::{Statement, StoreError};
 
 use super::export::describe;
 use super::plugins::PluginForm;
+use super::secrets::SecretForm;
 use crate::AdminState;
 
 /// Enough to compare setups, and short enough for a table.
@@ -76,5 +77,5 @@ async fn load(app: &AdminState) -> Result<Option<(i64, i64)>, StoreError> {
 async fn export_hash(app: &AdminState, tenant: &Tenant) -> Result<ShortHash, ApiError> {
     let mut caller = Caller::internal(tenant, &app.inputs.context.base_url);
     caller.principal.roles = Roles::all_for_tenant(tenant);
-    Ok(ShortHash::of(&describe(app, &caller, PluginForm::Digest).await?))
+    Ok(ShortHash::of(&describe(app, &caller, PluginForm::Digest, SecretForm::Reference).await?))
 }

@@ -20,7 +20,7 @@ use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::plan::{Planner, SiteFileChange, is_refusal};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
-use super::secrets::SecretPath;
+use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
 use crate::api::inputs::handlers::check_quota;
@@ -135,7 +135,11 @@ pub(super) async fn plan(
 fn ports_of_other_inputs(planner: &Planner<'_>, items: &[SiteFileItem]) -> PortClaims {
     let described: BTreeSet<_> = items.iter().map(|item| item.name.as_str()).collect();
     let inputs = planner.app.inputs.list(Some(planner.tenant));
-    PortClaims::of(inputs.into_iter().filter(|input| !planner.prune && !described.contains(&*input.queue.name)))
+    PortClaims::of(
+        inputs
+            .into_iter()
+            .filter(|input| !planner.prunes(KIND, &input.queue.name) && !described.contains(&*input.queue.name)),
+    )
 }
 
 /// Returns the driver or decoder, and leaves a valid stand-in. It is parsed on its own, so that it is checked even if
@@ -207,13 +211,28 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
     let user = &planner.caller.principal;
     let mut later_changes = Vec::new();
     let mut later_names = Vec::new();
+    let mut disablings = Vec::new();
+    let mut disabled_inputs = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         if planner.described_ids.contains(&input.queue.id) {
             continue;
         }
-        let must_stay = planner.prune && is_refusal(input.check_rights(user).await)?;
-        let Some(mut change) = planner.prune(KIND, &input.queue.name, must_stay) else { continue };
         let statistics = input.queue.statistics();
+        let has_data =
+            planner.keeps_data_of(input.queue.id, (statistics.waiting_messages + statistics.held_messages) as u64);
+        let must_stay = has_data || (planner.prune && is_refusal(input.check_rights(user).await)?);
+        let Some(mut change) = planner.prune(KIND, &input.queue.name, must_stay) else {
+            let spec = input.active().spec.clone();
+            if has_data && spec.enabled && planner.prunes(KIND, &input.queue.name) {
+                disablings.push(planner.disable(KIND, &input.queue.name));
+                let previous = Some(spec.clone());
+                let name = input.queue.name.to_string();
+                let mut spec = spec;
+                spec.enabled = false;
+                disabled_inputs.push(InputDefinition { name, spec, previous });
+            }
+            continue;
+        };
         change.note_deletion(statistics.waiting_messages as u64, "waiting message");
         change.note_deletion(statistics.held_messages as u64, "held message");
         planner.changing_ids.insert(input.queue.id);
@@ -227,18 +246,27 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
             planner.add_to_control(change).deleted_inputs.push(name);
         }
     }
-    planner.add_shared_step(later_changes, delete_after_safe_commands(app, user, later_names));
+    let deletion = InputEdit { puts: Vec::new(), deletions: later_names };
+    planner.add_shared_step(later_changes, edit_after_safe_commands(app, user, deletion));
+    let disabling = InputEdit { puts: disabled_inputs, deletions: Vec::new() };
+    planner.add_late_step(disablings, edit_after_safe_commands(app, user, disabling));
     Ok(())
 }
 
-async fn delete_after_safe_commands(app: &AdminState, user: &Principal, names: Vec<String>) -> Result<(), ApiError> {
+async fn edit_after_safe_commands(app: &AdminState, user: &Principal, edit: InputEdit) -> Result<(), ApiError> {
+    let names: Vec<_> = edit.puts.iter().map(|input| &input.name).chain(&edit.deletions).cloned().collect();
     app.rules.release_commands(&user.tenant).await?;
     // A device that is away must not hold up the file. Its rule raises an alarm for the command.
     let _ = timeout(SAFE_COMMAND_TIMEOUT, app.commands.wait_for_safe_commands(&user.tenant, &names)).await;
-    app.inputs.prepare(user, InputEdit { puts: Vec::new(), deletions: names }).await?.commit().await
+    app.inputs.prepare(user, edit).await?.commit().await
 }
 
-pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
+pub(super) fn export(
+    app: &AdminState,
+    tenant: &Tenant,
+    labels: &PluginLabels,
+    secrets: SecretForm,
+) -> Vec<(String, Fields)> {
     let schema = tidegate_input::schema();
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
@@ -251,9 +279,14 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
             fields.remove("decoder");
         }
         let mut fields = Value::Object(fields);
-        replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
-        for setting in spec.secrets.keys() {
-            fields["driver"]["secrets"][setting] = SecretPath::new(&["input", name, "driver", setting], "").reference();
+        if secrets == SecretForm::Reference {
+            replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
+        }
+        for (setting, secret) in &spec.secrets {
+            fields["driver"]["secrets"][setting] = match secrets {
+                SecretForm::Reference => SecretPath::new(&["input", name, "driver", setting], "").reference(),
+                SecretForm::Plain => secret.as_str().into(),
+            };
         }
         items.push((name.to_string(), into_fields(fields)));
     }

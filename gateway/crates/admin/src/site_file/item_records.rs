@@ -1,4 +1,5 @@
-//! Remembers what site files have said about the items of the default tenant, for the file that is applied at startup.
+//! Remembers what site files have said about the items of the default tenant, for the file that is applied at startup
+//! and for revisions.
 //!
 //! Nobody watches a start. So it must not undo a maintenance stop, and must report an item that has left the file: a
 //! rule that was renamed there would otherwise keep running under its old name too.
@@ -42,6 +43,8 @@ pub(super) enum Occasion {
     /// A request that accepts the leftovers as items of their own.
     RequestToKeep,
     Startup,
+    /// A revision of the central gateway, or the set-up from before a failed one.
+    Revision,
 }
 
 /// The items that were in the startup file at an earlier start, but no longer are.
@@ -84,20 +87,40 @@ impl ItemRecords {
         items: &mut BTreeMap<ItemKind, Vec<SiteFileItem>>,
         warnings: &mut FieldErrors,
     ) {
-        let tenant = Tenant::from(DEFAULT_TENANT);
         for (kind, items) in items {
             for item in items.iter_mut().filter(|item| is_enabled(item)) {
-                let is_disabled = match kind {
-                    ItemKind::Rule => app.rules.get(&tenant, &item.name).is_some_and(|rule| !rule.enabled),
-                    // Without the field, an input keeps its value anyway.
-                    ItemKind::Input if item.fields.contains_key("enabled") => {
-                        app.inputs.get(&tenant, &item.name).is_some_and(|input| !input.active().spec.enabled)
-                    }
-                    _ => false,
-                };
-                if is_disabled && self.0.get(&(*kind, item.name.clone())).is_some_and(|record| record.is_enabled) {
+                // Without the field, an input keeps its value anyway.
+                let is_affected =
+                    *kind == ItemKind::Rule || (*kind == ItemKind::Input && item.fields.contains_key("enabled"));
+                if is_affected
+                    && is_disabled(app, *kind, &item.name)
+                    && self.0.get(&(*kind, item.name.clone())).is_some_and(|record| record.is_enabled)
+                {
                     item.fields.insert("enabled".to_owned(), false.into());
                     warnings.add(&item.path, "stays disabled until you enable it or run `tidegate apply`");
+                }
+            }
+        }
+    }
+
+    /// Like [`ItemRecords::keep_disabled`], but also for outputs and bridges, and for items that no file has described.
+    /// They stay on record as enabled, so that no later revision takes them for its own.
+    pub(super) fn keep_disabled_in_revision(
+        &self,
+        app: &AdminState,
+        items: &mut BTreeMap<ItemKind, Vec<SiteFileItem>>,
+        described: &mut DescribedItems,
+    ) {
+        for (kind, items) in items {
+            for item in items {
+                let key = (*kind, item.name.clone());
+                if is_disabled(app, *kind, &item.name) && self.0.get(&key).is_none_or(|record| record.is_enabled) {
+                    let (field, value) = if *kind == ItemKind::Output { ("paused", true) } else { ("enabled", false) };
+                    item.fields.insert(field.to_owned(), value.into());
+                    described.insert(key, true);
+                } else if *kind == ItemKind::Input {
+                    // An earlier revision may have disabled it, and without the field it would stay so.
+                    item.fields.entry("enabled").or_insert(true.into());
                 }
             }
         }
@@ -110,7 +133,7 @@ impl ItemRecords {
         described: &DescribedItems,
         occasion: Occasion,
     ) -> Result<(), ApiError> {
-        if self.0.is_empty() && occasion != Occasion::Startup {
+        if self.0.is_empty() && !matches!(occasion, Occasion::Startup | Occasion::Revision) {
             return Ok(());
         }
         let mut records = self.0.clone();
@@ -131,7 +154,7 @@ impl ItemRecords {
                     records.remove(&key);
                 }
             }
-            Occasion::Request => {}
+            Occasion::Request | Occasion::Revision => {}
         }
         leftovers.retain(|key| records.contains_key(key) && !described.contains_key(key));
         *app.leftovers.0.lock() = leftovers;
@@ -150,6 +173,21 @@ pub(super) fn described_items(items: &BTreeMap<ItemKind, Vec<SiteFileItem>>) -> 
 /// An invalid value counts as disabled, so that it stays in the file and is reported.
 fn is_enabled(item: &SiteFileItem) -> bool {
     item.fields.get("enabled").is_none_or(|enabled| *enabled == Value::Bool(true))
+        && item.fields.get("paused").is_none_or(|paused| *paused == Value::Bool(false))
+}
+
+/// Whether the item exists on the gateway, and is disabled or paused.
+fn is_disabled(app: &AdminState, kind: ItemKind, name: &str) -> bool {
+    let tenant = &Tenant::from(DEFAULT_TENANT);
+    match kind {
+        ItemKind::Rule => app.rules.get(tenant, name).is_some_and(|rule| !rule.enabled),
+        ItemKind::Input => app.inputs.get(tenant, name).is_some_and(|input| !input.active().spec.enabled),
+        ItemKind::Output => {
+            app.outputs.list(tenant).iter().any(|output| *output.consumer == *name && output.settings().paused)
+        }
+        ItemKind::Bridge => app.bridges.definition(tenant, name).is_some_and(|bridge| !bridge.is_enabled),
+        _ => false,
+    }
 }
 
 /// Is `false` for the kinds that do nothing by themselves, such as plugins. These are never leftovers.

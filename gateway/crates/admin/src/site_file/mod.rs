@@ -21,7 +21,7 @@ mod destinations;
 mod devices;
 mod document;
 mod export;
-pub(super) mod field_errors;
+pub(crate) mod field_errors;
 pub(super) mod handlers;
 mod hash;
 mod inputs;
@@ -40,10 +40,12 @@ mod reference_page;
 mod references;
 mod report;
 mod retention;
+pub(crate) mod revision_steps;
 mod rules;
 pub mod schema;
 mod secrets;
 mod settings;
+pub mod source;
 mod streams;
 mod subscription_source;
 mod subscriptions;
@@ -100,8 +102,13 @@ pub fn apply_at_startup(
         let tenant = Tenant::from(DEFAULT_TENANT);
         let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
         caller.principal.roles = Roles::all_for_tenant(&tenant);
-        let applying =
-            apply::apply(app, &caller, document, ApplyOptions { prune: false, file_hash, occasion: Occasion::Startup });
+        let applying = apply::apply(
+            app,
+            &caller,
+            document,
+            ApplyOptions { file_hash, occasion: Occasion::Startup, ..ApplyOptions::default() },
+            None,
+        );
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
             DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),

@@ -13,12 +13,16 @@ use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_server::http::request::json_limits;
 
+use std::time::Duration;
+use tidegate_engine::backlog::ReplayReceiver;
+use tokio::time::{sleep, timeout};
+
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::output_queues::{self, PlannedQueue};
 use super::plan::{Planner, SiteFileChange};
 use super::plugin_refs::{PluginCatalog, PluginLabels};
-use super::secrets::SecretPath;
+use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
 use crate::api::outputs::powers::{active_powers, powers};
@@ -29,6 +33,9 @@ use crate::api::outputs::queues::spec::{
 };
 
 const KIND: ItemKind = ItemKind::Output;
+/// How long a revision waits for the last messages of an output that it drops. After that, the output stays for now.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `topic_items` are the site file's `[topics]`, which an output can read without a subscription.
 pub(super) async fn plan(
@@ -225,26 +232,38 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         if planner.described_ids.contains(&output.id) {
             continue;
         }
-        let must_stay = gate::check_use(app, user, &active_powers(app, &output)).is_err();
+        let waiting = waiting_messages(app, &output);
+        let held = app.topics.held_statistics(&output.topic, output.id).messages;
+        let dead_letters = output.dead_letters.totals().count;
+        // A working output usually has a few messages on their way, which it delivers before it is deleted.
+        let is_stalled = output.settings().paused || output.status.failures().last_error.is_some();
+        let must_stay = planner.keeps_data_of(output.id, held + dead_letters + if is_stalled { waiting } else { 0 })
+            || gate::check_use(app, user, &active_powers(app, &output)).is_err();
         // The site file may have an output of the same name for another topic.
         let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), must_stay)
         else {
             continue;
         };
-        let waiting =
-            consumer_statistics(app, &output.topic, &output.consumer).map_or(0, |stats| stats.backlog_messages);
         change.note_deletion(waiting, "waiting message");
-        change.note_deletion(app.topics.held_statistics(&output.topic, output.id).messages, "held message");
-        change.note_deletion(output.dead_letters.totals().count, "dead letter");
+        change.note_deletion(held, "held message");
+        change.note_deletion(dead_letters, "dead letter");
         planner.changing_ids.insert(output.id);
+        let deletes_data = planner.deletes_data();
         planner.add_step(change, async move {
-            changes::delete(app, user, &output.topic, &output.consumer).await?;
+            if deletes_data || timeout(DRAIN_TIMEOUT, drain(app, &output)).await.is_ok() {
+                changes::delete(app, user, &output.topic, &output.consumer).await?;
+            }
             Ok(())
         });
     }
 }
 
-pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
+pub(super) fn export(
+    app: &AdminState,
+    tenant: &Tenant,
+    labels: &PluginLabels,
+    secrets: SecretForm,
+) -> Vec<(String, Fields)> {
     let outputs = sorted(app, tenant);
     let mut items = Vec::new();
     for output in &outputs {
@@ -260,7 +279,7 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
             fields.remove(&default);
         }
         let mut rendered = Value::from(fields);
-        SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into());
+        SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into(), secrets);
         if topic.owning_output().is_none() {
             rendered["subscription"] = json!(topic.name);
         }
@@ -314,6 +333,19 @@ fn label_with_topic(name: &str, topic: &TopicKey) -> String {
         return name.to_owned();
     }
     format!("{name} ({}{})", topic.name, if topic.non_persistent { ", non-persistent" } else { "" })
+}
+
+fn waiting_messages(app: &AdminState, output: &Output) -> u64 {
+    consumer_statistics(app, &output.topic, &output.consumer).map_or(0, |stats| stats.backlog_messages)
+}
+
+/// Waits until the output has delivered the messages that it has now.
+async fn drain(app: &AdminState, output: &Output) {
+    let Some(receiver) = ReplayReceiver::find(&app.topics, &output.topic, &output.consumer) else { return };
+    let newest_id = app.topics.get(&output.topic).map_or(0, |queue| queue.newest_id());
+    while receiver.next_waiting_id().is_some_and(|id| id <= newest_id) {
+        sleep(DRAIN_CHECK_INTERVAL).await;
+    }
 }
 
 fn consumer_statistics(app: &AdminState, topic: &TopicKey, name: &str) -> Option<ConsumerStatistics> {

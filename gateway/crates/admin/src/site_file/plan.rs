@@ -22,12 +22,13 @@ use tidegate_server::http::open_enum::OpenEnum;
 use super::control::ControlPlan;
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
+use super::journal::DataPolicy;
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
 
 /// The kinds and names of items, as a report has them.
-pub(super) type ItemNames = BTreeSet<(ItemKind, String)>;
+pub(crate) type ItemNames = BTreeSet<(ItemKind, String)>;
 
 /// The file of a plugin or a lookup table in a site file.
 #[derive(Serialize, Deserialize)]
@@ -126,8 +127,13 @@ pub(super) struct Planner<'a> {
     pub(super) caller: &'a Caller,
     pub(super) tenant: &'a Tenant,
     pub(super) prune: bool,
-    /// Present for the rest of an interrupted file: the deletions of its first plan. Items may have been created since.
+    /// The only items that may be deleted: those that a revision drops, or those of the first plan of an interrupted file.
     pub(super) accepted_deletions: Option<ItemNames>,
+    pub(super) data: DataPolicy,
+    /// The ids of the items with stored plugin state. Empty if `data` allows deleting it.
+    pub(super) state_owners: Vec<u64>,
+    /// The items that are disabled in place of a deletion.
+    pub(super) disabled: ItemNames,
     pub(super) errors: FieldErrors,
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
@@ -166,6 +172,9 @@ impl<'a> Planner<'a> {
             tenant: &caller.principal.tenant,
             prune,
             accepted_deletions: None,
+            data: DataPolicy::Delete,
+            state_owners: Vec::new(),
+            disabled: ItemNames::new(),
             errors,
             warnings: FieldErrors::default(),
             commands: PlannedCommands::default(),
@@ -214,12 +223,36 @@ impl<'a> Planner<'a> {
         if !self.caller.principal.allows(kind.role()) {
             return None;
         }
-        let is_accepted = self.accepted_deletions.as_ref().is_none_or(|names| names.contains(&(kind, name.to_owned())));
-        if self.prune && is_accepted && !must_stay {
+        if self.prunes(kind, name) && !must_stay {
             return Some(SiteFileChange::new(ChangeAction::Delete, kind, name));
         }
         self.undescribed.push(UndescribedItem { kind: kind.into(), name: name.to_owned() });
         None
+    }
+
+    /// Whether the plan deletes or disables this item, if the site file does not describe it.
+    pub(super) fn prunes(&self, kind: ItemKind, name: &str) -> bool {
+        // The names of outputs and subscriptions can be followed by a topic or device in parentheses.
+        let plain_name = name.split_once(" (").filter(|_| kind.allows_arrays()).map_or(name, |(plain, _)| plain);
+        let accepts =
+            |names: &ItemNames| [name, plain_name].iter().any(|name| names.contains(&(kind, (*name).to_owned())));
+        self.prune && self.accepted_deletions.as_ref().is_none_or(accepts)
+    }
+
+    /// Whether the plan may delete history, plugin state, dead letters and messages.
+    pub(super) fn deletes_data(&self) -> bool {
+        self.prune && self.data == DataPolicy::Delete
+    }
+
+    /// Whether the item with this id must stay for its plugin state, or for `count` messages and dead letters.
+    pub(super) fn keeps_data_of(&self, id: u64, count: u64) -> bool {
+        self.data != DataPolicy::Delete && (count > 0 || self.state_owners.contains(&id))
+    }
+
+    /// Returns the change that disables an item in place of its deletion.
+    pub(super) fn disable(&mut self, kind: ItemKind, name: &str) -> SiteFileChange {
+        self.disabled.insert((kind, name.to_owned()));
+        SiteFileChange { fields: vec!["enabled".to_owned()], ..SiteFileChange::new(ChangeAction::Update, kind, name) }
     }
 
     /// Adds the error from checking where an item connects to, unless the plan allows that destination first.
@@ -248,6 +281,17 @@ impl<'a> Planner<'a> {
         let descriptions = changes.iter().map(SiteFileChange::describe).collect();
         self.steps.push(PlannedStep { order, changes: descriptions, work: Box::pin(work) });
         self.changes.extend(changes);
+    }
+
+    /// Adds a step that must run with the deletions, although its changes are updates.
+    pub(super) fn add_late_step(
+        &mut self,
+        changes: Vec<SiteFileChange>,
+        work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
+    ) {
+        let Some(kind) = changes.first().map(|change| change.kind) else { return };
+        self.add_shared_step(changes, work);
+        self.steps.last_mut().expect("invariant: it has just been added").order = ChangeOrder::Deleting(Reverse(kind));
     }
 
     /// Lists a change, and returns the plan to which the caller adds it.
@@ -283,7 +327,7 @@ impl<'a> Planner<'a> {
 
     /// Only `--prune` may delete the state of a processor.
     pub(super) fn orphaned_state(&self) -> OrphanedState {
-        if self.prune { OrphanedState::Discard } else { OrphanedState::Refuse }
+        if self.prune && self.data != DataPolicy::Keep { OrphanedState::Discard } else { OrphanedState::Refuse }
     }
 
     pub(super) fn topic_key(&self, name: &str, non_persistent: bool) -> Arc<TopicKey> {

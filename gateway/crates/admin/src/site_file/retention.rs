@@ -26,7 +26,7 @@ pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteFileItem>) 
     {
         if let Some(expiring) = preview(app, spec).await? {
             let effect = format!("deletes {expiring}");
-            if !planner.prune {
+            if !planner.deletes_data() {
                 planner.warnings.add(&path, format!("is applied only with --prune, because it {effect}"));
                 return Ok(());
             }

@@ -118,10 +118,18 @@ impl RulePlan {
 
     fn prune(&mut self, planner: &mut Planner<'_>) {
         for (name, spec) in std::mem::take(&mut self.remaining) {
-            let must_stay = planner.app.rules.check_rights(&planner.caller.principal, &name, None).is_err();
+            // Only the rule engine knows whether the plugin has stored a state.
+            let has_data = spec.plugin.is_some() && !planner.deletes_data();
+            let must_stay = has_data || planner.app.rules.check_rights(&planner.caller.principal, &name, None).is_err();
             if let Some(change) = planner.prune(KIND, &name, must_stay) {
                 planner.add_to_control(change).deleted_rules.push(name.to_string());
                 continue;
+            }
+            if has_data && spec.enabled && planner.prunes(KIND, &name) {
+                let change = planner.disable(KIND, &name);
+                let mut disabled = RuleSpec::clone(&spec);
+                disabled.enabled = false;
+                planner.add_to_control(change).rules.push((name.to_string(), disabled, None));
             }
             if let Some(named) = &spec.plugin {
                 planner.used.insert((ItemKind::Plugin, named.plugin.clone()));

@@ -9,6 +9,14 @@ use serde_json::{Value, json};
 /// Too long for anyone to find another item whose name has the same digest.
 const DIGEST_BYTES: usize = 6;
 
+/// What a description of the set-up has for each secret.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecretForm {
+    Reference,
+    /// The secret itself. Such a description never leaves the gateway.
+    Plain,
+}
+
 /// Identifies a field of an item of the site file.
 pub(super) struct SecretPath {
     /// The readable part of the variable's name, such as `output`, `uplink` and `password`.
@@ -39,15 +47,15 @@ impl SecretPath {
     }
 
     /// Replaces each string in `redacted` that differs from the one in `complete`, or is `***`.
-    pub(super) fn replace_redacted(&self, redacted: &mut Value, complete: &Value) {
+    pub(super) fn replace_redacted(&self, redacted: &mut Value, complete: &Value, form: SecretForm) {
         match redacted {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    self.join(name).replace_redacted(value, &complete[name.as_str()]);
+                    self.join(name).replace_redacted(value, &complete[name.as_str()], form);
                 }
             }
             Value::String(text) if text == "***" || complete.as_str().is_some_and(|complete| complete != text) => {
-                *redacted = self.reference();
+                *redacted = if form == SecretForm::Plain { complete.clone() } else { self.reference() };
             }
             _ => {}
         }

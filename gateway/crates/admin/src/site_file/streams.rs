@@ -49,8 +49,15 @@ pub(super) fn plan(planner: &mut Planner<'_>, items: Vec<SiteFileItem>) -> SiteF
         };
         let mut settings = planner.errors.parse(&path, fields, parse).unwrap_or_default();
         settings.tenants.get_or_insert_with(|| own_tenant.clone());
-        streams.insert(name.clone(), settings.clone());
         let current = app.dsh.streams.get(&name).map(|stream| stream.settings());
+        if let Some(current) = current
+            .as_ref()
+            .filter(|current| planner.prune && !planner.deletes_data() && keeps_less(&settings, current))
+        {
+            planner.warnings.add(&path, "is applied only with --prune, because it keeps fewer records");
+            settings = current.clone();
+        }
+        streams.insert(name.clone(), settings.clone());
         match current.as_ref().map(|current| check_update(current, &settings)) {
             None => planner.count_new(&path, &mut count, app.config.dsh.streams, "dsh.streams"),
             Some(Err(error)) => planner.errors.add_invalid(&path, error),
@@ -85,7 +92,10 @@ pub(super) fn prune(planner: &mut Planner<'_>, described: &SiteFileStreams) {
             Some(tenants) => tenants.iter().any(|listed| listed != tenant.as_str()),
             None => has_other_tenants,
         };
-        let must_stay = is_shared || used.contains(&name) || planner.used.contains(&(KIND, name.clone()));
+        let must_stay = is_shared
+            || !planner.deletes_data()
+            || used.contains(&name)
+            || planner.used.contains(&(KIND, name.clone()));
         let Some(mut change) = planner.prune(KIND, &name, must_stay) else { continue };
         change.add_note("deletes its records and latest values");
         planner.add_step(change, async move { Ok(remove_if_exists(&app.dsh, &name).await?) });
@@ -103,6 +113,11 @@ pub(super) async fn export(app: &AdminState) -> Result<Vec<(String, Fields)>, Ap
         items.push((stream.name.to_string(), fields));
     }
     Ok(items)
+}
+
+fn keeps_less(new: &StreamSettings, current: &StreamSettings) -> bool {
+    let [new, current] = [new, current].map(|settings| settings.to_json()["retention"].take());
+    current.as_object().into_iter().flatten().any(|(name, limit)| new[name].as_u64() < limit.as_u64())
 }
 
 fn render(settings: &StreamSettings) -> Fields {

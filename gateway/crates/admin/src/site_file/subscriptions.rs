@@ -10,7 +10,7 @@ use tidegate_core::output_powers::{check_readers, check_subscription_change};
 use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_plugins::build_route;
-use tidegate_engine::pipeline::RouteChangeError;
+use tidegate_engine::pipeline::{OrphanedState, RouteChangeError};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{PluginPosition, PluginRef, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
@@ -237,10 +237,12 @@ pub(super) fn check_update(
     let updated = SubscriptionRoute { extension, ..active.without_canary(None) };
     if let Err(RouteChangeError::OrphanedState { plugin, .. }) = planner.app.pipeline.check_state_is_kept(&updated) {
         let effect = format!("deletes the state of the processor '{plugin}', such as open windows");
-        if planner.prune {
+        if matches!(planner.orphaned_state(), OrphanedState::Discard) {
             change.add_note(&effect);
         } else {
-            planner.errors.add(&path.join("transforms"), format!("this change {effect}; allow that with --prune"));
+            // A trial could not bring the state back.
+            let options = if planner.prune { "--prune and --trial 0" } else { "--prune" };
+            planner.errors.add(&path.join("transforms"), format!("this change {effect}; allow that with {options}"));
         }
     }
 }
@@ -255,10 +257,12 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         }
         let label = label(&topic.name, &SubscriptionSource::of(app, &subscription).await?, topic.non_persistent);
         let feeds_output = planner.output_topics.contains(topic) && !planner.subscription_topics.contains(topic);
+        let held = app.topics.held_statistics(topic, id).messages;
         let must_stay = feeds_output
+            || planner.keeps_data_of(id, held)
             || check_readers(app, &planner.caller.principal, &topic.name, topic.non_persistent, None).is_err();
         let Some(mut change) = planner.prune(KIND, &label, must_stay) else { continue };
-        change.note_deletion(app.topics.held_statistics(topic, id).messages, "held message");
+        change.note_deletion(held, "held message");
         planner.changing_ids.insert(id);
         planner.add_step(change, async move {
             subscription_changes::delete(app, tenant, move |subscription| subscription.id == id).await?;

@@ -31,6 +31,8 @@ pub(super) enum ValueRule {
     Hosts,
     /// Kafka brokers, separated by commas.
     Brokers,
+    /// Names or paths, separated by commas.
+    Items,
     /// Text that is not empty.
     Text,
     /// Like `Text`, but errors do not quote it.
@@ -233,6 +235,9 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("backup.keep", ValueRule::Number(1..=1_000)),
     ("backup.history", ValueRule::Flag),
     ("backup.recipient", ValueRule::Text),
+    ("rollouts.accept_from", ValueRule::Text),
+    ("rollouts.environment", ValueRule::Items),
+    ("rollouts.files", ValueRule::Items),
     ("startup.on_site_error", ValueRule::Choice(&["stop", "continue"])),
     ("console.enabled", ValueRule::Flag),
     ("metrics.public", ValueRule::Flag),
@@ -270,7 +275,7 @@ pub(super) fn nearest_key(key: &str) -> &'static str {
 impl ValueRule {
     /// Whether the value is a list: a comma-separated string or, in a file, an array.
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Self::Origins | Self::Networks | Self::Hosts | Self::Brokers | Self::Filter)
+        matches!(self, Self::Origins | Self::Networks | Self::Hosts | Self::Brokers | Self::Items | Self::Filter)
     }
 
     /// Whether `value` has the right type and is in range.
@@ -299,7 +304,7 @@ impl ValueRule {
                 text.split(',').all(|host| ServerName::try_from(host.trim()).is_ok())
             }
             (Self::Brokers, ValueKind::String(text)) => text.split(',').all(|broker| is_broker(broker.trim())),
-            (Self::Path | Self::Text | Self::Secret, ValueKind::String(text)) => {
+            (Self::Path | Self::Items | Self::Text | Self::Secret, ValueKind::String(text)) => {
                 !text.is_empty() && !text.contains('\0')
             }
             (Self::TimeOfDay, ValueKind::String(text)) => super::backup::parse_time_of_day(text).is_some(),
@@ -332,6 +337,7 @@ impl fmt::Display for ValueRule {
                 "ASCII host names or IP addresses without port or wildcard, in a list or separated by commas, as in \
                  gateway.example,10.0.0.7",
             ),
+            Self::Items => f.write_str("names or paths, in a list or separated by commas"),
             Self::Brokers => f.write_str(
                 "brokers as HOST or HOST:PORT, in a list or separated by commas, as in kafka1.example:9092,10.0.0.7",
             ),

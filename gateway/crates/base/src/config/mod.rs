@@ -13,6 +13,7 @@ mod packaged_tests;
 mod profile;
 #[cfg(test)]
 mod reference_page;
+mod rollouts;
 mod rules;
 mod settings;
 mod startup;
@@ -22,6 +23,7 @@ pub use backup::BackupConfig;
 pub use influx::InfluxConfig;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use profile::Profile;
+pub use rollouts::RolloutsConfig;
 pub(crate) use rules::{CommandsConfig, RulesConfig};
 pub use settings::*;
 pub use startup::{OnSiteError, StartupConfig};

@@ -8,7 +8,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupConfig, CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig, StartupConfig};
+use super::{
+    BackupConfig, CommandsConfig, InfluxConfig, KafkaConfig, Profile, RolloutsConfig, RulesConfig, StartupConfig,
+};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ pub struct Config {
     pub backup: BackupConfig,
     /// See [Errors at startup](site-file.md#errors-at-startup).
     pub startup: StartupConfig,
+    /// See [Roll-outs](rollouts.md#at-a-site).
+    pub rollouts: RolloutsConfig,
     /// The web console.
     pub console: ConsoleConfig,
     /// The `/metrics` endpoint.

@@ -13,3 +13,8 @@ pub fn executable_path() -> io::Result<PathBuf> {
     let proc_path = PathBuf::from("/proc/self/exe");
     if proc_path.exists() { Ok(proc_path) } else { std::env::current_exe() }
 }
+
+/// The value of an environment variable, unless it is empty.
+pub fn read_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}

@@ -5,6 +5,8 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::string::FromUtf8Error;
 
+use crate::tls::pem;
+
 /// Maximum size of a file that [`read_small_file`] accepts.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -13,7 +15,8 @@ pub fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
 
-fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+/// Reads a file of at most `max_bytes`.
+pub fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes {
@@ -35,9 +38,24 @@ pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
 }
 
+/// The text of a file with keys, certificates or a password. Lines end in `\n`.
+pub fn decode_with_lf(bytes: Vec<u8>) -> io::Result<String> {
+    let text = decode(bytes).map_err(|error| {
+        let description =
+            pem::describe_binary(error.as_bytes()).map_or("the file is not UTF-8".to_owned(), String::from);
+        io::Error::new(io::ErrorKind::InvalidData, description)
+    })?;
+    Ok(text.replace("\r\n", "\n"))
+}
+
 /// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
 pub fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
-    let text = decode_spreadsheet(read_file(path, max_bytes)?);
+    spreadsheet_text(read_file(path, max_bytes)?)
+}
+
+/// What [`read_spreadsheet_text`] returns for a file with these bytes.
+pub fn spreadsheet_text(bytes: Vec<u8>) -> io::Result<String> {
+    let text = decode_spreadsheet(bytes);
     if text.contains('\0') {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));
     }

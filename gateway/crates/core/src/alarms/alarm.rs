@@ -14,6 +14,7 @@ use tidegate_base::time::timestamps;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
+use super::mirroring::AlarmOrigin;
 use crate::App;
 use crate::api::Api;
 use crate::device_data::object;
@@ -26,10 +27,14 @@ use crate::fields::{check_name, push_decimal};
 /// The names that the API uses for alarms.
 pub(crate) const NAMES: ApiNames = ApiNames { singular: "alarm", collection: "alarmcollection", plural: "alarms" };
 /// All alarm statuses.
-pub(crate) const STATUSES: [&str; 3] = ["ACTIVE", "ACKNOWLEDGED", CLEARED];
+pub(crate) const STATUSES: [&str; 3] = [ACTIVE, ACKNOWLEDGED, CLEARED];
 /// All severities, each with its key in the device's `c8y_ActiveAlarmsStatus` fragment.
 pub(super) const SEVERITIES: [(&str, &str); 4] =
     [("CRITICAL", "critical"), ("MAJOR", "major"), ("MINOR", "minor"), ("WARNING", "warning")];
+/// The status of an alarm that nobody has acknowledged.
+pub const ACTIVE: &str = "ACTIVE";
+/// The status of an open alarm that somebody has seen.
+pub const ACKNOWLEDGED: &str = "ACKNOWLEDGED";
 /// The status of a resolved alarm.
 pub const CLEARED: &str = "CLEARED";
 const PATH: &str = "/alarm/alarms/";
@@ -48,10 +53,12 @@ const UPDATE_RULES: UpdateRules = UpdateRules {
 pub struct NewAlarm {
     /// The fields common to all object types. `body` also contains `status` and `severity`.
     pub object: NewObject,
-    status: &'static str,
-    severity: &'static str,
+    pub(super) status: &'static str,
+    pub(super) severity: &'static str,
     /// Whether its text and severity replace those of an open alarm, so that a rule can escalate.
     pub updates_open_alarm: bool,
+    /// Present for the copy of a site's alarm.
+    pub origin: Option<AlarmOrigin>,
 }
 
 impl NewAlarm {
@@ -77,7 +84,7 @@ pub struct Alarm {
     /// The number of occurrences.
     pub(crate) count: i64,
     /// Creation time, in milliseconds since 1970.
-    pub(crate) created_ms: i64,
+    pub created_ms: i64,
     /// Time of the last change.
     pub(crate) updated_ms: i64,
     /// One of [`STATUSES`].
@@ -101,12 +108,12 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
         Some(raw) => parse_status_value(raw)?,
         None => {
             let mut rest = object.body.to_vec();
-            json::write_string_field("status", STATUSES[0], &mut rest);
+            json::write_string_field("status", ACTIVE, &mut rest);
             object.body = rest.into();
-            STATUSES[0]
+            ACTIVE
         }
     };
-    Ok(NewAlarm { object, status, severity, updates_open_alarm: false })
+    Ok(NewAlarm { object, status, severity, updates_open_alarm: false, origin: None })
 }
 
 /// Parses the alarm that `POST /alarm/alarms/upsert` raises if none is open. Only source and type are mandatory.

@@ -2,6 +2,7 @@
 
 pub mod alarm;
 pub mod chunks;
+pub mod mirroring;
 pub(crate) mod open_counts;
 pub mod raising;
 pub mod transaction;

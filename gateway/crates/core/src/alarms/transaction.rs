@@ -3,7 +3,7 @@
 //! Alarms change only under the lock of their device. The lock protects de-duplication by type and the device's counts
 //! of open alarms. Within a commit, the device's update comes before the alarms.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,33 +16,38 @@ use tidegate_engine::writer::WriteError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 use tidegate_store::{Statement, Value, WriteEffect};
+use tokio::sync::broadcast;
 
 use super::alarm;
 use super::alarm::{Alarm, NewAlarm};
+use super::mirroring::MirroredAlarm;
 use super::open_counts::OpenAlarmCounts;
 use crate::App;
 use crate::device_data::object_kind::DeviceObject;
 use crate::devices::availability::with_fragments;
 use crate::devices::managed_object::ManagedObject;
+use crate::devices::site_deletions::{DeletedKind, SiteDeletion};
 use crate::devices::{availability, storage};
 use crate::error::ApiError;
 use crate::processing_mode::ProcessingOptions;
 
 /// The changes to alarms and their devices that go into one commit. The caller holds the device locks.
 pub struct AlarmTransaction<'a> {
-    app: &'a Arc<App>,
+    pub(super) app: &'a Arc<App>,
     caller: &'a Caller,
     tenant: &'a Tenant,
     mode: ProcessingOptions,
     /// The time of all changes in this commit, in ms since the epoch.
     pub now_ms: i64,
     /// Open alarms by device and type, including the pending changes. `None` means that no such alarm is open.
-    open_alarms: HashMap<(u64, Box<str>), Option<Alarm>>,
+    pub(super) open_alarms: HashMap<(u64, Box<str>), Option<Alarm>>,
+    /// The pending changes of the table `site_alarm`.
+    pub(super) mirrored: HashMap<(u64, Box<str>), Option<MirroredAlarm>>,
     /// The change in the counts of open alarms, by device.
     count_deltas: BTreeMap<u64, OpenAlarmCounts>,
     /// The new availability of the device, if this commit changes it.
     availability: Option<availability::AvailabilityState>,
-    rows: BTreeMap<u64, Alarm>,
+    pub(super) rows: BTreeMap<u64, Alarm>,
     deleted: Vec<u64>,
     /// Total size of the message bodies to publish.
     message_bytes: usize,
@@ -50,8 +55,24 @@ pub struct AlarmTransaction<'a> {
     pub(crate) request: PipelineRequest,
     /// Dropped once the request is queued, or else after the request.
     pub(crate) order_guard: Option<Box<dyn Send + Sync>>,
-    /// The types of the alarms that a client acknowledges or clears.
-    acknowledged: Vec<Box<str>>,
+    /// The devices and types of the alarms that a client acknowledges or clears.
+    acknowledged: Vec<(u64, Box<str>)>,
+    /// The devices whose alarms change.
+    changed_devices: BTreeSet<u64>,
+}
+
+/// A committed change of a device's alarms.
+#[derive(Clone, Copy)]
+pub struct AlarmChange {
+    /// The id of the device.
+    pub device: u64,
+    /// Whether a client has acknowledged or cleared one.
+    pub is_by_client: bool,
+}
+
+/// The channel for [`App::alarm_changes`]. A receiver that lags must assume that all alarms have changed.
+pub fn change_channel() -> broadcast::Sender<AlarmChange> {
+    broadcast::Sender::new(256)
 }
 
 impl<'a> AlarmTransaction<'a> {
@@ -65,6 +86,7 @@ impl<'a> AlarmTransaction<'a> {
             mode,
             now_ms: app.clock.now_ms(),
             open_alarms: HashMap::new(),
+            mirrored: HashMap::new(),
             count_deltas: BTreeMap::new(),
             availability: None,
             rows: BTreeMap::new(),
@@ -72,6 +94,7 @@ impl<'a> AlarmTransaction<'a> {
             message_bytes: 0,
             order_guard: None,
             acknowledged: Vec::new(),
+            changed_devices: BTreeSet::new(),
         }
     }
 
@@ -134,7 +157,7 @@ impl<'a> AlarmTransaction<'a> {
             return Ok(());
         };
         if let Some(changed) = before.apply_upsert(&fields, false, self.now_ms, &limits, usize::MAX)? {
-            let after = changed.with_status(alarm::STATUSES[0], self.now_ms)?.unwrap_or(changed);
+            let after = changed.with_status(alarm::ACTIVE, self.now_ms)?.unwrap_or(changed);
             self.stage(Some(&before), after)?;
         }
         Ok(())
@@ -162,14 +185,14 @@ impl<'a> AlarmTransaction<'a> {
 
     /// Adds an alarm that a client has created or edited, and returns its body.
     pub fn put(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
-        let is_active = |alarm: &Alarm| &*alarm.status == alarm::STATUSES[0];
-        if self.mode.stores() && before.is_some_and(is_active) && !is_active(&after) {
-            self.acknowledged.push(after.kind.clone());
+        let is_acknowledged = |before: &Alarm| before.is_open() && before.status != after.status;
+        if self.mode.stores() && before.is_some_and(is_acknowledged) && &*after.status != alarm::ACTIVE {
+            self.acknowledged.push((after.source, after.kind.clone()));
         }
         self.stage(before, after)
     }
 
-    fn stage(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
+    pub(super) fn stage(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
         let body = after.to_json(self.app, self.caller);
         self.charge_bytes(body.len())?;
         let action = if before.is_some() { Action::Update } else { Action::Create };
@@ -203,11 +226,15 @@ impl<'a> AlarmTransaction<'a> {
     pub fn delete(&mut self, alarm: &Alarm) {
         self.adjust_counts(Some(alarm), None);
         self.deleted.push(alarm.id);
+        let times = alarm.first_occurrence_ms..=alarm.first_occurrence_ms;
+        let deletion = SiteDeletion { device: Some(alarm.source), kind: DeletedKind::Alarms, times };
+        self.request.change.statements.extend(deletion.statement(self.app, self.tenant));
     }
 
     fn adjust_counts(&mut self, before: Option<&Alarm>, after: Option<&Alarm>) {
         if let Some(alarm) = after.or(before) {
             self.count_deltas.entry(alarm.source).or_default().record_change(before, after);
+            self.changed_devices.insert(alarm.source);
         }
     }
 
@@ -262,7 +289,12 @@ impl<'a> AlarmTransaction<'a> {
         }
         self.app.pipeline.submit_in_order(self.tenant, self.request, self.order_guard).await?;
         if let Some(observer) = self.app.observer() {
-            self.acknowledged.iter().for_each(|kind| observer.on_alarm_acknowledged(self.tenant, kind));
+            self.acknowledged.iter().for_each(|(_, kind)| observer.on_alarm_acknowledged(self.tenant, kind));
+        }
+        for device in self.changed_devices {
+            let is_by_client = self.acknowledged.iter().any(|(source, _)| *source == device);
+            // Only gateways with a link have receivers.
+            let _ = self.app.alarm_changes.send(AlarmChange { device, is_by_client });
         }
         Ok(())
     }

@@ -13,6 +13,7 @@
 //!
 //! `source_clocks.rs` has the one rule for what a reading's time means.
 
+mod adoption;
 pub mod checks;
 pub mod forecasts;
 mod numbers;
@@ -28,6 +29,7 @@ pub mod value_names;
 
 pub use tidegate_store::{ChangedDevices, DeviceWatcher};
 
+pub use self::adoption::adopt;
 pub use self::numbers::resolve_doubts;
 pub use self::reading::{get, get_for_command};
 pub use self::table::CurrentValues;

@@ -11,6 +11,8 @@ use super::list::DeleteCursor;
 use super::object_kind::{DeviceObject, ObjectKind};
 use super::table_mapping::StoredObject;
 use crate::App;
+use crate::api::Api;
+use crate::devices::site_deletions::{DeletedKind, SiteDeletion};
 use crate::error::ApiError;
 use crate::fields::deletion_body;
 use crate::processing_mode::ProcessingOptions;
@@ -64,7 +66,12 @@ impl<T: DeviceObject + StoredObject> DeletableObject for T {
     async fn delete_one(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u64) -> Result<(), ApiError> {
         let _lock = app.object_locks.lock(id).await;
         let object: T = T::KIND.load(app, tenant, Some(id)).await?;
-        let request = deletion_request(T::KIND, tenant, &mode, object.identity());
+        let mut request = deletion_request(T::KIND, tenant, &mode, object.identity());
+        if let Some(time_ms) = object.event_time_ms().filter(|_| mode.stores()) {
+            let (_, source, _) = object.identity();
+            let deletion = SiteDeletion { device: Some(source), kind: DeletedKind::Events, times: time_ms..=time_ms };
+            request.change.statements.extend(deletion.statement(app, tenant));
+        }
         app.pipeline.submit(tenant, request).await?;
         Ok(())
     }
@@ -76,6 +83,10 @@ impl<T: DeviceObject + StoredObject> DeletableObject for T {
         filter: ObjectFilter,
     ) -> Result<(), ApiError> {
         let mut cursor = DeleteCursor::new::<T>(filter.clone(), app.ids.allocate(1, &app.writer).await?);
+        if mode.stores() && T::KIND.api == Api::Events {
+            let times = filter.time.from_ms.unwrap_or(i64::MIN)..=filter.time.to_ms.unwrap_or(i64::MAX);
+            SiteDeletion { device: filter.source, kind: DeletedKind::Events, times }.record(app, tenant).await?;
+        }
         while mode.stores() {
             let mut store = acquire_list_connection(app).await?;
             let mut ids = cursor.next::<T>(&mut *store, tenant.as_str(), ROWS_PER_DELETE).await?;

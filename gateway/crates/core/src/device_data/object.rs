@@ -83,6 +83,8 @@ pub struct Arrival {
     pub may_be_forecast: bool,
     /// Whether its sender has already made it current, so that it is no forecast whatever its time.
     pub is_current: bool,
+    /// Whether the current values have overtaken it. Its states then enter the history even if they equal those values.
+    pub is_overtaken: bool,
     /// Whether its decoder has said that it has the present state of its source, so that it cannot be late.
     pub is_live: bool,
     /// What its time means. The core sets this.

@@ -32,6 +32,11 @@ pub trait StoredObject: Sized + Send + Unpin {
 
     /// Returns the id, the device and the type, if any.
     fn identity(&self) -> (u64, u64, Option<&str>);
+
+    /// The object's time, if it is an event.
+    fn event_time_ms(&self) -> Option<i64> {
+        None
+    }
 }
 
 /// Serializes ids as a JSON array, to bind as one parameter of `json_each`.

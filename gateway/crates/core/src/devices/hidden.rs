@@ -4,7 +4,7 @@ use tidegate_base::message::Tenant;
 
 use super::external_id_index::SERIAL_TYPE;
 use super::listing::ids_with_settings;
-use super::replacement::RETIRED_TYPE;
+use super::replacement::retired_ids;
 use crate::error::ApiError;
 use crate::{App, current_values};
 
@@ -21,8 +21,7 @@ pub async fn hidden_ids(app: &App, tenant: &Tenant) -> Result<Vec<u64>, ApiError
     own.extend(app.inventory.find_external_id(tenant, SERIAL_TYPE, RULES_DEVICE).filter(|id| !own.contains(id)));
 
     let mut hidden = ids_with_settings(app, tenant, |settings| settings.is_hidden == Some(true)).await?;
-    let query = sqlx::query_scalar::<_, u64>("SELECT id FROM managed_object_key WHERE tenant = ? AND type = ?");
-    hidden.extend(query.bind(tenant.as_str()).bind(RETIRED_TYPE).fetch_all(&app.store).await?);
+    hidden.extend(retired_ids(app, tenant).await?);
     for (id, values) in own.iter().zip(current_values::get(app, &own).await?) {
         if values.is_empty() {
             hidden.push(*id);

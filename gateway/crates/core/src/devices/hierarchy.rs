@@ -176,6 +176,11 @@ impl InventoryIndex {
         ids.into_iter().map(|(kind, value)| ExternalId { kind: kind.into(), value: value.into() }).collect()
     }
 
+    /// Whether the object is a series of InfluxDB's API.
+    pub fn is_series(&self, id: u64) -> bool {
+        self.read().external_ids.ids_of(id).any(|(kind, _)| kind == super::external_id_index::SERIES_ID_TYPE)
+    }
+
     /// Whether the object has an external id with this value, and that address does not mean another object.
     pub fn has_address(&self, tenant: &Tenant, id: u64, address: &str) -> bool {
         self.find_by_address(tenant, id, |own| (own == address).then_some(())).is_some()

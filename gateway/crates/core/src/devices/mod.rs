@@ -25,6 +25,7 @@ pub mod relation;
 pub mod replacement;
 pub mod rule_use;
 pub mod settings;
+pub mod site_deletions;
 pub mod site_prefixes;
 pub mod sort_key;
 pub mod status;

@@ -44,7 +44,7 @@ use crate::{App, exchange_statements};
 /// The type of the external ids with which a device keeps its other addresses.
 const ALIAS_TYPE: &str = "tidegate_Alias";
 /// The type of a retired object.
-pub(super) const RETIRED_TYPE: &str = "tidegate_Retired";
+pub const RETIRED_TYPE: &str = "tidegate_Retired";
 /// The fields of a managed object that belong to the hardware. The owner is the user with which a device logs in.
 const HARDWARE_FIELDS: [&str; 4] = ["owner", "c8y_Hardware", "c8y_Firmware", "c8y_SupportedOperations"];
 const MAX_NAME_CHARS: usize = 200;
@@ -59,6 +59,12 @@ pub struct Replacement {
     pub new_addresses: Vec<Box<str>>,
     kept_ids: Vec<ExternalId>,
     retired_ids: Vec<ExternalId>,
+}
+
+/// The objects that replacements have retired.
+pub async fn retired_ids(app: &App, tenant: &Tenant) -> sqlx::Result<Vec<u64>> {
+    let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ? AND type = ?");
+    query.bind(tenant.as_str()).bind(RETIRED_TYPE).fetch_all(&app.store).await
 }
 
 fn names_hardware(id: &ExternalId) -> bool {

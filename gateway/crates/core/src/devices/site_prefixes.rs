@@ -23,6 +23,11 @@ impl SitePrefixes {
         self.0.write().remove(&(tenant.clone(), site.to_owned()));
     }
 
+    /// Whether the tenant has a site.
+    pub(crate) fn has_any(&self, tenant: &Tenant) -> bool {
+        self.0.read().iter().any(|(owner, _)| owner == tenant)
+    }
+
     /// Whether the external id belongs to an enrolled site.
     pub fn covers(&self, tenant: &Tenant, external_id: &str) -> bool {
         self.site_of(tenant, external_id).is_some()

@@ -103,6 +103,9 @@ impl ValueState {
 
     fn classify(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
         let is_same = self.value == *update.value;
+        if is_same && update.arrival.is_overtaken && update.time_ms <= self.time_ms {
+            return UpdateKind::BackDated;
+        }
         if self.is_newer_than(update, now_ms) {
             return if is_same { UpdateKind::Repeat } else { UpdateKind::BackDated };
         }
@@ -172,7 +175,11 @@ impl DiscreteState {
         if *update.value == DiscreteValue::Unavailable {
             let is_outdated = self.get(name).is_some_and(|state| state.is_newer_than(update, now_ms));
             let begins = !is_outdated && self.outages.is_started_by(name, time_ms, now_ms);
-            return if begins { UpdateKind::Outage } else { UpdateKind::Repeat };
+            return match (begins, update.arrival.is_overtaken) {
+                (true, _) => UpdateKind::Outage,
+                (false, true) => UpdateKind::BackDated,
+                (false, false) => UpdateKind::Repeat,
+            };
         }
         match self.classify_value(update, now_ms) {
             UpdateKind::Repeat | UpdateKind::Volatile | UpdateKind::Change
@@ -201,7 +208,7 @@ impl DiscreteState {
     /// Applies an update, for which [`Self::classify`] has returned `kind`.
     pub(super) fn apply(&mut self, update: ValueUpdate<'_>, kind: &UpdateKind, now_ms: i64) {
         match kind {
-            UpdateKind::Refused | UpdateKind::Forecast => return,
+            UpdateKind::Refused | UpdateKind::Forecast | UpdateKind::BackDated => return,
             UpdateKind::Outage => {
                 self.unrelated_series = None;
                 return self.outages.begin(update.name, update.time_ms);

@@ -126,6 +126,10 @@ impl StoredObject for Event {
         self.body.len()
     }
 
+    fn event_time_ms(&self) -> Option<i64> {
+        Some(self.time_ms)
+    }
+
     fn identity(&self) -> (u64, u64, Option<&str>) {
         (self.id, self.source, Some(&self.kind))
     }

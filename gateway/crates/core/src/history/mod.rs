@@ -19,6 +19,7 @@ pub(crate) mod lookup;
 pub mod merge;
 pub mod reading_filter;
 pub mod removal;
+pub mod repeats;
 pub(crate) mod rows;
 mod sealed_cursor;
 pub mod sealing;

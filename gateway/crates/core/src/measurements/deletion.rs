@@ -16,6 +16,7 @@ use crate::current_values::DeletedNumbers;
 use crate::device_data::deletion::{DeletableObject, ROWS_PER_DELETE, deletion_request};
 use crate::device_data::filter::ObjectFilter;
 use crate::device_data::object_kind::DeviceObject as _;
+use crate::devices::site_deletions::{DeletedKind, SiteDeletion};
 use crate::error::ApiError;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::removal::RemovalScope;
@@ -50,6 +51,8 @@ impl DeletableObject for Measurement {
             return Ok(());
         }
         let selection = Selection { newest_first: false, ..Selection::from_filter(tenant.as_str(), &filter) };
+        let times = selection.first.time_ms..=selection.last.time_ms;
+        SiteDeletion { device: filter.source, kind: DeletedKind::Values, times }.record(app, tenant).await?;
         let observer = app.observer().ok_or(WriteError::Stopping)?;
         let deletion = async move {
             // Measurements only move from rows to chunks, so this order misses none that are sealed in the meantime.
@@ -86,6 +89,9 @@ async fn delete_by_id(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u
             }
         }
         request.change.statements.push(doubt(app, tenant, Some(source), (position, position), id + 1));
+        let times = position.time_ms..=position.time_ms;
+        let deletion = SiteDeletion { device: Some(source), kind: DeletedKind::Values, times };
+        request.change.statements.extend(deletion.statement(app, tenant));
     }
     app.pipeline.submit(tenant, request).await?;
     app.current_values.note_change(tenant, Some(source));

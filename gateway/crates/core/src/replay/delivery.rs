@@ -63,7 +63,7 @@ enum Interruption {
     Failed(String),
 }
 
-fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
+pub(super) fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
     app.outputs.of_consumer(receiver.topic(), &receiver.name)
 }
 

@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidegate_base::message::{Action, Tenant};
+use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::{MissedPeriod, TopicKey};
-use tidegate_engine::pipeline::SubscriptionSelector;
+use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, SubscriptionSelector};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_plugin::{PluginInstance, World, digest};
 use tidegate_server::access::{Principal, Role};
@@ -32,6 +33,9 @@ pub struct ReplaySpec {
     /// In ms since the epoch.
     pub period: Range<i64>,
     pub(super) created_ms: i64,
+    /// Records up to this object id are left out, whatever their times.
+    #[serde(default)]
+    pub after_id: u64,
     /// The start of the links in the bodies.
     pub(super) base_url: String,
     /// Their ids, in ascending order.
@@ -98,7 +102,7 @@ impl ReplaySubject {
     }
 
     /// Whether a plugin is still being loaded after a start.
-    pub(super) fn is_loading(&self) -> bool {
+    pub fn is_loading(&self) -> bool {
         self.plugins().any(PluginInstance::is_loading)
     }
 
@@ -155,6 +159,22 @@ impl ReplaySubject {
         build_selector(Arc::new(index), app.inventory.clone(), app.config.limits.ancestors)
     }
 
+    /// Runs messages that history does not have through copies of the plugins, and returns the frames of each one. A
+    /// message on which a plugin fails has none.
+    pub async fn select(&self, app: &App, messages: Vec<Arc<Message>>) -> Vec<Vec<Bytes>> {
+        let time_ms = app.clock.now_ms();
+        let mut results = vec![Vec::new(); messages.len()];
+        if !self.is_loading()
+            && let Ok(mut evaluator) =
+                ReplayEvaluator::new(&app.pipeline, &self.routes, self.selector(app), 0..i64::MAX)
+        {
+            for (message, frames) in messages.into_iter().zip(&mut results) {
+                let _ = evaluator.evaluate(&[PastMessage { time_ms, message }], frames).await;
+            }
+        }
+        results
+    }
+
     /// A queue's consumers get new data without any role, but history needs the roles that the API demands for it.
     fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
         let roles = [
@@ -185,6 +205,7 @@ impl ReplaySubject {
         Ok(ReplaySpec {
             period,
             created_ms: now_ms,
+            after_id: 0,
             base_url: caller.base_url.clone(),
             subscriptions: self.routes.iter().map(|route| route.id).collect(),
             digest: self.digest(),

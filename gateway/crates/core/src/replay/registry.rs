@@ -10,7 +10,7 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_engine::backlog::ReplayReceiver;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 
-use super::delivery::{ReplayDelivery, refusal};
+use super::delivery::{ReplayDelivery, find_output, refusal};
 use super::plan::{ReplaySpec, ReplaySubject};
 use super::progress::{Outcome, Progress, ReplayStatus};
 use super::stored::{self, StoredReplay};
@@ -58,8 +58,15 @@ impl Replays {
         }
     }
 
-    /// Fails if the receiver must not get a replay, or gets no data that history has.
+    /// Fails if a user must not start a replay to the receiver, or if it gets no data that history has.
     pub fn check_receiver(app: &App, receiver: &ReplayReceiver) -> Result<(), ApiError> {
+        if find_output(app, receiver).is_some_and(|output| output.settings().target.is_site_link()) {
+            return Err(ApiError::unprocessable(format!(
+                "History cannot be replayed to {}: a link to a central gateway cannot take a replay on request, because \
+                 it fills its gaps by itself.",
+                receiver.name
+            )));
+        }
         if let Some(reason) = refusal(app, receiver) {
             return Err(ApiError::unprocessable(reason));
         }

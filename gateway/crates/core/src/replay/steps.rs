@@ -164,19 +164,20 @@ impl Replay {
             self.progress.outcome = Some(Outcome::Finished(self.damage_notices()));
             return Ok(());
         }
-        let records = self.reader.take(&BatchLimits {
+        let mut records = self.reader.take(&BatchLimits {
             records: max_records.min(self.batch_records),
             end_ms: self.evaluator.next_tick_ms().unwrap_or(i64::MAX),
             has_one_timestamp_per_device: self.evaluator.has_processors(),
         });
+        let read = records.iter().filter(|record| record.position.time_ms < self.spec.period.end).count();
+        records.retain(|record| record.position.id > self.spec.after_id);
         let messages = to_messages(&self.app, &self.caller, &records);
         let count_before = frames.len();
         self.evaluator.evaluate(&messages, frames).await.map_err(|error| self.describe(error))?;
         let largest = frames[count_before..].iter().map(Bytes::len).max().unwrap_or(1);
         let max_growth = ReplayEvaluator::MAX_BATCH_MESSAGES.min(2 * self.batch_records);
         self.batch_records = (BATCH_RESULT_BYTES / largest).clamp(1, max_growth);
-        let in_period = records.iter().filter(|record| record.position.time_ms < self.spec.period.end);
-        self.progress.read += in_period.count() as u64;
+        self.progress.read += read as u64;
         self.progress.set_position(self.reader.position());
         Ok(())
     }

@@ -25,6 +25,7 @@ use self::tally::DeletionTally;
 use crate::App;
 use crate::current_values::{retained, value_names};
 use crate::devices::descriptions::forget_statement;
+use crate::devices::site_deletions::{DeletedKind, SiteDeletion};
 use crate::discrete::rows::end_outage_statement;
 use crate::error::ApiError;
 use crate::history::reading_filter::{NumberBounds, ReadingFilter};
@@ -126,6 +127,10 @@ impl ValueDeletion {
                 // A reading that has arrived but is not committed yet would bring the value back.
                 app.deferred_data.commit(&self.tenant).await;
                 before_id = app.ids.allocate(1, &app.writer).await?;
+                let times = times.start..=times.end - 1;
+                SiteDeletion { device: Some(*device), kind: DeletedKind::Values, times }
+                    .record(app, &self.tenant)
+                    .await?;
             }
 
             if let Some(SeriesName { fragment, series }) = series.clone() {

@@ -1,5 +1,6 @@
 //! How a replay hands its messages to one consumer, and learns that they are acknowledged.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidegate_store::{Statement, Value};
@@ -131,6 +132,26 @@ impl ReplayReceiver {
     /// The period of the messages that the consumer has missed, unless it is long before `now_ms`.
     pub fn missed_period(&self, now_ms: i64) -> Option<MissedPeriod> {
         self.with_state(|state| state.missed_period).flatten().filter(|period| period.is_recent(now_ms))
+    }
+
+    /// Counts the messages that were queued in `times` as missed, because the endpoint has lost them. Returns the
+    /// statement that stores this.
+    pub fn add_missed_period(&self, times: Range<i64>) -> Statement {
+        let period = MissedPeriod::new(times.start, times.end, self.topic.log().time_offsets);
+        let merged = self.with_state(|state| *state.missed_period.insert(period.including(state.missed_period)));
+        merged.unwrap_or(period).save_statement(self.id.cast_signed())
+    }
+
+    /// An upper bound on the ids of the messages that the consumer has acknowledged.
+    pub fn last_acknowledged_id(&self) -> u64 {
+        self.with_state(|state| state.cursor.hi.saturating_sub(1)).unwrap_or_default()
+    }
+
+    /// The id of the first message behind those that the consumer has acknowledged.
+    pub fn next_waiting_id(&self) -> Option<u64> {
+        let acknowledged_id = self.last_acknowledged_id();
+        let log = self.topic.log();
+        log.entries.get(log.entries.partition_point(|entry| entry.id <= acknowledged_id)).map(|entry| entry.id)
     }
 
     /// Forgets `period`, unless the consumer has missed further messages since. Returns the statement that stores this.

@@ -13,6 +13,7 @@ use tidegate_client::field_checks::parse_headers;
 use tidegate_client::secret_filter::SecretFilter;
 use tidegate_client::target_secrets;
 
+use super::formats::tidegate::LinkOptions;
 use super::formats::{self, Format};
 use super::kinds::home_assistant::HomeAssistantConfig;
 use super::kinds::{Destination, OutputKind};
@@ -63,7 +64,13 @@ impl OutputTarget {
     /// Whether the target is a central Tidegate.
     #[must_use]
     pub fn is_site_link(&self) -> bool {
-        self.format.is_site_link()
+        self.site_link().is_some()
+    }
+
+    /// The options of a link to a central Tidegate.
+    #[must_use]
+    pub fn site_link(&self) -> Option<&LinkOptions> {
+        self.format.site_link()
     }
 
     /// Whether the format sends a measurement and the states that came with it as one message.
@@ -81,9 +88,7 @@ impl OutputTarget {
     /// Why history must not be replayed to this target, if it must not.
     #[must_use]
     pub fn replay_refusal(&self) -> Option<&'static str> {
-        if self.is_site_link() {
-            Some("a link to a central gateway cannot take a replay")
-        } else if self.home_assistant().is_some() || self.stored["retained"] == true {
+        if self.home_assistant().is_some() || self.stored["retained"] == true {
             Some("this output sends retained states, which old values would replace")
         } else if self.stored["format"] == "template" {
             Some("this output has the format template, for phone alerts and chats, where old data would look new")

@@ -77,7 +77,8 @@ impl OutgoingMessage {
         self.notification_path().api == TEST_API
     }
 
-    pub(super) fn is_replayed(&self) -> bool {
+    /// Whether the message comes from history.
+    pub fn is_replayed(&self) -> bool {
         !self.header(REPLAYED_HEADER).is_empty()
     }
 

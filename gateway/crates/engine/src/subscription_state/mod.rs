@@ -106,6 +106,10 @@ impl SubscriptionState {
 
     /// Deletes the state of the filters and transforms that are not in this route, or were not in the previous one.
     pub(crate) fn follow_route(self: &Arc<Self>, route: &SubscriptionRoute) {
+        if self.pool.keeps_replaced.load(Relaxed) {
+            self.entries.lock().derived_scopes = None;
+            return;
+        }
         let scopes = StateScope::all_derived(route);
         let previous = self.entries.lock().derived_scopes.replace(scopes.clone());
         if previous.as_ref() == Some(&scopes) {

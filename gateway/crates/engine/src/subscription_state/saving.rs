@@ -1,7 +1,7 @@
 //! Adds the state of plugins to the writer's commits.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::{AtomicBool, AtomicIsize};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -17,6 +17,8 @@ use crate::writer::DEFERRED_INTERVAL;
 pub struct StatePool {
     /// The size of all states.
     pub(super) bytes: AtomicIsize,
+    /// See [`crate::routing_table::RoutingTable::keep_replaced_state`].
+    pub(crate) keeps_replaced: AtomicBool,
     unsaved: Mutex<UnsavedStates>,
 }
 

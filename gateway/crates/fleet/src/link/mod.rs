@@ -3,8 +3,10 @@
 //! ```text
 //! site                                            centre
 //! output's queue ── data ───────────────────────▶ history, current values, rules
+//! current values, open alarms ── comparison ────▶ current values, alarms
 //! device list ───── devices, report ────────────▶ descriptions, routes of commands, list of sites
 //! commands ◀─────── poll (held), results ───────▶ commands
+//! revisions ◀────── offer, files ──────────────── roll-outs
 //! ```
 //!
 //! Queue, retries, dead letters and connections are those of any output. The requests are not Cumulocity's, because
@@ -14,7 +16,9 @@
 //!
 //! - The site makes every request, and each one can be repeated.
 //! - No deadline and no delay is computed from a wall clock. See [`wire::Stamp`] and `input/command/link/`.
-//! - Values travel only through the queue, even current ones that are sent again. So none overtakes an older one.
+//! - Rules, history and subscribers get values only through the queue, so none overtakes an older one. A comparison
+//!   overtakes the queue, but only sets current values and alarms. It names the newest message that it has overtaken.
+//! - The site finds gaps and fills them by replay. The centre drops what it has already, or what a user has deleted.
 //! - The site does not store what it has described. When either end restarts, it describes everything again.
 
 mod centre;
@@ -22,5 +26,5 @@ mod site;
 mod wire;
 
 pub use self::centre::{Centre, handle_request};
-pub use self::site::SiteLinks;
+pub use self::site::{DownloadError, LinkHandle, SiteLinks};
 pub use self::wire::PATH;

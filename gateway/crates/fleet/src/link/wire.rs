@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::devices::descriptions::ValueDescription;
-use tidegate_input::command::link::{SiteResult, SiteSettable};
+use tidegate_input::command::link::{SiteOffer, SiteResult, SiteSettable};
 
 use crate::report::SiteHealth;
 
@@ -19,6 +19,18 @@ pub(super) const STAMP_HEADER: &str = "tidegate-link";
 pub(super) const MAX_ITEMS: usize = 1000;
 /// A site splits its requests at this size, because all sites catch up at once after an outage of the centre.
 pub(super) const SPLIT_BYTES: usize = 128 << 10;
+
+/// The open alarms that one comparison can list.
+pub(super) const MAX_OPEN_ALARMS: usize = 10_000;
+/// The first version of the link with comparisons, replays and revisions. The one before has no number.
+pub(super) const COMPARING_VERSION: u32 = 2;
+
+/// The body of a 412 response. Each epoch of another process begins with one.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Greeting {
+    /// The centre's version of the link.
+    pub(super) version: u32,
+}
 
 /// A time on the centre's monotonic clock. A response carries the current time, and a request a lower bound of its
 /// send time, which tells the centre how long the link may have delayed it.
@@ -56,19 +68,68 @@ pub(super) enum LinkRequest {
         /// Whether the response may take a second, because the site has nothing else to send before then.
         #[serde(default)]
         can_wait: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        checkpoint: Option<Checkpoint>,
     },
     /// New and changed devices. The response is a [`Refusals`].
     Devices(Vec<DeviceProfile>),
     /// The addresses of all devices. The others can no longer be set.
     Existing(Vec<String>),
-    Report {
-        heartbeat_seconds: u32,
-        report: Box<SiteHealth>,
-    },
-    /// The response is a [`SiteOffer`](tidegate_input::command::link::SiteOffer).
+    /// If the site accepts revisions, the response is an optional [`RevisionOffer`](crate::rollouts::RevisionOffer).
+    Report { heartbeat_seconds: u32, report: Box<SiteHealth> },
+    /// The response is a [`PollResponse`].
     Poll(Poll),
     /// By the id of the command at the centre.
     Results(Vec<(u64, SiteResult)>),
+    /// Begins a comparison. The response is a [`Resumption`].
+    Resume { instance: u32, output: u64 },
+    /// Current values, as items with a [`StatesBody`]. They are newer than the messages up to the id `queued`.
+    Values { queued: u64, items: Vec<DataItem> },
+    /// The response has the key of each alarm that a central user has acknowledged, and whether it was cleared.
+    Alarms(AlarmComparison),
+    /// The response is a part of a file of the revision that the site is offered.
+    Fetch { digest: String, part: u32 },
+}
+
+/// Where a site's data has got to. The centre stores it with the data, and a restore takes it back with the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    /// The highest id of a message.
+    pub(super) message: u64,
+    /// The highest id of a measurement or an event at the site, or 0.
+    pub(super) record: u64,
+    /// By the site's clock, where a replay must begin if the centre loses all later messages.
+    pub(super) time: i64,
+}
+
+/// What the centre has of an output's data.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Resumption {
+    pub(super) checkpoint: Option<Checkpoint>,
+    /// Whether the centre has never got any data of the site.
+    pub(super) is_empty: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct AlarmComparison {
+    /// The comparison is newer than the messages up to this id.
+    pub(super) queued: u64,
+    /// The keys of all open alarms. Only the last request of a comparison has them.
+    pub(super) open: Option<Vec<u32>>,
+    /// The open alarms that the centre may not have as they are, and replayed ones that have ended.
+    pub(super) items: Vec<DataItem>,
+    pub(super) accepts_commands: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct PollResponse {
+    #[serde(flatten)]
+    pub(super) offer: SiteOffer,
+    /// Present if it differs from the poll's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) updates: Option<u32>,
 }
 
 /// Why the centre has refused devices, by their addresses.
@@ -87,6 +148,10 @@ pub(super) struct Poll {
     pub(super) heartbeat_seconds: u32,
     /// Whether the centre holds the request for one heartbeat if it has no news.
     pub(super) wait: bool,
+    /// The centre's count of acknowledged alarms and roll-outs, as the site last got it. When that changes, the site
+    /// compares its alarms and sends its report. Absent in the first version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) updates: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -101,6 +166,15 @@ pub(super) struct DataItem {
     pub(super) waited_seconds: u32,
     /// The object without its local ids, or a [`StatesBody`].
     pub(super) body: Box<RawValue>,
+    /// Whether it comes from the site's history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_replayed: bool,
+    /// Whether the device is a series of InfluxDB's API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_series: bool,
+    /// For an alarm: the same from its beginning to its end, and never 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<u32>,
 }
 
 /// A state message, with the additions for current values.
@@ -135,4 +209,10 @@ pub(super) struct DeviceProfile {
     pub(super) descriptions: BTreeMap<String, ValueDescription>,
     /// `None` without `setValues`.
     pub(super) settable: Option<Vec<SiteSettable>>,
+    /// Whether it is a series of InfluxDB's API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) series: bool,
+    /// Whether its hardware has moved to another device.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) retired: bool,
 }

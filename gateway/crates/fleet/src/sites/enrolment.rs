@@ -10,7 +10,7 @@ use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_store::{Statement, Value};
 
 use super::login::hash_key;
-use super::presence::SiteState;
+use super::presence::{InstanceHistory, SiteState};
 use super::quota::limits::{SiteLimits, SiteLimitsPatch, check_sum};
 use super::registry::Sites;
 use super::site::{Site, SiteRecord};
@@ -87,7 +87,7 @@ impl Sites {
         self.app.writer.commit_bookkeeping(vec![update]).await?;
         let mut record = site.record.lock();
         record.key_hash = key_hash;
-        record.instances.conflict_ms = None;
+        record.instances = InstanceHistory::default();
         std::mem::take(&mut record.revoked).cancel();
         if record.state() == SiteState::Revoked {
             record.set_state(SiteState::Waiting, &self.app);
@@ -128,7 +128,7 @@ impl Sites {
         let mut record = site.record.lock();
         record.set_state(SiteState::Revoked, &self.app);
         record.refusal = None;
-        record.instances.conflict_ms = None;
+        record.instances = InstanceHistory::default();
         record.revoked.cancel();
     }
 

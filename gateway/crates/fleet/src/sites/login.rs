@@ -53,7 +53,8 @@ impl Sites {
         let peer = client_connection(&parts.extensions)?;
         let Some(request) = self.verify(parts) else {
             self.app.refused_logins.count_and_delay(peer, "api_key").await;
-            let message = "The central gateway has no site with this name and key. `tidegate site create` prints both.";
+            let message = "The central gateway has no site with this name and key. If it has lost its data, restore its \
+                           backup. Otherwise run `tidegate site create` there, and give this gateway the new key.";
             let problem = Problem::new(ProblemKind::Unauthorized, message);
             return Err(problem.with_challenge("Basic realm=\"Tidegate sites\"").into());
         };
@@ -86,8 +87,17 @@ impl Sites {
     }
 
     /// Notes the instance of a poll, to detect a second gateway with the same key.
-    pub fn record_instance(&self, request: &SiteRequest, instance: u32) {
-        request.site.record.lock().instances.record(instance, self.app.clock.monotonic_ms());
+    pub fn record_instance(&self, request: &SiteRequest, instance: u32, heartbeat_seconds: u32) {
+        request.site.record.lock().instances.record(instance, heartbeat_seconds, self.app.clock.monotonic_ms());
+    }
+
+    /// How many gateways use a site's key at present.
+    pub fn gateway_count(&self, site: &Site) -> usize {
+        let mut record = site.record.lock();
+        let count = record.instances.gateway_count(self.app.clock.monotonic_ms());
+        record.needs_save |= record.snapshot.is_key_shared != (count > 1);
+        record.snapshot.is_key_shared = count > 1;
+        count
     }
 
     /// Notes the interval of a site's heartbeats, and its report.
@@ -99,7 +109,7 @@ impl Sites {
         let previous = record.snapshot.presence.heartbeat_seconds.replace(seconds);
         record.needs_save |= previous != Some(seconds);
         if let Some(report) = report {
-            record.set_report(report.within_limits(), &self.app);
+            record.set_report(report, &self.app);
         }
     }
 }

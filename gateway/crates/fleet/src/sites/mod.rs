@@ -18,6 +18,8 @@ mod status;
 
 pub use self::login::SiteRequest;
 pub use self::presence::SiteState;
+pub(crate) use self::quota::Priority;
+pub(crate) use self::quota::devices::{DEVICE_TYPE, DeviceRequest};
 pub use self::quota::limits::{SiteLimits, SiteLimitsPatch};
 pub use self::registry::Sites;
 pub use self::site::Site;

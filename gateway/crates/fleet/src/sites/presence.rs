@@ -36,7 +36,7 @@ pub enum SiteState {
 
 impl SiteState {
     /// Whether the link is taken to be up.
-    pub(super) fn is_reachable(self) -> bool {
+    pub(crate) fn is_reachable(self) -> bool {
         matches!(self, Self::Connected | Self::Reconnecting)
     }
 }
@@ -86,37 +86,57 @@ impl Presence {
         let now_ms = clock.monotonic_ms();
         let quiet_ms = now_ms - *self.quiet_since_ms.get_or_insert(now_ms + RECONNECT_MS);
         let seconds = self.heartbeat_seconds.unwrap_or(MAX_HEARTBEAT_SECONDS);
-        self.state.is_reachable() && quiet_ms > i64::from(seconds) * SILENT_MS_PER_HEARTBEAT_SECOND + SLOW_LINK_MS
+        self.state.is_reachable() && quiet_ms > max_silence_ms(seconds)
     }
+}
+
+fn max_silence_ms(heartbeat_seconds: u32) -> i64 {
+    i64::from(heartbeat_seconds) * SILENT_MS_PER_HEARTBEAT_SECOND + SLOW_LINK_MS
 }
 
 /// Notices two gateways with one key. Each start of an output is a new instance, and those of one gateway do not
 /// alternate.
 #[derive(Default)]
 pub(super) struct InstanceHistory {
-    /// The latest first.
-    recent: Vec<u32>,
+    /// The latest first, each with the monotonic time at which it counts as gone.
+    recent: Vec<(u32, i64)>,
     /// How often an earlier instance has come back since the newest began.
     returns: u32,
     /// The monotonic time of the last sign of a second gateway.
     pub(super) conflict_ms: Option<i64>,
+    /// Until when that sign counts.
+    shared_until_ms: Option<i64>,
 }
 
 impl InstanceHistory {
-    pub(super) fn record(&mut self, instance: u32, now_ms: i64) {
-        match self.recent.iter().position(|known| *known == instance) {
-            Some(0) => return,
-            Some(index) => {
-                self.recent.remove(index);
-                self.returns = self.returns.saturating_add(1);
-            }
+    /// For a site whose key was shared when the centre stopped. The gateways may take their time to connect again.
+    pub(super) fn shared_since(now_ms: i64) -> Self {
+        Self { conflict_ms: Some(now_ms), shared_until_ms: Some(now_ms + RECONNECT_MS), ..Self::default() }
+    }
+
+    pub(super) fn record(&mut self, instance: u32, heartbeat_seconds: u32, now_ms: i64) {
+        let index = self.recent.iter().position(|(known, _)| *known == instance);
+        match index {
+            Some(0) => {}
+            Some(_) => self.returns = self.returns.saturating_add(1),
             None => self.returns = 0,
         }
-        self.recent.insert(0, instance);
+        self.recent.retain(|(known, _)| *known != instance);
+        self.recent.insert(0, (instance, now_ms + max_silence_ms(heartbeat_seconds)));
         self.recent.truncate(MAX_INSTANCES);
-        if self.returns > MAX_INSTANCE_RETURNS {
+        if index.is_some_and(|index| index > 0) && self.returns > MAX_INSTANCE_RETURNS {
             self.conflict_ms = Some(now_ms);
+            // Either one may be the gateway that is switched off next.
+            self.shared_until_ms = Some(self.recent[0].1.max(self.recent[1].1));
         }
+    }
+
+    /// How many gateways use the key at present.
+    pub(super) fn gateway_count(&self, now_ms: i64) -> usize {
+        if self.shared_until_ms.is_none_or(|until_ms| until_ms < now_ms) {
+            return 1;
+        }
+        self.recent.iter().filter(|(_, gone_ms)| *gone_ms >= now_ms).count().max(2)
     }
 }
 

@@ -13,6 +13,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::StoreError;
 use tokio::sync::{Mutex, SetOnce};
 
+use super::presence::InstanceHistory;
 use super::quota::limits::pool_bytes;
 use super::site::{Site, SiteRecord, SiteSnapshot};
 use crate::report::{SiteHealth, SiteReporter};
@@ -67,7 +68,11 @@ impl Sites {
             let mut snapshot: SiteSnapshot = serde_json::from_str(&snapshot).unwrap_or_default();
             snapshot.presence.resume(is_revoked);
             let limits = serde_json::from_str(&limits).unwrap_or_default();
-            let site = Site::new(id, &name, SiteRecord { key_hash, limits, snapshot, ..SiteRecord::default() });
+            let mut record = SiteRecord { key_hash, limits, snapshot, ..SiteRecord::default() };
+            if record.snapshot.is_key_shared {
+                record.instances = InstanceHistory::shared_since(self.app.clock.monotonic_ms());
+            }
+            let site = Site::new(id, &name, record);
             self.insert(site.clone());
             by_id.insert(id, site);
         }

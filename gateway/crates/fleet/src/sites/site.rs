@@ -18,8 +18,8 @@ use super::quota::limits::SiteLimits;
 use super::quota::values::KnownValues;
 use crate::report::SiteHealth;
 
-/// A link has up to five requests at once, and some can be left over from a broken connection.
-pub(super) const MAX_REQUESTS: usize = 8;
+/// A link has up to seven requests at once, and some can be left over from a broken connection.
+pub(super) const MAX_REQUESTS: usize = 12;
 const MAX_DEVICE_NAME_CHARS: usize = 200;
 
 /// An enrolled site.
@@ -55,6 +55,8 @@ pub(super) struct SiteRecord {
     pub(super) disk_usage: DiskUsage,
     /// Whether its last data had to wait for disk space.
     pub(super) is_blocked: bool,
+    /// The size of the alarms that it has stored since its share became full.
+    pub(super) alarm_bytes_beyond_share: u64,
     pub(super) instances: InstanceHistory,
 }
 
@@ -65,6 +67,9 @@ pub(super) struct SiteSnapshot {
     pub(super) report: Option<SiteHealth>,
     /// The last measurement of its disk space, plus the data that has arrived since.
     pub(super) stored_bytes: u64,
+    /// Whether several gateways use its key.
+    #[serde(default)]
+    pub(super) is_key_shared: bool,
 }
 
 /// When a site's disk space was last measured, by the monotonic clock, and how long that took.
@@ -126,7 +131,8 @@ impl SiteRecord {
     /// A site whose store is failing makes its values stale too.
     pub(super) fn set_report(&mut self, report: SiteHealth, app: &App) {
         let has_changed = report.is_store_failing != self.is_store_failing();
-        self.needs_save |= has_changed || self.snapshot.report.is_none();
+        self.needs_save |=
+            has_changed || self.snapshot.report.as_ref().is_none_or(|known| known.revisions != report.revisions);
         self.snapshot.report = Some(report);
         if has_changed {
             app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());

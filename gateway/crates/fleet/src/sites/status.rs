@@ -11,6 +11,7 @@ use super::quota::limits::SiteLimits;
 use super::registry::Sites;
 use super::site::Site;
 use crate::report::SiteHealth;
+use crate::rollouts::SiteRevision;
 
 /// As long as the status reports other refusals.
 const PROBLEM_SHOWN_MS: i64 = 15 * 60_000;
@@ -35,6 +36,15 @@ pub struct SiteStatus {
     pub refusal: Option<String>,
     /// Whether several gateways have used its key in the last 15 minutes.
     pub has_conflict: bool,
+    /// Whether they still do.
+    #[serde(default)]
+    pub is_key_shared: bool,
+    /// The number of open alarms of its devices.
+    #[serde(default)]
+    pub open_alarms: u32,
+    /// Which revision it runs, and why it is behind. Absent if no roll-out concerns it and it accepts none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<SiteRevision>,
     /// The number of its devices.
     pub devices: usize,
     /// An estimate of what its data takes in the central gateway's database.
@@ -65,7 +75,7 @@ impl SiteStatus {
 }
 
 impl Sites {
-    /// Reads only memory.
+    /// Reads only memory, and leaves `open_alarms` and `revision` to the caller.
     pub fn status(&self, site: &Site) -> SiteStatus {
         let devices = self.devices_of(site).len();
         let now_ms = self.app.clock.monotonic_ms();
@@ -79,6 +89,9 @@ impl Sites {
             report: record.snapshot.report.clone(),
             refusal: refusal.map(|(reason, _)| reason.clone()),
             has_conflict: record.instances.conflict_ms.is_some_and(|time_ms| now_ms - time_ms < PROBLEM_SHOWN_MS),
+            is_key_shared: record.instances.gateway_count(now_ms) > 1,
+            open_alarms: 0,
+            revision: None,
             devices,
             stored_bytes: record.snapshot.stored_bytes,
             max_bytes,

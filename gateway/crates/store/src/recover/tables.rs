@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 89] = [
+pub(super) const TABLES: [TableSpec; 95] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -82,6 +82,19 @@ pub(super) const TABLES: [TableSpec; 89] = [
     },
     // A site adopts its devices again.
     TableSpec { recognizes: |_| false, ..table("site_device", "", ANY) },
+    // A site sends its open alarms again.
+    TableSpec { recognizes: |_| false, ..table("site_alarm", "", ANY) },
+    TableSpec { recognizes: |_| false, ..table("site_deletion", "records of deleted data of sites", ANY) },
+    TableSpec { recognizes: |_| false, ..table("revision", "revisions", "json_valid(files)") },
+    TableSpec { recognizes: |_| false, ..table("rollout", "roll-outs", JSON_BODY) },
+    TableSpec {
+        recognizes: |_| false,
+        is_binary: true,
+        advice: "If a revision is reported as damaged, create it again with `tidegate rollout create`.",
+        ..table("revision_file", "parts of revisions", ANY)
+    },
+    // The centre offers its revision again.
+    TableSpec { recognizes: |_| false, ..table("revision_state", "", "json_valid(CAST(body AS TEXT))") },
     table("managed_object", "managed objects", FIELDS_BODY),
     table("external_id", "external ids", ANY),
     TableSpec {

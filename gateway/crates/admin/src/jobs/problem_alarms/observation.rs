@@ -26,7 +26,9 @@ use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::jobs::full_topic_alarms::topics_with_alarms;
 use crate::monitoring::endpoint_health::EndpointHealth;
-use crate::monitoring::status::{SharedChecks, consumer_subject, site_subject, tenant_problems, topic_subject};
+use crate::monitoring::status::{
+    ProblemViewer, SharedChecks, TenantProblem, consumer_subject, site_subject, tenant_problems, topic_subject,
+};
 
 /// An alarm stores the names of its values.
 const MAX_VALUES_PER_DEVICE: usize = 20;
@@ -109,7 +111,9 @@ fn observe_status(
     let endpoints = EndpointHealth::collect(app, &topics);
     let full_subjects: HashSet<_> = full_topics.iter().map(|topic| topic_subject(topic)).collect();
     let mut problems = BTreeSet::new();
-    for (subject, state) in tenant_problems(app, tenant, shared, &topics, &endpoints) {
+    for TenantProblem { subject, condition: state, .. } in
+        tenant_problems(app, tenant, ProblemViewer::Anybody, shared, &topics, &endpoints)
+    {
         let has_quota_alarm =
             subject == Subject::MissedPublications || (state == Condition::Filling && full_subjects.contains(&subject));
         if !has_quota_alarm {

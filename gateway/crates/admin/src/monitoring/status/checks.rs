@@ -123,7 +123,7 @@ pub(super) fn collect_status(
     let omitted_sites = app.influx.omitted_sites(own_tenant);
     sections.push(StatusSection::new(Component::Values, check_omitted_sites(&omitted_sites, principal)));
     if let Some(SharedChecks { usage }) = shared {
-        sections.push(StatusSection::new(Component::Sites, check_sites(&app.sites.statuses())));
+        sections.push(StatusSection::new(Component::Sites, check_sites(app)));
         let usages =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut problems) = check_streams(usages, app.config.dsh.latest_bytes as u64);

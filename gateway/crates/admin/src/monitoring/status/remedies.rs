@@ -45,7 +45,13 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
             "Check the address and the credentials. The gateway keeps the messages and retries."
         }
         (Endpoints, Condition::Paused) => "Resume the output, or delete it.",
-        (Sites, Condition::Silent) => "Check the site's power and its network connection.",
+        (Sites, Condition::Silent) => {
+            "Check the site's power, network and clock. If this gateway has lost its CA or has a new address, restore its \
+             complete backup or give the site the new ones."
+        }
+        (Sites, Condition::Unapplied) => {
+            "Correct the site file and create another revision, or promote an earlier one."
+        }
         (Sites, Condition::Failing) => "Free space on the site's disk, or replace the disk.",
         (Sites, Condition::Conflict) => "Give each gateway a key of its own.",
         _ => return None,

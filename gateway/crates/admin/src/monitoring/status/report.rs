@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicStatistics;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::{Principal, Role, Roles};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
@@ -21,7 +21,8 @@ use tidegate_store::refresh_damaged_chunks;
 
 use super::checks::{SharedChecks, collect_status, sees_all_tenants};
 use super::connection_checks::{RecentRefusals, RefusedLogin};
-use super::section::{OK, StatusLine, StatusSection};
+use super::remedies::remedy;
+use super::section::{OK, StatusLine, StatusProblem, StatusSection};
 use super::value_checks::{check_clocks, check_missing_values, check_values};
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
@@ -157,22 +158,45 @@ pub(crate) fn report(
     Status { is_well: parts.iter().all(StatusPart::is_ok), parts, refused_logins: logins.render() }
 }
 
-/// Returns the subject and the condition of each problem of one tenant. It must run on a blocking thread.
+/// How much the description of a problem may quote.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProblemViewer {
+    /// As much as a user without roles sees.
+    Anybody,
+    /// As much as the tenant's administrator sees, but nothing of other tenants.
+    Administrator,
+}
+
+/// A problem of one tenant.
+pub(crate) struct TenantProblem {
+    pub(crate) subject: Subject,
+    pub(crate) condition: Condition,
+    pub(crate) description: String,
+    pub(crate) remedy: &'static str,
+}
+
+/// Returns all problems of one tenant. It must run on a blocking thread.
 pub(crate) fn tenant_problems(
     app: &AdminState,
     tenant: &Tenant,
+    viewer: ProblemViewer,
     shared: Option<SharedChecks>,
     topics: &[TopicStatistics],
     endpoints: &EndpointHealth,
-) -> Vec<(Subject, Condition)> {
-    // A user without roles sees nothing of other tenants.
-    let viewer = Caller::internal(tenant, "").principal;
-    let (mut sections, _) = run_checks(app, &viewer, shared, topics, endpoints);
-    sections.push(StatusSection::new(Component::Values, check_missing_values(app, &viewer, true)));
+) -> Vec<TenantProblem> {
+    let mut principal = Caller::internal(tenant, "").principal;
+    if viewer == ProblemViewer::Administrator {
+        let is_local = |role: &Role| !matches!(role, Role::TidegateOperator | Role::TidegateMetricsRead);
+        principal.roles = Roles::all_for_tenant(tenant).iter().filter(is_local).collect();
+    }
+    let (mut sections, _) = run_checks(app, &principal, shared, topics, endpoints);
+    sections.push(StatusSection::new(Component::Values, check_missing_values(app, &principal, true)));
     let mut problems = Vec::new();
     for section in sections {
-        for problem in section.problems {
-            problems.push((problem.subject.unwrap_or(Subject::Component(section.name)), problem.state));
+        for StatusProblem { state: condition, subject, description, .. } in section.problems {
+            let remedy = remedy(section.name, subject.as_ref(), condition);
+            let subject = subject.unwrap_or(Subject::Component(section.name));
+            problems.push(TenantProblem { subject, condition, description, remedy });
         }
     }
     problems

@@ -2,15 +2,18 @@
 //! alarms. A failing store is the exception: it also makes the site's values stale.
 
 use tidegate_base::problems::{Condition, ItemKind, Subject};
+use tidegate_fleet::rollouts::RevisionState;
 use tidegate_fleet::sites::{SiteState, SiteStatus};
 
 use super::{StatusProblem, format_bytes, pluralize};
+use crate::AdminState;
 
 pub(crate) fn site_subject(site: &SiteStatus) -> Subject {
     Subject::item(ItemKind::Site, &site.name)
 }
 
-pub(super) fn check_sites(sites: &[SiteStatus]) -> (String, Vec<StatusProblem>) {
+pub(super) fn check_sites(app: &AdminState) -> (String, Vec<StatusProblem>) {
+    let sites = app.sites.statuses();
     if sites.is_empty() {
         return Default::default();
     }
@@ -20,7 +23,21 @@ pub(super) fn check_sites(sites: &[SiteStatus]) -> (String, Vec<StatusProblem>) 
     if troubled > 0 {
         summary += &format!(", {troubled} with problems; see `tidegate site list`");
     }
-    (summary, sites.iter().filter_map(check_site).collect())
+    (summary, sites.iter().filter_map(check_site).chain(check_rollout(app, &sites)).collect())
+}
+
+fn check_rollout(app: &AdminState, sites: &[SiteStatus]) -> Option<StatusProblem> {
+    let rollout = app.rollouts.latest()?;
+    let has_refused =
+        |site: &&SiteStatus| app.rollouts.progress(site).is_some_and(|it| it.state == RevisionState::Refused);
+    let refusals = sites.iter().filter(has_refused).count();
+    let description = match rollout.stopped {
+        Some(reason) if rollout.has_failed => format!("revision {}: {reason}", rollout.revision),
+        _ if refusals > 0 => format!("a revision does not fit {}", pluralize(refusals, "site")),
+        _ => return None,
+    };
+    let sentence = "A revision has not reached its sites".to_owned();
+    Some(StatusProblem::saying(sentence, Condition::Unapplied, format!("{description}; see `tidegate rollout show`")))
 }
 
 fn check_site(site: &SiteStatus) -> Option<StatusProblem> {

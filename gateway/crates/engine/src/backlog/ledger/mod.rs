@@ -342,7 +342,8 @@ impl Ledger {
         }
         for (topic, name, period) in staged.missed_periods {
             if let Some(consumer) = topic.log().consumers.get_mut(&name) {
-                consumer.missed_period = Some(period);
+                // The receiver may have added a period of its own since this one was staged.
+                consumer.missed_period = Some(period.including(consumer.missed_period));
             }
         }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {

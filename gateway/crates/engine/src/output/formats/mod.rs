@@ -87,8 +87,8 @@ pub(super) trait Format: Send + Sync {
     }
 
     /// Whether the endpoint is a central Tidegate.
-    fn is_site_link(&self) -> bool {
-        false
+    fn site_link(&self) -> Option<&tidegate::LinkOptions> {
+        None
     }
 
     /// Whether the endpoint may set the values of devices.

@@ -28,6 +28,12 @@ pub(super) struct TidegateConfig {
     /// Lets Cumulocity or the central gateway set the values of devices. Enabling it needs `ROLE_TIDEGATE_VALUE_SET`.
     /// Only for the formats `cumulocity` and `tidegate`. Default: false.
     set_values: Option<bool>,
+    /// Whether to also send the series that clients write through InfluxDB's API. Only for the format `tidegate`.
+    /// Default: true.
+    series: Option<bool>,
+    /// Shows the central gateway's operators the causes of this gateway's problems, which can quote user names,
+    /// addresses and payloads. Enabling it needs `ROLE_TIDEGATE_OPERATOR`. Only for the format `tidegate`. Default: false.
+    status_details: Option<bool>,
 }
 
 impl FormatConfig for TidegateConfig {
@@ -53,6 +59,8 @@ impl FormatConfig for TidegateConfig {
             base_url: uri.to_string().trim_end_matches('/').to_owned(),
             heartbeat_seconds: self.heartbeat_seconds.unwrap_or(DEFAULT_HEARTBEAT_SECONDS),
             sets_values: self.set_values.unwrap_or_default(),
+            sends_series: self.series.unwrap_or(true),
+            sends_status_details: self.status_details.unwrap_or_default(),
         }))
     }
 }
@@ -66,6 +74,10 @@ pub struct LinkOptions {
     pub heartbeat_seconds: u32,
     /// Whether the central gateway may set the values of devices.
     pub sets_values: bool,
+    /// Whether the series of InfluxDB's API travel.
+    pub sends_series: bool,
+    /// Whether reports have the causes of problems.
+    pub sends_status_details: bool,
 }
 
 impl Format for LinkOptions {
@@ -73,8 +85,8 @@ impl Format for LinkOptions {
         true
     }
 
-    fn is_site_link(&self) -> bool {
-        true
+    fn site_link(&self) -> Option<&LinkOptions> {
+        Some(self)
     }
 
     fn sets_values(&self) -> bool {

@@ -1,181 +1,156 @@
 //! Stores a batch from a site's queue in one commit.
 //!
 //! Rules learn how long each message has waited, at the site and on the link. So they treat a backlog like one from
-//! another broker, even if a wrong clock makes its times look recent.
+//! another broker, even if a wrong clock makes its times look recent. They do not see replayed messages.
 //!
 //! Batches of measurements from sites that can wait share one commit a second. Rules see them at once, and an action
 //! ends the wait. Alarms and states are never deferred: they are urgent, and hold the locks of their devices.
 
-use tidegate_base::json::InvalidInput;
-use tidegate_base::time::timestamps;
+use serde_json::json;
+use tidegate_base::reading::StoredReadings;
+use tidegate_core::alarms::mirroring::AlarmDelivery;
 use tidegate_core::api::Api;
-use tidegate_core::device_data::object::raw_field;
-use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
-use tidegate_core::mixed_batch::{BatchOrigin, ObjectLimits, ParsedObject, store_objects};
+use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::writer::{Change, DEFERRED_INTERVAL};
 use tidegate_store::{Statement, Value};
 use tokio::time::Instant;
 
 use super::delivered::{DeliveredBatches, MessageKey};
-use super::state::Centre;
-use crate::link::wire::{DataItem, Replay, StatesBody};
+use super::items::{DataBatch, ParsedItem};
+use super::state::{Centre, Compared, DataProgress, StoredProgress};
+use crate::link::wire::{Checkpoint, DataItem};
 use crate::sites::{Site, SiteRequest};
 
-/// The contents of one message.
-struct ParsedItem {
-    time_ms: i64,
-    object: Option<ParsedObject>,
-    states: Option<StatesBody>,
+/// See [`crate::link::wire::LinkRequest::Data`].
+pub(super) struct DataRequest {
+    pub(super) output: u64,
+    pub(super) items: Vec<DataItem>,
+    pub(super) can_wait: bool,
+    pub(super) checkpoint: Option<Checkpoint>,
+    /// How long the request may have been under way.
+    pub(super) transit_ms: u64,
 }
 
-impl ParsedItem {
-    fn parse(item: &DataItem, now_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
-        if item.api == Api::States.as_str() {
-            return Self::parse_states(item.body.get(), limits);
-        }
-        let mut object = ParsedObject::parse(&item.api, item.body.get(), now_ms, limits)?;
-        let time_ms = match &mut object {
-            ParsedObject::Measurement(new) | ParsedObject::Event(new) => new.time_ms,
-            ParsedObject::Alarm(new) => {
-                new.updates_open_alarm = true;
-                new.object.time_ms
+impl StoredProgress {
+    /// Without a checkpoint of the site's own, as after an upgrade, the recent batches give one.
+    pub(super) fn checkpoint_of(&self, output: u64) -> Option<Checkpoint> {
+        let own = self.checkpoint.filter(|(known, _)| *known == output).map(|(_, checkpoint)| checkpoint);
+        own.or_else(|| self.delivered.checkpoint(output))
+    }
+
+    /// Adds a request, and returns the statement that stores the result.
+    fn advance(&mut self, site: &Site, request: &DataRequest, keys: &[MessageKey], now_ms: i64) -> Statement {
+        let output = request.output;
+        let before = self.checkpoint_of(output);
+        let merge = |new: Checkpoint| match before {
+            Some(old) => {
+                Checkpoint { message: new.message.max(old.message), record: new.record.max(old.record), ..new }
             }
-            ParsedObject::Update(_) => {
-                return Err(InvalidInput::new("api", "must be measurements, events, alarms or states"));
-            }
+            None => new,
         };
-        Ok(Self { time_ms, object: Some(object), states: None })
-    }
-
-    fn parse_states(body: &str, limits: ObjectLimits) -> Result<Self, InvalidInput> {
-        let invalid = || InvalidInput::new("states", "need a `time`, and named `values` that are on/off, text or null");
-        let states: StatesBody = serde_json::from_str(body).map_err(|_| invalid())?;
-        if states.values.contains_key("") {
-            return Err(invalid());
-        }
-        let time_ms = timestamps::parse(&states.time).map_err(|_| invalid())?;
-        let parse = |numbers: &str| ParsedObject::parse(Api::Measurements.as_str(), numbers, time_ms, limits);
-        let object = states.numbers.as_ref().map(|numbers| parse(numbers.get())).transpose()?;
-        Ok(Self { time_ms, object, states: Some(states) })
+        self.checkpoint = request.checkpoint.map(|new| (output, merge(new)));
+        self.delivered.add(output, keys);
+        let newest_ms = keys.iter().map(|key| key.time_ms.min(now_ms)).max().unwrap_or(0);
+        let mut values = [json!(self.delivered), json!(self.checkpoint)].map(|it| Value::Text(it.to_string())).to_vec();
+        values.extend([newest_ms, site.id.cast_signed()].map(Value::Int));
+        Statement { sql: "UPDATE site SET delivered = ?, checkpoint = ?, newest = max(newest, ?) WHERE id = ?", values }
     }
 }
 
-#[derive(Default)]
-struct DataBatch {
-    objects: Vec<(u64, ParsedObject)>,
-    reports: Vec<(u64, DiscreteReport)>,
-    sequence: u64,
-    /// The device and time of the previous item, if that was an object.
-    previous: Option<(u64, i64)>,
-}
-
-impl DataBatch {
-    fn push(&mut self, device: u64, ParsedItem { time_ms, object, states }: ParsedItem, mut arrival: Arrival) {
-        let replay = states.as_ref().and_then(|states| states.replay);
-        // The site queues a device's message as its objects and then its states. Rules must see them change together.
-        let continues_message = replay.is_none() && self.previous == Some((device, time_ms));
-        if !continues_message {
-            self.sequence += 1;
+fn alarm_delivery(item: &DataItem, compared: &Compared) -> AlarmDelivery {
+    match item.key {
+        Some(key) if item.id <= compared.alarms_id => {
+            AlarmDelivery::Overtaken { is_open: compared.open_alarms.contains(&key) }
         }
-        self.previous = states.is_none().then_some((device, time_ms));
-        arrival.sequence = self.sequence;
-        arrival.is_retained = replay.is_some();
-        arrival.is_current = states.is_some();
-        if let Some(object) = object {
-            self.objects.push((device, object.with_arrival(Arrival { skips_history: states.is_some(), ..arrival })));
-        }
-        if let Some(states) = states.filter(|states| !states.values.is_empty()) {
-            if replay.is_some() {
-                // Rules use current numbers only as a start, but a current state corrects the one that they have.
-                self.sequence += 1;
-                arrival.sequence = self.sequence;
-            }
-            arrival.skips_history = replay == Some(Replay::Retained);
-            let values = states.values.into_iter().collect();
-            self.reports.push((device, DiscreteReport { time_ms, values, has_objects: continues_message, arrival }));
-        }
+        _ => AlarmDelivery::Live,
     }
 }
 
 impl Centre {
-    /// `transit_ms` is how long the request may have been under way.
     pub(super) async fn store_data(
         &self,
         sender: &SiteRequest,
-        cached: &mut Option<DeliveredBatches>,
-        output: u64,
-        items: &[DataItem],
-        transit_ms: u64,
-        can_wait: bool,
+        progress: &mut DataProgress,
+        request: &DataRequest,
     ) -> Result<(), ApiError> {
         let app = &self.sites.app;
+        let site = &sender.site;
         // After an error, only the store knows whether the commit has happened.
-        let mut delivered = match cached.take() {
-            Some(delivered) => delivered,
-            None => self.load_delivered(&sender.site).await?,
+        let mut stored = match progress.stored.take() {
+            Some(stored) => stored,
+            None => self.load_progress(site).await?,
         };
         let now_ms = app.clock.now_ms();
         let mut keys = Vec::new();
         let mut new = Vec::new();
-        for item in items {
-            let parsed = ParsedItem::parse(item, now_ms, (&app.config).into())?;
+        for item in &request.items {
+            let mut parsed = ParsedItem::parse(item, now_ms, (&app.config).into())?;
+            parsed.set_alarm_origin(site.id, alarm_delivery(item, &progress.compared));
             keys.push(MessageKey { id: item.id, time_ms: parsed.time_ms });
-            new.push((item, parsed));
+            new.push(parsed);
         }
-        let mut repeats = delivered.find_repeats(output, &keys).into_iter();
+        let mut repeats = stored.delivered.find_repeats(request.output, &keys).into_iter();
         new.retain(|_| repeats.next() == Some(false));
-        if !new.is_empty() {
-            let addresses: Vec<_> = new.iter().map(|(item, _)| (item.device.as_str(), None)).collect();
-            let devices = self.sites.devices(sender, &addresses).await?;
-            let mut batch = DataBatch::default();
-            for ((item, parsed), device) in new.into_iter().zip(devices) {
-                let device = device?;
-                if self.is_only_acknowledgement(&batch, device, item).await? {
-                    continue;
-                }
-                let max_delay_ms = (u64::from(item.waited_seconds) * 1000 + transit_ms).try_into().unwrap_or(u32::MAX);
-                batch.push(device, parsed, Arrival { received_ms: now_ms, max_delay_ms, ..Arrival::default() });
-            }
-            self.sites.admit(sender, &batch.objects, &batch.reports).await?;
-            delivered.add(output, &keys);
-            let body = serde_json::to_string(&delivered).expect("invariant: all keys are text");
-            let values = vec![Value::Text(body), Value::Int(sender.site.id.cast_signed())];
-            let save = Statement { sql: "UPDATE site SET delivered = ? WHERE id = ?", values };
-            let mut change = Change::writing_rows(vec![save]);
-            if can_wait && items.iter().all(|item| item.api == Api::Measurements.as_str()) {
-                change.defer_until = Some(app.writer.deferred_commit_at().min(Instant::now() + DEFERRED_INTERVAL));
-            }
-            let caller = &self.sites.caller;
-            let stored_ms = app.clock.now_ms();
-            store_objects(app, caller, batch.objects, &mut batch.reports, change, BatchOrigin::Posted, stored_ms)
-                .await?;
+        if new.is_empty() {
+            progress.stored = Some(stored);
+            return Ok(());
         }
-        *cached = Some(delivered);
+
+        let checkpoint = stored.checkpoint_of(request.output).filter(|_| request.checkpoint.is_some());
+        let may_repeat = |item: &DataItem| item.is_replayed || checkpoint.is_some_and(|it| item.id <= it.message);
+        // The site's history keeps these, and as dead letters they would hold up the readings of equipment.
+        let can_drop = |item: &DataItem| item.is_series || item.is_replayed;
+        self.remove_deleted(site, &mut new, may_repeat).await?;
+        let mut new = self.resolve_devices(sender, new, can_drop).await?;
+        self.remove_stored(&mut new, may_repeat, progress.compared.values_id).await?;
+        // A site does not mix replayed messages with others.
+        let is_replayed = request.items.iter().all(|item| item.is_replayed);
+        let mut batch = DataBatch::default();
+        for parsed in new {
+            if can_drop(parsed.item) && !self.admit_alone(sender, &parsed).await? {
+                continue;
+            }
+            let delay_ms = u64::from(parsed.item.waited_seconds) * 1000 + request.transit_ms;
+            let max_delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);
+            batch.push(
+                parsed,
+                Arrival { received_ms: now_ms, max_delay_ms, is_late: is_replayed, ..Arrival::default() },
+            );
+        }
+        self.sites.admit(sender, &batch.objects, &batch.reports).await?;
+
+        let mut change = Change::writing_rows(vec![stored.advance(site, request, &keys, now_ms)]);
+        if request.can_wait && request.items.iter().all(|item| item.api == Api::Measurements.as_str()) {
+            change.defer_until = Some(app.writer.deferred_commit_at().min(Instant::now() + DEFERRED_INTERVAL));
+        }
+        let origin = if is_replayed { BatchOrigin::Replayed } else { BatchOrigin::Posted };
+        let stored_ms = app.clock.now_ms();
+        store_objects(app, &self.sites.caller, batch.objects, &mut batch.reports, change, origin, stored_ms).await?;
+        progress.stored = Some(stored);
         Ok(())
     }
 
-    /// An alarm that is acknowledged at the site matters only if it changes the text or severity of an open one.
-    async fn is_only_acknowledgement(&self, batch: &DataBatch, device: u64, item: &DataItem) -> sqlx::Result<bool> {
-        let body = item.body.get();
-        if item.api != Api::Alarms.as_str() || raw_field(body, "status") != Some("\"ACKNOWLEDGED\"") {
-            return Ok(false);
+    /// Whether the values of one item fit into the site's limit.
+    pub(super) async fn admit_alone(&self, sender: &SiteRequest, parsed: &ParsedItem<'_>) -> Result<bool, ApiError> {
+        let states = parsed.states.iter().flat_map(|states| states.values.clone());
+        let states: Vec<_> = states.collect();
+        let mut readings = vec![(parsed.device, StoredReadings::Discrete(&states))];
+        if let Some(ParsedObject::Measurement(new)) = &parsed.object {
+            readings.push((parsed.device, StoredReadings::Measurement(&new.body)));
         }
-        let is_alarm_of_device =
-            |(id, object): &(u64, ParsedObject)| *id == device && matches!(object, ParsedObject::Alarm(_));
-        // The store does not show what this batch raises.
-        if batch.objects.iter().any(is_alarm_of_device) {
-            return Ok(false);
+        match self.sites.admit_readings(sender, &readings, parsed.priority()).await {
+            Err(error) if error.is_temporary() => Err(error),
+            admitted => Ok(admitted.is_ok()),
         }
-        let sql = "SELECT NOT EXISTS (SELECT 1 FROM alarm WHERE source = ?1 AND type = ?2 ->> 'type' AND status <> 'CLEARED'
-                   AND (severity, ('{' || CAST(body AS TEXT) || '}') ->> 'text') != (?2 ->> 'severity', ?2 ->> 'text'))";
-        sqlx::query_scalar(sql).bind(device.cast_signed()).bind(body).fetch_one(&self.sites.app.store).await
     }
 
-    async fn load_delivered(&self, site: &Site) -> sqlx::Result<DeliveredBatches> {
-        let query = sqlx::query_scalar("SELECT delivered FROM site WHERE id = ?").bind(site.id.cast_signed());
-        let stored: Option<String> = query.fetch_optional(&self.sites.app.store).await?;
-        Ok(stored.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+    pub(super) async fn load_progress(&self, site: &Site) -> sqlx::Result<StoredProgress> {
+        let query = sqlx::query_as("SELECT delivered, checkpoint FROM site WHERE id = ?").bind(site.id.cast_signed());
+        let (delivered, checkpoint): (String, String) =
+            query.fetch_optional(&self.sites.app.store).await?.unwrap_or_default();
+        let delivered: DeliveredBatches = serde_json::from_str(&delivered).unwrap_or_default();
+        Ok(StoredProgress { delivered, checkpoint: serde_json::from_str(&checkpoint).unwrap_or_default() })
     }
 }

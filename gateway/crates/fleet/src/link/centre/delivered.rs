@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use crate::link::wire::Checkpoint;
+
 /// A crash makes a site repeat the batches of about one second, and each of them has waited for a flush.
 const MAX_BATCHES: usize = 32;
 const MAX_IDS: usize = 8000;
@@ -79,6 +81,17 @@ impl DeliveredBatches {
         while self.can_forget_oldest() {
             self.0.pop_front();
         }
+    }
+
+    /// Whether no site has ever delivered to this row.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn checkpoint(&self, output: u64) -> Option<Checkpoint> {
+        let batches = || self.0.iter().filter(|batch| batch.output == output);
+        let message = batches().filter_map(|batch| batch.ids().pop()).max()?;
+        Some(Checkpoint { message, record: 0, time: batches().next_back()?.times.0 })
     }
 
     fn can_forget_oldest(&self) -> bool {

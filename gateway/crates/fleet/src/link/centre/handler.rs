@@ -1,7 +1,6 @@
 //! Answers the requests of sites.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
@@ -11,16 +10,17 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::text::shorten;
 use tidegate_core::error::ApiError;
 use tidegate_engine::output::formats::tidegate::MAX_HEARTBEAT_SECONDS;
-use tidegate_engine::writer::WriteError;
-use tidegate_input::command::link::{MAX_OPEN_COMMANDS, SiteOffer};
+use tidegate_input::command::link::MAX_OPEN_COMMANDS;
 use tidegate_server::http::compressed_body::read_text;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::time::Instant;
 
-use super::state::{Centre, LinkState};
-use crate::link::wire::{LinkRequest, MAX_ITEMS, Poll, STAMP_HEADER, Stamp};
+use super::data::DataRequest;
+use super::state::{Centre, Compared, LinkState};
+use crate::link::wire::{
+    AlarmComparison, COMPARING_VERSION, Greeting, LinkRequest, MAX_ITEMS, MAX_OPEN_ALARMS, STAMP_HEADER, Stamp,
+};
 use crate::sites::SiteRequest;
 
 const MAX_ECHO_CHARS: usize = 200;
@@ -47,7 +47,7 @@ async fn receive(centre: Arc<Centre>, request: Request) -> Result<Response, ApiE
         let now = centre.stamp(&sender.site, &link);
         let response = match Stamp::from_headers(&parts.headers).filter(|sent| sent.epoch == now.epoch) {
             Some(sent) => centre.execute(&sender, &link, request, sent.ms.min(now.ms), received).await?,
-            None => StatusCode::PRECONDITION_FAILED.into_response(),
+            None => ignored(),
         };
         Ok(([(STAMP_HEADER, centre.stamp(&sender.site, &link).to_string())], response).into_response())
     };
@@ -59,6 +59,11 @@ async fn receive(centre: Arc<Centre>, request: Request) -> Result<Response, ApiE
     tokio::spawn(respond).await.map_err(|_| Problem::internal("the request failed"))?
 }
 
+/// The response to a request that the site must repeat with a new stamp.
+fn ignored() -> Response {
+    (StatusCode::PRECONDITION_FAILED, ok(&Greeting { version: COMPARING_VERSION })).into_response()
+}
+
 fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {
     let request = serde_json::from_slice(text).map_err(|error| {
         let message = format!(
@@ -68,11 +73,19 @@ fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {
         ApiError::new(StatusCode::BAD_REQUEST, "link/Bad Request", message)
     })?;
     let (field, count, limit) = match &request {
-        LinkRequest::Data { items, .. } => ("items", items.len(), MAX_ITEMS),
+        LinkRequest::Alarms(AlarmComparison { open: Some(open), .. }) if open.len() > MAX_OPEN_ALARMS => {
+            ("open", open.len(), MAX_OPEN_ALARMS)
+        }
+        LinkRequest::Data { items, .. }
+        | LinkRequest::Values { items, .. }
+        | LinkRequest::Alarms(AlarmComparison { items, .. }) => ("items", items.len(), MAX_ITEMS),
         LinkRequest::Devices(profiles) => ("devices", profiles.len(), MAX_ITEMS),
         LinkRequest::Poll(poll) => ("open", poll.open.len(), MAX_OPEN_COMMANDS),
         LinkRequest::Results(results) => ("results", results.len(), MAX_OPEN_COMMANDS),
-        LinkRequest::Existing(_) | LinkRequest::Report { .. } => return Ok(request),
+        LinkRequest::Existing(_)
+        | LinkRequest::Report { .. }
+        | LinkRequest::Resume { .. }
+        | LinkRequest::Fetch { .. } => return Ok(request),
     };
     if count > limit {
         return Err(InvalidInput::new(field, format!("may have at most {limit} entries")).into());
@@ -97,22 +110,55 @@ impl Centre {
         received: Instant,
     ) -> Result<Response, ApiError> {
         match request {
-            LinkRequest::Data { output, items, can_wait } => {
+            LinkRequest::Data { output, items, can_wait, checkpoint } => {
                 let mut progress = link.data.lock().await;
                 // The site has given this request up, and its messages may be too old to be recognized.
                 if sent_ms < progress.sent_ms {
-                    return Ok(StatusCode::PRECONDITION_FAILED.into_response());
+                    return Ok(ignored());
                 }
                 progress.sent_ms = sent_ms;
                 let transit_ms = link.now_ms() - sent_ms;
-                self.store_data(sender, &mut progress.delivered, output, &items, transit_ms, can_wait).await?;
+                if self.check_shared_key(&sender.site, link) {
+                    // The ids of one gateway say nothing about the messages of another.
+                    progress.compared = Compared::default();
+                }
+                let request = DataRequest { output, items, can_wait, checkpoint, transit_ms };
+                self.store_data(sender, &mut progress, &request).await?;
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
             LinkRequest::Existing(addresses) => self.withdraw_others(&sender.site, &addresses).await?,
             LinkRequest::Report { heartbeat_seconds, report } => {
-                self.sites.record_heartbeat(sender, check_heartbeat(heartbeat_seconds)?, Some(*report));
+                let report = report.within_limits();
+                let revisions = report.revisions.clone();
+                self.sites.record_heartbeat(sender, check_heartbeat(heartbeat_seconds)?, Some(report));
+                if let Some(revisions) = revisions {
+                    let is_shared = self.is_key_shared(sender, link, None).await;
+                    let offer = self.rollouts.answer(&sender.site, &revisions).await?;
+                    return Ok(ok(&offer.filter(|_| !is_shared)));
+                }
             }
-            LinkRequest::Poll(poll) => return Ok(ok(&self.hold_poll(sender, link, &poll, received).await?)),
+            LinkRequest::Poll(poll) => {
+                check_heartbeat(poll.heartbeat_seconds)?;
+                return Ok(ok(&self.hold_poll(sender, link, &poll, received).await?));
+            }
+            LinkRequest::Resume { instance, output } => {
+                return Ok(ok(&self.resume(sender, link, instance, output).await?));
+            }
+            LinkRequest::Values { queued, items } => {
+                self.compare_values(sender, link, queued, &items).await?;
+                return Ok(StatusCode::OK.into_response());
+            }
+            LinkRequest::Alarms(comparison) => return Ok(ok(&self.compare_alarms(sender, link, comparison).await?)),
+            LinkRequest::Fetch { digest, part } => {
+                if self.is_key_shared(sender, link, None).await {
+                    return Err(ApiError::new(
+                        StatusCode::CONFLICT,
+                        "link/Conflict",
+                        "Several gateways use this site's key.",
+                    ));
+                }
+                return Ok(self.rollouts.read_part(&sender.site, &digest, part).await?.into_response());
+            }
             LinkRequest::Results(results) => {
                 for (id, result) in results {
                     link.commands.finish(id, result);
@@ -120,31 +166,5 @@ impl Centre {
             }
         }
         Ok(StatusCode::NO_CONTENT.into_response())
-    }
-
-    async fn hold_poll(
-        &self,
-        sender: &SiteRequest,
-        link: &LinkState,
-        poll: &Poll,
-        received: Instant,
-    ) -> Result<SiteOffer, ApiError> {
-        self.sites.record_heartbeat(sender, check_heartbeat(poll.heartbeat_seconds)?, None);
-        self.sites.record_instance(sender, poll.instance);
-        let superseded = CancellationToken::new();
-        std::mem::replace(&mut *link.poll.lock(), superseded.clone()).cancel();
-        let hold_seconds = if poll.wait { poll.heartbeat_seconds } else { 0 };
-        tokio::select! {
-            biased;
-            // Usually its connection is dead. Otherwise the error keeps two boxes from polling in a tight loop.
-            () = superseded.cancelled() => {
-                let message = "Another output uses this site's key. Enrol each box under its own name.";
-                Err(ApiError::new(StatusCode::CONFLICT, "link/Conflict", message))
-            }
-            () = sender.revoked.cancelled() => Ok(SiteOffer::default()),
-            () = self.closing.cancelled() => Err(WriteError::Stopping.into()),
-            offer = link.commands.next_offer(poll.session, &poll.open, received) => Ok(offer),
-            () = sleep(Duration::from_secs(hold_seconds.into())) => Ok(SiteOffer::default()),
-        }
     }
 }

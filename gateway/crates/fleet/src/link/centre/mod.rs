@@ -1,9 +1,13 @@
 //! The central end of the link. A request touches only the state of its own site.
 
+mod comparison;
 mod data;
 mod delivered;
 mod handler;
+mod items;
+mod polls;
 mod profiles;
+mod repeats;
 mod state;
 
 pub use self::handler::handle_request;

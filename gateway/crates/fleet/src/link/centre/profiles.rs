@@ -10,6 +10,7 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
+use tidegate_core::devices::replacement::RETIRED_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_engine::writer::Change;
@@ -19,7 +20,7 @@ use tidegate_store::{Statement, StoreError, Value};
 
 use super::state::{Centre, LinkState};
 use crate::link::wire::{DeviceProfile, Refusals};
-use crate::sites::{Site, SiteRequest};
+use crate::sites::{DEVICE_TYPE, DeviceRequest, Priority, Site, SiteRequest};
 
 /// The limit on a device's profile is the first number, plus the second for each value. So the quotas on devices and
 /// values also bound the disk space of profiles.
@@ -33,6 +34,8 @@ struct StoredProfile {
     /// The last update of the device. It is not repeated, so that a change at the centre stands.
     patch: String,
     settable: Option<Vec<SiteSettable>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_retired: bool,
 }
 
 /// Returns the names of the values.
@@ -53,20 +56,35 @@ fn check_profile(profile: &DeviceProfile) -> Result<Vec<&str>, String> {
     Ok(names.into_iter().collect())
 }
 
+fn to_request(profile: &DeviceProfile) -> DeviceRequest<'_> {
+    let priority = if profile.series { Priority::Series } else { Priority::Equipment };
+    DeviceRequest { local_id: &profile.address, name: profile.name.as_deref(), priority }
+}
+
 fn patch_for(site: &Site, profile: &DeviceProfile) -> String {
     let mut patch = json!({"name": site.device_name(profile.name.as_ref().unwrap_or(&profile.address))});
     if profile.model.is_some() || profile.manufacturer.is_some() {
         patch["c8y_Hardware"] = json!({"model": profile.model, "manufacturer": profile.manufacturer});
     }
+    if profile.retired {
+        patch["type"] = RETIRED_TYPE.into();
+        patch["c8y_RequiredAvailability"] = json!({"responseInterval": 0});
+    }
     patch.to_string()
+}
+
+/// A replacement or a restore of the site can bring a retired device back into use.
+fn reinstatement() -> ParsedObject {
+    ParsedObject::Update(json!({"type": DEVICE_TYPE, "c8y_RequiredAvailability": null}).to_string())
 }
 
 fn profile_statements(device: u64, profile: DeviceProfile, patch: String) -> Vec<Statement> {
     let with_text = |sql, text| Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(text)] };
-    let body = json!(StoredProfile { patch, settable: profile.settable }).to_string();
+    let body = json!(StoredProfile { patch, settable: profile.settable, is_retired: profile.retired }).to_string();
     let names = json!(Vec::from_iter(profile.descriptions.keys())).to_string();
     let mut statements = vec![
         with_text("UPDATE site_device SET body = ?2 WHERE device = ?1 AND body != ?2", body),
+        with_text("UPDATE site_device SET address = ?2 WHERE device = ?1 AND address != ?2", profile.address),
         with_text(
             "DELETE FROM value_description WHERE device = ? AND name NOT IN (SELECT value FROM json_each(?))",
             names,
@@ -84,7 +102,7 @@ impl Centre {
         link: &LinkState,
         profiles: Vec<DeviceProfile>,
     ) -> Result<Refusals, ApiError> {
-        let wanted: Vec<_> = profiles.iter().map(|it| (it.address.as_str(), it.name.as_deref())).collect();
+        let wanted: Vec<_> = profiles.iter().map(to_request).collect();
         let devices = self.sites.devices(sender, &wanted).await?;
         let mut refusals = Refusals::new();
         let mut updates = Vec::new();
@@ -100,7 +118,11 @@ impl Centre {
             };
             link.record_described(device);
             let patch = patch_for(&sender.site, &profile);
-            if self.load_profile(device).await?.is_none_or(|stored| stored.patch != patch) {
+            let stored = self.load_profile(device).await?;
+            if !profile.retired && stored.as_ref().is_some_and(|stored| stored.is_retired) {
+                updates.push((device, reinstatement()));
+            }
+            if stored.is_none_or(|stored| stored.patch != patch) {
                 updates.push((device, ParsedObject::Update(patch.clone())));
             }
             statements.extend(profile_statements(device, profile, patch));
@@ -122,7 +144,7 @@ impl Centre {
     ) -> Result<u64, ApiError> {
         let device = device?;
         let names = check_profile(profile).map_err(ApiError::unprocessable)?;
-        self.sites.admit_values(sender, device, &names).await?;
+        self.sites.admit_values(sender, device, &names, to_request(profile).priority).await?;
         Ok(device)
     }
 
@@ -160,7 +182,9 @@ impl SiteDirectory for Centre {
                     format!("the site '{name}' does not allow that; add `setValues = true` to its output")
                 }),
             };
-            Ok(Some(SiteDevice { queue: self.link(&site).commands.clone(), address, settable }))
+            let link = self.link(&site);
+            self.check_shared_key(&site, &link);
+            Ok(Some(SiteDevice { queue: link.commands.clone(), address, settable }))
         })
     }
 }

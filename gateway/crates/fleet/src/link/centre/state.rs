@@ -1,21 +1,26 @@
 //! What the centre keeps in memory about each link.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidegate_base::random::random;
 use tidegate_input::command::link::SiteQueue;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::delivered::DeliveredBatches;
-use crate::link::wire::Stamp;
+use super::polls::HeldPolls;
+use crate::link::wire::{Checkpoint, Stamp};
+use crate::rollouts::Rollouts;
 use crate::sites::{Site, Sites};
 
 /// The central end of all links.
 pub struct Centre {
     pub(super) sites: Arc<Sites>,
+    pub(super) rollouts: Arc<Rollouts>,
     /// Ends the polls, which would otherwise delay a shutdown.
     pub(super) closing: CancellationToken,
     /// By the id of the site.
@@ -28,17 +33,37 @@ pub(super) struct LinkState {
     pub(super) commands: Arc<SiteQueue>,
     /// Held from the check for repeated messages until their commit.
     pub(super) data: tokio::sync::Mutex<DataProgress>,
-    /// Ends the poll that is being held.
-    pub(super) poll: Mutex<CancellationToken>,
+    pub(super) polls: Mutex<HeldPolls>,
+    /// See [`crate::link::wire::Poll::updates`].
+    pub(super) updates: watch::Sender<u32>,
     epoch: Mutex<Epoch>,
 }
 
 #[derive(Default)]
 pub(super) struct DataProgress {
     /// `None` until it is read from the store.
-    pub(super) delivered: Option<DeliveredBatches>,
+    pub(super) stored: Option<StoredProgress>,
     /// The [`Stamp::ms`] of the latest request.
     pub(super) sent_ms: u64,
+    pub(super) compared: Compared,
+}
+
+/// The columns `delivered` and `checkpoint` of a site.
+pub(super) struct StoredProgress {
+    pub(super) delivered: DeliveredBatches,
+    /// With the `output` that it belongs to.
+    pub(super) checkpoint: Option<(u64, Checkpoint)>,
+}
+
+/// How far comparisons have overtaken the site's queue.
+#[derive(Default)]
+pub(super) struct Compared {
+    /// The current values are newer than the messages up to this id.
+    pub(super) values_id: u64,
+    /// So are the alarms.
+    pub(super) alarms_id: u64,
+    /// The keys of the alarms that were open then.
+    pub(super) open_alarms: HashSet<u32>,
 }
 
 struct Epoch {
@@ -47,18 +72,57 @@ struct Epoch {
     described: BTreeSet<u64>,
     /// The revision of the inventory in which all of them existed.
     checked_revision: Option<u64>,
+    /// Whether several gateways have used the key in this epoch.
+    was_shared: bool,
 }
 
 impl Epoch {
     fn new() -> Self {
-        Self { id: u64::from_be_bytes(random()), described: BTreeSet::new(), checked_revision: None }
+        Self { id: u64::from_be_bytes(random()), described: BTreeSet::new(), checked_revision: None, was_shared: false }
     }
 }
 
 impl Centre {
     /// `closing` must be cancelled when the listeners begin to stop.
-    pub fn new(sites: Arc<Sites>, closing: CancellationToken) -> Arc<Self> {
-        Arc::new(Self { sites, closing, links: Mutex::default() })
+    pub fn new(sites: Arc<Sites>, rollouts: Arc<Rollouts>, closing: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { sites, rollouts, closing, links: Mutex::default() })
+    }
+
+    /// Tells sites of acknowledged alarms and of roll-outs, until the listeners stop.
+    pub async fn announce_updates(self: Arc<Self>) {
+        let mut rollouts = self.rollouts.changed.subscribe();
+        self.sites.wait_for_first_site().await;
+        let mut alarms = self.sites.app.alarm_changes.subscribe();
+        loop {
+            let only_site = tokio::select! {
+                () = self.closing.cancelled() => return,
+                _ = rollouts.changed() => None,
+                change = alarms.recv() => match change {
+                    Ok(change) => match self.sites.site_of(change.device).filter(|_| change.is_by_client) {
+                        Some(site) => Some(site),
+                        None => continue,
+                    },
+                    Err(RecvError::Lagged(_)) => None,
+                    Err(RecvError::Closed) => return,
+                },
+            };
+            for site in only_site.map_or_else(|| self.sites.list(), |site| vec![site]) {
+                self.link(&site).updates.send_modify(|count| *count = count.wrapping_add(1));
+            }
+        }
+    }
+
+    /// Whether several gateways use the site's key. When that ends, a new epoch lets the remaining one replace what the
+    /// others have said.
+    pub(super) fn check_shared_key(&self, site: &Site, link: &LinkState) -> bool {
+        let count = self.sites.gateway_count(site);
+        link.commands.set_gateway_count(count);
+        let mut epoch = link.epoch.lock();
+        if epoch.was_shared && count == 1 {
+            *epoch = Epoch::new();
+        }
+        epoch.was_shared = count > 1;
+        count > 1
     }
 
     pub(super) fn link(&self, site: &Arc<Site>) -> Arc<LinkState> {
@@ -74,7 +138,8 @@ impl Centre {
             started: Instant::now(),
             commands: SiteQueue::new(&site.name),
             data: tokio::sync::Mutex::default(),
-            poll: Mutex::default(),
+            polls: Mutex::default(),
+            updates: watch::Sender::default(),
             epoch: Mutex::new(Epoch::new()),
         });
         links.insert(site.id, link.clone());

@@ -1,5 +1,6 @@
 //! Sends requests to the centre, and follows its monotonic clock.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use tidegate_engine::writer::DEFERRED_INTERVAL;
 use tidegate_server::http::json_response::to_json;
 use tokio::time::Instant;
 
-use crate::link::wire::{LinkRequest, PATH, STAMP_HEADER, Stamp};
+use crate::link::wire::{COMPARING_VERSION, Greeting, LinkRequest, PATH, STAMP_HEADER, Stamp};
 
 /// A smaller body would not get shorter.
 const MIN_GZIP_BYTES: usize = 256;
@@ -29,11 +30,18 @@ pub(super) struct LinkClient {
     url: String,
     /// The stamp of a response, and when it arrived.
     reference: Mutex<Option<(Stamp, Instant)>>,
+    /// The centre's version of the link.
+    version: AtomicU32,
 }
 
 impl LinkClient {
     pub(super) fn new(client: EndpointClient, base_url: &str) -> Self {
-        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default() }
+        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default(), version: AtomicU32::new(0) }
+    }
+
+    /// Whether the centre of the present epoch takes comparisons and replays.
+    pub(super) fn can_compare(&self) -> bool {
+        self.version.load(Ordering::Relaxed) >= COMPARING_VERSION
     }
 
     pub(super) fn epoch(&self) -> Option<u64> {
@@ -91,7 +99,12 @@ impl LinkClient {
             return Err(self.failure(response));
         }
         // The login page of a mobile network also answers 200.
-        self.record_stamp(Stamp::from_headers(response.headers()).ok_or_else(not_a_centre)?);
+        let stamp = Stamp::from_headers(response.headers()).ok_or_else(not_a_centre)?;
+        if is_ignored {
+            let greeting: Greeting = serde_json::from_slice(response.body()).unwrap_or_default();
+            self.version.store(greeting.version, Ordering::Relaxed);
+        }
+        self.record_stamp(stamp);
         Ok((!is_ignored).then(|| response.into_body()))
     }
 

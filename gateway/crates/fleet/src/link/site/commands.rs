@@ -21,7 +21,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::client::{MAX_ATTEMPTS, parse_response, unstable_epoch};
 use super::state::SiteLink;
-use crate::link::wire::{LinkRequest, Poll};
+use crate::link::wire::{LinkRequest, Poll, PollResponse};
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Short enough for a command with the default timeout to outlast the end of an outage.
@@ -64,7 +64,7 @@ impl SiteLink {
         tokio::join!(self.keep_polling(&open), self.send_results(&open));
     }
 
-    fn retry_backoff(&self) -> ExponentialBackoff {
+    pub(super) fn retry_backoff(&self) -> ExponentialBackoff {
         ExponentialBackoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY.min(self.heartbeat()))
     }
 
@@ -84,6 +84,7 @@ impl SiteLink {
                 backoff.reset();
                 continue;
             };
+            self.note_outage();
             if self.poll_error.lock().replace(failure.reason.clone()).is_none() {
                 let reason = without_response_body(&failure.reason);
                 tracing::warn!(id = self.output, reason, "cannot fetch commands from the central gateway");
@@ -107,10 +108,14 @@ impl SiteLink {
             // The other tasks must learn at once that the centre is back, or has a new epoch.
             let wait = is_connected && attempt == 0;
             let heartbeat_seconds = self.options.heartbeat_seconds;
-            let poll = Poll { instance: self.instance, session, open: ids, heartbeat_seconds, wait };
+            let updates = Some(*self.updates.borrow());
+            let poll = Poll { instance: self.instance, session, open: ids, heartbeat_seconds, wait, updates };
             let asked = Instant::now();
             let Some(body) = self.client.try_send(&LinkRequest::Poll(poll)).await? else { continue };
-            let SiteOffer { commands, ended } = parse_response(&body)?;
+            let PollResponse { offer: SiteOffer { commands, ended }, updates } = parse_response(&body)?;
+            if let Some(updates) = updates {
+                self.updates.send_replace(updates);
+            }
             open.by_id.lock().retain(|id, _| !ended.contains(id));
             for command in commands {
                 let deadline = asked + Duration::from_millis(command.timeout_ms.into());

@@ -1,15 +1,17 @@
-//! Puts the current values of devices into the output's queue, because a state may not change for months.
+//! Sends the current values of devices, because a state may not change for months.
 //!
-//! They are state messages, so the output's own plugins apply to them.
+//! They enter the output's queue as state messages, so the output's own plugins apply to them, and central rules get
+//! them in order. A comparison also sends them ahead of the queue, unless the output has plugins.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::json;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::message::{Action, Message};
 use tidegate_base::reading::{DiscreteValue, Quality};
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_client::failure::ClientFailure;
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
 use tidegate_core::current_values::{CurrentValue, ValueData};
@@ -22,9 +24,11 @@ use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::state_message::STATES;
 use tidegate_server::http::json_response::to_json;
 
+use super::client::local_failure;
 use super::data::with_units;
+use super::profiles::is_ready;
 use super::state::SiteLink;
-use crate::link::wire::{Replay, StatesBody};
+use crate::link::wire::{DataItem, LinkRequest, MAX_ITEMS, Replay, SPLIT_BYTES, StatesBody};
 
 /// Keeps a message about as small as other state messages.
 const VALUES_PER_MESSAGE: usize = 16;
@@ -72,15 +76,60 @@ impl SiteLink {
         Ok(())
     }
 
+    /// Sends the current values of all devices ahead of the queue.
+    pub(super) async fn compare_values(&self) -> Result<(), ClientFailure> {
+        if self.has_plugins() {
+            return Ok(());
+        }
+        let sends_numbers = self.sends_all_numbers();
+        let mut entries = self.list_devices().await?;
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        while !entries.is_empty() {
+            for device in self.next_devices(&mut entries).await?.iter().filter(|device| is_ready(device)) {
+                let mut values = device.values.clone().unwrap_or_default();
+                values.retain(|value| sends_numbers || matches!(value.data, ValueData::Discrete(_)));
+                // A derived availability follows through the queue, and the device's own value must not replace it.
+                values.retain(|value| !device.is_online_derived || !value.name().is_displayed_as(ONLINE));
+                let settings = self.app.device_settings.of_device(&self.tenant, device.id).unwrap_or_default();
+                for body in to_bodies(&values, &settings) {
+                    let body = to_raw_value(&body).map_err(local_failure)?;
+                    bytes += body.get().len();
+                    items.push(self.new_item(device.id, device.address.clone(), Api::States, body));
+                    if bytes >= SPLIT_BYTES || items.len() == MAX_ITEMS {
+                        self.send_values(std::mem::take(&mut items)).await?;
+                        bytes = 0;
+                    }
+                }
+            }
+        }
+        if items.is_empty() { Ok(()) } else { self.send_values(items).await }
+    }
+
+    async fn send_values(&self, items: Vec<DataItem>) -> Result<(), ClientFailure> {
+        // Readings that are not in the queue yet can be current already.
+        self.app.deferred_data.commit(&self.tenant).await;
+        let request = LinkRequest::Values { queued: self.newest_queued_id(), items };
+        match self.client.send(&request).await {
+            // The same values follow through the queue, which shows the refusal.
+            Err(failure) if !failure.is_message_specific => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    fn has_plugins(&self) -> bool {
+        let route = self.app.routes.get(&self.tenant, self.output);
+        route.is_none_or(|route| !route.extension.filters.is_empty() || !route.extension.transforms.is_empty())
+    }
+
     /// Current numbers would bypass the filters and transforms of measurements.
     fn sends_all_numbers(&self) -> bool {
         let subscription = self.app.subscription_index.get(&self.tenant, self.output);
-        subscription.zip(self.app.routes.get(&self.tenant, self.output)).is_some_and(|(subscription, route)| {
-            subscription.apis.iter().flatten().any(|api| api == Api::Measurements.as_str())
-                && subscription.type_filter.is_none()
-                && route.extension.filters.is_empty()
-                && route.extension.transforms.is_empty()
-        })
+        !self.has_plugins()
+            && subscription.is_some_and(|subscription| {
+                subscription.apis.iter().flatten().any(|api| api == Api::Measurements.as_str())
+                    && subscription.type_filter.is_none()
+            })
     }
 
     /// Each message needs its own request, or the pipeline would join them.

@@ -6,12 +6,14 @@ use std::collections::hash_map::Entry;
 use serde_json::value::RawValue;
 use tidegate_base::json::{self, JsonFields, JsonLimits};
 use tidegate_base::reading::for_each_value;
-use tidegate_client::failure::{ClientFailure, Suspicion};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
 use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_engine::output::Output;
 use tidegate_engine::output::transport::OutgoingMessage;
 
+use super::alarms::key_of_message;
 use super::client::{MAX_ATTEMPTS, local_failure, unstable_epoch};
 use super::state::SiteLink;
 use crate::link::wire::{DataItem, LinkRequest, SPLIT_BYTES};
@@ -20,12 +22,6 @@ use crate::link::wire::{DataItem, LinkRequest, SPLIT_BYTES};
 const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: usize::MAX, elements: usize::MAX };
 /// The fields that each gateway sets for itself. Attachments stay at the site.
 const LOCAL_FIELDS: [&str; 6] = ["id", "self", "source", "creationTime", "lastUpdated", "c8y_IsBinary"];
-
-/// Edits of events, and deletions, concern only the gateway where they happen.
-pub(super) fn accepts(message: &OutgoingMessage) -> bool {
-    matches!((api_of(message), message.action()), (Some(_), "CREATE") | (Some(Api::Alarms), "UPDATE"))
-        || message.is_test()
-}
 
 fn api_of(message: &OutgoingMessage) -> Option<Api> {
     let name = message.notification_path().api;
@@ -37,7 +33,7 @@ pub(super) fn select_batch(waiting: &[OutgoingMessage]) -> Vec<usize> {
     let mut bytes = 0;
     for (index, message) in waiting.iter().enumerate() {
         bytes += message.body.len();
-        if index > 0 && bytes > SPLIT_BYTES {
+        if index > 0 && (bytes > SPLIT_BYTES || message.is_replayed() != waiting[0].is_replayed()) {
             break;
         }
         selected.push(index);
@@ -46,17 +42,39 @@ pub(super) fn select_batch(waiting: &[OutgoingMessage]) -> Vec<usize> {
 }
 
 impl SiteLink {
+    /// Edits of events, and deletions, concern only the gateway where they happen.
+    pub(super) fn sends(&self, message: &OutgoingMessage) -> bool {
+        let is_series = || message.notification_path().source.parse().is_ok_and(|id| self.app.inventory.is_series(id));
+        let is_data =
+            matches!((api_of(message), message.action()), (Some(_), "CREATE") | (Some(Api::Alarms), "UPDATE"));
+        (is_data && (self.options.sends_series || !is_series())) || message.is_test()
+    }
+
     pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), ClientFailure> {
-        // A test only logs in.
-        batch.retain(|message| !message.is_test());
+        if batch.iter().all(OutgoingMessage::is_test) {
+            // A test only logs in.
+            return self.client.send(&LinkRequest::Results(Vec::new())).await.map(drop);
+        }
         let output = self.app.outputs.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
         let is_relaxed = output.can_wait_after(batch.len());
-        let output = output.created_ms.cast_unsigned().rotate_left(u32::BITS) ^ output.id;
+        let output = wire_id(&output);
         for _ in 0..MAX_ATTEMPTS {
+            let _compared = self.compare_if_needed().await?;
+            if !self.client.can_compare() {
+                // An older centre would take them for live data. The gap stays on record.
+                batch.retain(|message| !message.is_replayed());
+            }
             let items = self.to_items(&batch).await?;
             let last_id = items.last().map_or(0, |item| item.id);
             let can_wait = is_relaxed && !self.has_work_behind(last_id);
-            match self.client.try_send(&LinkRequest::Data { output, items, can_wait }).await {
+            let checkpoint = self.checkpoint(&batch, last_id).filter(|_| self.client.can_compare());
+            let sent = self.client.try_send(&LinkRequest::Data { output, items, can_wait, checkpoint }).await;
+            if sent.as_ref().is_err_and(|failure| {
+                matches!(failure.kind, ClientFailureKind::Timeout | ClientFailureKind::Unreachable)
+            }) {
+                self.note_outage();
+            }
+            match sent {
                 Ok(None) => {}
                 Ok(Some(_)) => {
                     self.delivered.send_modify(|id| *id = last_id.max(*id));
@@ -94,19 +112,32 @@ impl SiteLink {
             {
                 body = with_units(&body, &settings);
             }
+            let body = RawValue::from_string(body).map_err(|_| invalid())?;
             items.push(DataItem {
                 id,
-                device: address.clone(),
-                api: api.as_str().to_owned(),
+                is_replayed: message.is_replayed(),
+                key: if api == Api::Alarms { key_of_message(&message.body) } else { None },
                 waited_seconds: (self.app.topics.message_age_ms(id) / 1000).try_into().unwrap_or(u32::MAX),
-                body: RawValue::from_string(body).map_err(|_| invalid())?,
+                ..self.new_item(device, address.clone(), api, body)
             });
         }
         Ok(items)
     }
+
+    /// An item that has not been in the queue.
+    pub(super) fn new_item(&self, device: u64, address: String, api: Api, body: Box<RawValue>) -> DataItem {
+        let is_series = self.app.inventory.is_series(device);
+        let api = api.as_str().to_owned();
+        DataItem { id: 0, device: address, api, waited_seconds: 0, body, is_replayed: false, is_series, key: None }
+    }
 }
 
-fn portable_body(api: Api, body: &[u8]) -> Option<String> {
+/// See [`LinkRequest::Data`].
+pub(super) fn wire_id(output: &Output) -> u64 {
+    output.created_ms.cast_unsigned().rotate_left(u32::BITS) ^ output.id
+}
+
+pub(super) fn portable_body(api: Api, body: &[u8]) -> Option<String> {
     let mut fields = JsonFields::parse(body, &BODY_LIMITS).ok()?.without(&LOCAL_FIELDS);
     if api == Api::States {
         fields = fields.without(&["type", "text"]);

@@ -1,26 +1,31 @@
 //! The site's end of the link: the transport of an output with the format `tidegate`.
 
 mod addresses;
+mod alarms;
 mod client;
 mod commands;
+mod comparison;
 mod current_values;
 mod data;
+mod gaps;
 mod profiles;
+mod reports;
 mod state;
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidegate_client::failure::ClientFailure;
 use tidegate_engine::output::formats::TransportFactory;
 use tidegate_engine::output::formats::tidegate::LinkSpec;
 use tidegate_engine::output::transport::{BatchTransport, OutgoingMessage};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
-use tokio::time::timeout;
 
+pub use self::reports::{DownloadError, LinkHandle};
 use self::state::SiteLink;
-use super::wire::LinkRequest;
 use crate::sites::Sites;
 
 /// Creates the transports of links. Its references are weak, because the application owns it.
@@ -28,6 +33,24 @@ pub struct SiteLinks {
     sites: Weak<Sites>,
     inputs: Weak<Inputs>,
     commands: Weak<Commands>,
+    running: Arc<RunningLinks>,
+}
+
+/// By the ids of their outputs. A link that only serves a test does not run.
+type RunningLinks = Mutex<HashMap<u64, Weak<SiteLink>>>;
+
+struct LinkTransport {
+    link: Arc<SiteLink>,
+    running: Arc<RunningLinks>,
+}
+
+/// Takes a link off the list when its future is dropped.
+struct RunGuard<'a>(&'a LinkTransport);
+
+impl Drop for RunGuard<'_> {
+    fn drop(&mut self) {
+        self.0.running.lock().retain(|_, link| link.as_ptr() != Arc::as_ptr(&self.0.link));
+    }
 }
 
 impl SiteLinks {
@@ -37,7 +60,13 @@ impl SiteLinks {
             sites: Arc::downgrade(sites),
             inputs: Arc::downgrade(inputs),
             commands: Arc::downgrade(commands),
+            running: Arc::default(),
         })
+    }
+
+    /// The link of an output, unless that is paused or has another format.
+    pub fn get(&self, output: u64) -> Option<LinkHandle> {
+        self.running.lock().get(&output)?.upgrade().map(LinkHandle)
     }
 }
 
@@ -45,53 +74,40 @@ impl TransportFactory<LinkSpec> for SiteLinks {
     fn create(&self, spec: LinkSpec) -> Arc<dyn BatchTransport> {
         let parts = self.sites.upgrade().zip(self.inputs.upgrade()).zip(self.commands.upgrade());
         let ((sites, inputs), commands) = parts.expect("invariant: whatever starts an output holds these");
-        Arc::new(SiteLink::new(sites, inputs, commands, spec))
+        let link = Arc::new(SiteLink::new(sites, inputs, commands, spec));
+        Arc::new(LinkTransport { link, running: self.running.clone() })
     }
 }
 
-impl BatchTransport for SiteLink {
+impl BatchTransport for LinkTransport {
     fn select_batch(&self, waiting: &[OutgoingMessage]) -> Vec<usize> {
         data::select_batch(waiting)
     }
 
     fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), ClientFailure>> {
-        Box::pin(self.send_data(batch))
+        Box::pin(self.link.send_data(batch))
     }
 
     fn accepts(&self, message: &OutgoingMessage) -> bool {
-        data::accepts(message)
+        self.link.sends(message)
     }
 
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            tokio::join!(self.relay_commands(), self.describe_devices(), self.send_reports());
+            let link = &self.link;
+            self.running.lock().insert(link.output, Arc::downgrade(link));
+            let _guard = RunGuard(self);
+            tokio::join!(
+                link.relay_commands(),
+                link.describe_devices(),
+                link.send_reports(),
+                link.follow_alarms(),
+                link.fill_gaps()
+            );
         })
     }
 
     fn background_error(&self) -> Option<String> {
-        self.poll_error.lock().clone().or_else(|| self.device_error.lock().clone())
-    }
-}
-
-impl SiteLink {
-    /// Sends the site's report when it has changed, at most once in each heartbeat.
-    async fn send_reports(&self) {
-        let mut epochs = self.epoch.subscribe();
-        let mut sent = None;
-        loop {
-            let epoch = *epochs.borrow_and_update();
-            if let Some(epoch) = epoch
-                && let Some(report) = self.sites.own_report(&self.tenant, self.output).await
-            {
-                let current = Some((epoch, report.clone()));
-                let heartbeat_seconds = self.options.heartbeat_seconds;
-                let request = LinkRequest::Report { heartbeat_seconds, report: Box::new(report) };
-                // The poll shows why the link fails.
-                if sent != current && self.client.send(&request).await.is_ok() {
-                    sent = current;
-                }
-            }
-            let _ = timeout(self.heartbeat(), epochs.changed()).await;
-        }
+        self.link.poll_error.lock().clone().or_else(|| self.link.device_error.lock().clone())
     }
 }

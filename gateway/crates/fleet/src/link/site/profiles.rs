@@ -12,7 +12,7 @@ use tidegate_base::text::shorten;
 use tidegate_client::failure::ClientFailure;
 use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
-use tidegate_core::devices::listing::{self, DeviceFilter};
+use tidegate_core::devices::listing::{self, DeviceEntry, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
 use tidegate_core::paging::PageRequest;
 use tidegate_engine::store_admission::StoreAdmission;
@@ -88,20 +88,42 @@ impl SiteLink {
         }
     }
 
-    /// Returns the number of devices and values.
-    async fn scan(&self, sent: &mut SentDevices) -> Result<u32, ClientFailure> {
+    pub(super) async fn list_devices(&self) -> Result<Vec<DeviceEntry>, ClientFailure> {
         let filter = DeviceFilter { search: "", ids: None, excluded: &[], announced_areas: &BTreeMap::new() };
         let page = PageRequest { current: 1, size: MAX_DEVICES, with_total_pages: false, with_total_elements: false };
         let mut entries = listing::list(&self.app, &self.tenant, &filter, page).await.map_err(local_failure)?.objects;
+        entries.retain(|entry| self.options.sends_series || !self.app.inventory.is_series(entry.id));
+        // Equipment gets its place at the centre first.
+        entries.sort_by_key(|entry| self.app.inventory.is_series(entry.id));
+        Ok(entries)
+    }
+
+    /// Takes the first few of `entries`, and returns those that the link includes, with the addresses that it uses.
+    pub(super) async fn next_devices(
+        &self,
+        entries: &mut Vec<DeviceEntry>,
+    ) -> Result<Vec<DeviceStatus>, ClientFailure> {
         let mut caller = Caller::internal(&self.tenant, "");
         caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
+        let page = entries.drain(..entries.len().min(DEVICES_PER_READ)).collect();
+        let mut devices = status::load(&self.app, &caller, page).await.map_err(local_failure)?;
+        devices.retain(|device| self.includes(device.id, &device.address));
+        for device in &mut devices {
+            device.address = self.address_of(device.id).await.map_err(local_failure)?;
+        }
+        Ok(devices)
+    }
+
+    /// Returns the number of devices and values.
+    async fn scan(&self, sent: &mut SentDevices) -> Result<u32, ClientFailure> {
+        // The comparison takes saved addresses as a sign of an earlier connection, so it must come first.
+        drop(self.compare_if_needed().await?);
+        let mut entries = self.list_devices().await?;
         let mut existing = BTreeSet::new();
-        let mut items = 0;
+        let mut items = entries.len();
         while !entries.is_empty() {
-            let page = entries.drain(..entries.len().min(DEVICES_PER_READ)).collect();
-            let mut devices = status::load(&self.app, &caller, page).await.map_err(local_failure)?;
-            items += devices.iter().map(|device| 1 + values_of(device).len()).sum::<usize>();
-            devices.retain(|device| self.includes(device.id, &device.address));
+            let mut devices = self.next_devices(&mut entries).await?;
+            items += devices.iter().map(|device| values_of(device).len()).sum::<usize>();
             existing.extend(devices.iter().map(|device| device.address.clone()));
             devices.retain(is_ready);
             self.send_changes(&devices, sent).await?;
@@ -166,7 +188,11 @@ impl SiteLink {
 
     async fn profile_of(&self, device: &DeviceStatus) -> Result<DeviceProfile, ClientFailure> {
         let mut settable = None;
-        if self.options.sets_values {
+        let retired = self.known_addresses().await.map_err(local_failure)?.retired.contains(&device.id);
+        if retired {
+            // At the site, its address now means the device that has taken over its hardware.
+            settable = Some(Vec::new());
+        } else if self.options.sets_values {
             let routes = self.inputs.settables(&self.tenant, device.id).await.map_err(local_failure)?;
             let offered = routes.into_iter().map(|it| SiteSettable { has_driver: it.has_driver(), value: it.settable });
             settable = Some(offered.collect());
@@ -178,6 +204,8 @@ impl SiteLink {
             manufacturer: device.description.manufacturer.clone(),
             descriptions: descriptions_of(device),
             settable,
+            series: self.app.inventory.is_series(device.id),
+            retired,
         })
     }
 }
@@ -187,7 +215,7 @@ fn values_of(device: &DeviceStatus) -> &[CurrentValue] {
 }
 
 /// Many clients create a device and give it its external id in a second request, which changes its address.
-fn is_ready(device: &DeviceStatus) -> bool {
+pub(super) fn is_ready(device: &DeviceStatus) -> bool {
     !values_of(device).is_empty() || device.address != format!("id:{}", device.id)
 }
 

@@ -1,19 +1,24 @@
 //! What the tasks of one link share.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_core::App;
-use tidegate_engine::backlog::Topic;
+use tidegate_engine::backlog::{ReplayReceiver, Topic};
 use tidegate_engine::output::formats::tidegate::{LinkOptions, LinkSpec};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
+use super::addresses::KnownAddresses;
+use super::alarms::SentAlarms;
 use super::client::LinkClient;
+use super::comparison::ComparedState;
+use crate::rollouts::RevisionOffer;
 use crate::sites::Sites;
 
 /// Lasts until its output is edited, paused or deleted.
@@ -33,6 +38,18 @@ pub(super) struct SiteLink {
     pub(super) epoch: watch::Sender<Option<u64>>,
     /// The highest id among the messages that the centre has confirmed. Each open command subscribes to it.
     pub(super) delivered: watch::Sender<u64>,
+    /// See [`crate::link::wire::Poll::updates`].
+    pub(super) updates: watch::Sender<u32>,
+    /// The revision that the centre has offered with its last answer to a report. `None` before the first answer.
+    pub(super) offer: Mutex<Option<Option<RevisionOffer>>>,
+    /// Asks for a report before the next heartbeat.
+    pub(super) report_requested: Notify,
+    /// Held during a comparison, and while data is sent.
+    pub(super) compared: tokio::sync::Mutex<ComparedState>,
+    pub(super) alarms: tokio::sync::Mutex<SentAlarms>,
+    pub(super) addresses: tokio::sync::Mutex<Option<KnownAddresses>>,
+    /// Whether the centre has been out of reach since the last comparison.
+    pub(super) has_had_outage: AtomicBool,
     pub(super) poll_error: Mutex<Option<String>>,
     pub(super) device_error: Mutex<Option<String>>,
 }
@@ -51,6 +68,13 @@ impl SiteLink {
             options: spec.options,
             epoch: watch::Sender::default(),
             delivered: watch::Sender::default(),
+            updates: watch::Sender::default(),
+            offer: Mutex::default(),
+            report_requested: Notify::new(),
+            compared: tokio::sync::Mutex::default(),
+            alarms: tokio::sync::Mutex::default(),
+            addresses: tokio::sync::Mutex::default(),
+            has_had_outage: AtomicBool::new(false),
             poll_error: Mutex::default(),
             device_error: Mutex::default(),
         }
@@ -69,8 +93,25 @@ impl SiteLink {
         self.app.topics.get(&self.app.routes.get(&self.tenant, self.output)?.topic)
     }
 
-    /// Whether the output's field `device` lets the centre see and set this device.
+    pub(super) fn note_outage(&self) {
+        self.has_had_outage.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn newest_queued_id(&self) -> u64 {
+        self.queue().map_or(0, |queue| queue.newest_id())
+    }
+
+    /// The output as the reader of its queue.
+    pub(super) fn receiver(&self) -> Option<ReplayReceiver> {
+        let output = self.app.outputs.get(&self.tenant, self.output)?;
+        ReplayReceiver::find(&self.app.topics, &output.topic, &output.consumer)
+    }
+
+    /// Whether the output's fields `device` and `series` let the centre see and set this device.
     pub(super) fn includes(&self, device: u64, address: &str) -> bool {
+        if !self.options.sends_series && self.app.inventory.is_series(device) {
+            return false;
+        }
         let Some(subscription) = self.app.subscription_index.get(&self.tenant, self.output) else { return false };
         let Some(selector) = &subscription.device else { return true };
         match selector.find(&self.app.inventory, &self.tenant) {

@@ -21,11 +21,21 @@ use tidegate_engine::writer::Change;
 use tidegate_server::http::request::json_limits;
 use tidegate_store::{Statement, Value};
 
+use super::Priority;
 use crate::sites::login::SiteRequest;
 use crate::sites::registry::Sites;
 use crate::sites::site::Site;
 
-const DEVICE_TYPE: &str = "tidegate_SiteDevice";
+pub(crate) const DEVICE_TYPE: &str = "tidegate_SiteDevice";
+
+/// A device that a site has named.
+#[derive(Clone, Copy)]
+pub(crate) struct DeviceRequest<'a> {
+    /// Its address at the site.
+    pub(crate) local_id: &'a str,
+    pub(crate) name: Option<&'a str>,
+    pub(crate) priority: Priority,
+}
 
 fn serial(site: &Site, local_id: &str) -> String {
     [&site.name, SITE_SEPARATOR, local_id].concat()
@@ -65,21 +75,21 @@ impl Sites {
         candidates.into_iter().find(|local_id| self.find_device(site, local_id) == Some(device))
     }
 
-    /// Finds or creates devices, given their ids and names at the site. Returns the central id of each, or why the site
+    /// Finds or creates devices. Returns the central id of each, or why the site
     /// cannot have it. The future must run to completion.
-    pub async fn devices(
+    pub(crate) async fn devices(
         &self,
         request: &SiteRequest,
-        wanted: &[(&str, Option<&str>)],
+        wanted: &[DeviceRequest<'_>],
     ) -> Result<Vec<Result<u64, ApiError>>, ApiError> {
         let site = &request.site;
         let _guard = site.device_lock.lock().await;
         request.check_not_revoked()?;
-        let limit = site.record.lock().limits.max_devices as usize;
-        if wanted.iter().any(|(local_id, _)| self.find_device(site, local_id).is_none()) {
+        let limit = site.record.lock().limits.max_devices;
+        if wanted.iter().any(|wanted| self.find_device(site, wanted.local_id).is_none()) {
             self.add_missing(site, wanted, limit).await?;
         }
-        let resolve = |local_id: &str| {
+        let resolve = |&DeviceRequest { local_id, priority, .. }: &DeviceRequest<'_>| {
             if let Some(device) = self.find_device(site, local_id) {
                 return Ok(device);
             }
@@ -88,27 +98,22 @@ impl Sites {
                 let message = "On the central gateway, another site's device has this external id. Remove it there.";
                 return Err(ApiError::unprocessable(message));
             }
-            Err(self.refuse_count(site, limit, "devices"))
+            Err(self.refuse_count(site, limit, "devices", priority))
         };
-        Ok(wanted.iter().map(|(local_id, _)| resolve(local_id)).collect())
+        Ok(wanted.iter().map(resolve).collect())
     }
 
     fn find_serial(&self, site: &Site, local_id: &str) -> Option<u64> {
         self.app.inventory.find_external_id(&site.tenant, SERIAL_TYPE, &serial(site, local_id))
     }
 
-    async fn add_missing(
-        &self,
-        site: &Arc<Site>,
-        wanted: &[(&str, Option<&str>)],
-        limit: usize,
-    ) -> Result<(), ApiError> {
-        let capacity = limit.saturating_sub(self.devices_of(site).len());
+    async fn add_missing(&self, site: &Arc<Site>, wanted: &[DeviceRequest<'_>], limit: u32) -> Result<(), ApiError> {
+        let existing = self.devices_of(site).len();
         let mut adopted = BTreeSet::new();
         let mut created = BTreeMap::new();
-        for &(local_id, name) in wanted {
-            if adopted.len() + created.len() == capacity {
-                break;
+        for &DeviceRequest { local_id, name, priority } in wanted {
+            if existing + adopted.len() + created.len() >= priority.limit(limit) {
+                continue;
             }
             match self.find_serial(site, local_id) {
                 Some(device) if self.site_of(device).is_none() => {
@@ -158,8 +163,12 @@ impl Sites {
     async fn adopt(&self, site: &Arc<Site>, devices: BTreeSet<u64>) -> Result<(), ApiError> {
         let patch = json!({"owner": &*self.caller.principal.user}).to_string();
         let updates = devices.iter().map(|device| (*device, ParsedObject::Update(patch.clone()))).collect();
-        let change = Change::writing_rows(devices.iter().map(|device| assign_statement(site, *device)).collect());
+        let mut change = Change::writing_rows(devices.iter().map(|device| assign_statement(site, *device)).collect());
         let now_ms = self.app.clock.now_ms();
+        // Nothing says what users have deleted from their history so far, so a replay must leave it alone.
+        let sql = "INSERT INTO site_deletion(site, address, kind, first, last) VALUES (?, '', '', ?, ?)";
+        let values = [site.id.cast_signed(), i64::MIN, now_ms].map(Value::Int).into();
+        change.statements.push(Statement { sql, values });
         store_objects(&self.app, &self.caller, updates, &mut Vec::new(), change, BatchOrigin::Posted, now_ms).await?;
         for device in devices {
             self.index_device(site, device);

@@ -2,9 +2,14 @@
 //!
 //! Each request of the site lists the commands that it has. It is offered the others, so a lost response loses no
 //! command and doubles none. That list is in the site's memory, so it counts only within one *session* of the site.
+//!
+//! While several gateways use the site's key, nobody knows which of them has the device. A safe command then goes to all
+//! of them, any other is refused, and no result counts as a confirmation.
+//!
 //! Each entry has a live [`Transmission`], so the limit on pending commands bounds the queue.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -25,6 +30,8 @@ use crate::command::model::{Command, CommandIssuer, CommandState};
 pub const MAX_OPEN_COMMANDS: usize = 256;
 /// A site gives up earlier than the centre, so that its reason arrives in time: by a tenth of the timeout, up to this.
 const MAX_RESULT_TIME: Duration = Duration::from_secs(3);
+const SHARED_KEY_REFUSAL: &str =
+    "several gateways use the site's key, so only safe commands are sent; give each gateway a key of its own";
 
 /// Finds the devices that belong to sites.
 pub trait SiteDirectory: Send + Sync {
@@ -58,8 +65,11 @@ struct QueueEntry {
     command: LinkCommand,
     site_deadline: Instant,
     ticket: Arc<Ticket>,
-    /// The session that it was offered to.
-    session: Option<u64>,
+    /// The sessions that it was offered to. There is at most one, unless `is_shared`.
+    sessions: Vec<u64>,
+    /// Whether it has been pending while several gateways used the key.
+    is_shared: bool,
+    result_count: usize,
     /// `None` once it has a result. It stays until the dispatcher has finished it, or it would seem lost.
     reply: Option<oneshot::Sender<SiteResult>>,
 }
@@ -70,6 +80,31 @@ impl QueueEntry {
             let _ = reply.send(result);
         }
     }
+
+    fn finish_as_unknown(&mut self, reason: &str) {
+        self.finish(SiteResult { state: CommandState::Unknown, reason: Some(reason.to_owned()), was_received: true });
+    }
+
+    /// Ending a shared command withdraws it, so each gateway must have had its chance.
+    fn finish_if_all_have_answered(&mut self, gateway_count: usize) {
+        if self.is_shared && self.result_count.min(self.sessions.len()) >= gateway_count {
+            self.finish_as_unknown(
+                "several gateways use the site's key; all have got the command, and none can confirm it",
+            );
+        }
+    }
+
+    fn share(&mut self) {
+        self.is_shared = true;
+        if self.command.is_safe {
+            return;
+        }
+        if self.sessions.is_empty() {
+            self.finish(SiteResult::refused(SHARED_KEY_REFUSAL));
+        } else {
+            self.finish_as_unknown("several gateways use the site's key, and the wrong one may have got the command");
+        }
+    }
 }
 
 /// The commands of one site.
@@ -78,6 +113,8 @@ pub struct SiteQueue {
     pub(crate) name: Arc<str>,
     /// Oldest first.
     entries: Mutex<Vec<QueueEntry>>,
+    /// How many gateways use the site's key. Change it only while `entries` is locked.
+    gateway_count: AtomicUsize,
     changed: watch::Sender<()>,
 }
 
@@ -85,7 +122,28 @@ impl SiteQueue {
     /// An empty queue for the site of this name.
     pub fn new(site: &str) -> Arc<Self> {
         let name = format!("site {site}").into();
-        Arc::new(Self { name, entries: Mutex::default(), changed: watch::Sender::default() })
+        Arc::new(Self {
+            name,
+            entries: Mutex::default(),
+            gateway_count: AtomicUsize::new(1),
+            changed: watch::Sender::default(),
+        })
+    }
+
+    /// Sets how many gateways use the site's key.
+    pub fn set_gateway_count(&self, count: usize) {
+        let mut entries = self.entries.lock();
+        if self.gateway_count.swap(count, Ordering::Relaxed) == count {
+            return;
+        }
+        for entry in entries.iter_mut() {
+            if count > 1 {
+                entry.share();
+            }
+            // A gateway that has restarted counts twice for a while.
+            entry.finish_if_all_have_answered(count);
+        }
+        self.changed.send_replace(());
     }
 
     pub(in crate::command) fn push(
@@ -104,7 +162,21 @@ impl SiteQueue {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let site_deadline = deadline - MAX_RESULT_TIME.min(timeout / 10);
         let (reply, result) = oneshot::channel();
-        self.entries.lock().push(QueueEntry { command, site_deadline, ticket, session: None, reply: Some(reply) });
+        let mut entry = QueueEntry {
+            command,
+            site_deadline,
+            ticket,
+            sessions: Vec::new(),
+            is_shared: false,
+            result_count: 0,
+            reply: Some(reply),
+        };
+        let mut entries = self.entries.lock();
+        if self.gateway_count.load(Ordering::Relaxed) > 1 {
+            entry.share();
+        }
+        entries.push(entry);
+        drop(entries);
         self.changed.send_replace(());
         (transmission, result)
     }
@@ -126,17 +198,16 @@ impl SiteQueue {
         let now = Instant::now();
         let mut offer = SiteOffer { commands: Vec::new(), ended: open.to_vec() };
         for entry in self.entries.lock().iter_mut().filter(|entry| entry.reply.is_some()) {
-            if entry.session.is_some_and(|offered| offered != session) {
-                let reason = "the link was restarted; the command may have been sent, and must not be sent twice";
-                entry.finish(SiteResult {
-                    state: CommandState::Unknown,
-                    reason: Some(reason.into()),
-                    was_received: true,
-                });
+            if !entry.is_shared && entry.sessions.iter().any(|offered| *offered != session) {
+                entry.finish_as_unknown(
+                    "the link was restarted; the command may have been sent, and must not be sent twice",
+                );
             } else if open.contains(&entry.command.id) {
                 offer.ended.retain(|id| *id != entry.command.id);
             } else if now < entry.site_deadline && open.len() + offer.commands.len() < MAX_OPEN_COMMANDS {
-                entry.session = Some(session);
+                if !entry.sessions.contains(&session) {
+                    entry.sessions.push(session);
+                }
                 entry.ticket.record_sending();
                 let timeout_ms = (entry.site_deadline - received).as_millis().try_into().unwrap_or(u32::MAX);
                 offer.commands.push(LinkCommand { timeout_ms, ..entry.command.clone() });
@@ -148,9 +219,14 @@ impl SiteQueue {
     /// Ends a command that the site was offered. Repeating it is harmless.
     pub fn finish(&self, id: u64, result: SiteResult) {
         let mut entries = self.entries.lock();
-        if let Some(entry) = entries.iter_mut().find(|entry| entry.command.id == id && entry.session.is_some()) {
-            entry.finish(result);
+        let Some(entry) = entries.iter_mut().find(|entry| entry.command.id == id && !entry.sessions.is_empty()) else {
+            return;
+        };
+        if !entry.is_shared {
+            return entry.finish(result);
         }
+        entry.result_count += 1;
+        entry.finish_if_all_have_answered(self.gateway_count.load(Ordering::Relaxed));
     }
 }
 

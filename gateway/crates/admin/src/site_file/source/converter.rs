@@ -1,23 +1,22 @@
 //! Converts a site file's TOML to JSON, with its variables and with the files and secrets that it refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
+use crate::site_file::{FILE_SECTIONS, FieldError, PLUGIN_CONTENT, can_be_reference};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
-use tidegate_admin::site_file::{FILE_SECTIONS, FieldError, PLUGIN_CONTENT, can_be_reference};
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, decode_with_lf, spreadsheet_text};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::files::FileSource;
 use super::syntax::to_json;
 use super::variables::declarations::{Environment, check_environment_name};
 use super::variables::positions::{TextPosition, driver_setting};
 use super::variables::substitution::{SubstitutionError, Variables};
-use crate::cli::secrets::read_text_with_lf;
 
 /// The total size of the plugins, files and variables that a site file refers to. It is the default of
 /// `plugins.tenant_bytes`.
@@ -57,8 +56,7 @@ enum ReferenceKind {
 
 pub(super) struct Converter<'a> {
     text: &'a str,
-    /// The site file's directory, where relative paths start.
-    directory: &'a Path,
+    files: FileSource<'a>,
     environment: Environment<'a>,
     /// `None` for a file without `[variables]`, in which `${` is ordinary text.
     variables: Option<Variables>,
@@ -73,13 +71,13 @@ pub(super) struct Converter<'a> {
 impl<'a> Converter<'a> {
     pub(super) fn new(
         text: &'a str,
-        directory: &'a Path,
+        files: FileSource<'a>,
         environment: Environment<'a>,
         variables: Option<Variables>,
     ) -> Self {
         Self {
             text,
-            directory,
+            files,
             environment,
             path: Vec::new(),
             remaining_bytes: MAX_INCLUDED_BYTES,
@@ -244,11 +242,11 @@ impl<'a> Converter<'a> {
         match kind {
             ReferenceKind::Environment => self.include_secret(self.read_variable(argument)?),
             ReferenceKind::File => {
-                let secret = self.read_file(argument, read_text_with_lf)?;
+                let secret = self.read_file(argument, decode_with_lf)?;
                 self.include_secret(secret)
             }
             ReferenceKind::DriverFile => {
-                let text = self.read_file(argument, |path| read_spreadsheet_text(path, MAX_FILE_BYTES))?;
+                let text = self.read_file(argument, spreadsheet_text)?;
                 self.reserve(text.len())?;
                 self.report.file_digests.insert(tidegate_plugin::digest(text.as_bytes()));
                 Ok(text.into())
@@ -279,18 +277,22 @@ impl<'a> Converter<'a> {
 
     fn read_variable(&self, name: &str) -> Result<String, String> {
         check_environment_name(name)?;
-        (self.environment)(name).ok_or_else(|| format!("the environment variable {name} is not set, or is empty"))
+        let other_cause = match self.files {
+            FileSource::Directory(_) => "",
+            FileSource::Revision(..) => ", or the site's configuration does not list it in rollouts.environment",
+        };
+        (self.environment)(name)
+            .ok_or_else(|| format!("the environment variable {name} is not set, or is empty{other_cause}"))
     }
 
-    fn read_file(&mut self, file: &str, read: fn(&Path) -> io::Result<String>) -> Result<String, String> {
+    fn read_file(&mut self, file: &str, decode: fn(Vec<u8>) -> io::Result<String>) -> Result<String, String> {
         if file.contains('\n') {
             return Err("file must be the path of a file, not its content".to_owned());
         }
         self.report.files.push(file.to_owned());
-        let file = self.directory.join(file);
-        let text = read(&file).map_err(|error| describe_read_error(&file, &error))?;
+        let text = self.files.read(file, MAX_FILE_BYTES, decode)?;
         match text.strip_suffix('\n').unwrap_or(&text) {
-            "" => Err(format!("{} is empty", file.display())),
+            "" => Err(format!("{} is empty", self.files.describe(file))),
             text => Ok(text.to_owned()),
         }
     }
@@ -306,11 +308,9 @@ impl<'a> Converter<'a> {
     fn include_item_file(&mut self, fields: &mut Map<String, Value>) -> Result<(), String> {
         let Some(Value::String(path)) = fields.get_mut("file") else { return Ok(()) };
         self.report.files.push(path.clone());
-        let (file, mut content) = (self.directory.join(&*path), Vec::new());
-        *path = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        File::open(&file)
-            .and_then(|opened| opened.take(self.remaining_bytes as u64 + 1).read_to_end(&mut content))
-            .map_err(|error| describe_read_error(&file, &error))?;
+        let file = std::mem::take(path);
+        *path = Path::new(&file).file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let content = self.files.read(&file, MAX_INCLUDED_BYTES as u64, Ok)?;
         self.reserve(content.len())?;
         self.report.file_digests.insert(tidegate_plugin::digest(&content));
         fields.insert(PLUGIN_CONTENT.to_owned(), STANDARD.encode(content).into());
@@ -326,9 +326,4 @@ impl<'a> Converter<'a> {
         })?;
         Ok(())
     }
-}
-
-fn describe_read_error(file: &Path, error: &io::Error) -> String {
-    let hint = if file.to_string_lossy().contains('\\') { "; separate folders with /" } else { "" };
-    format!("cannot read {}: {error}{hint}", file.display())
 }

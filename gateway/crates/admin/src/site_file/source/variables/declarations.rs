@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::site_file::FieldError;
+use crate::site_file::toml_writer::format_key;
 use serde_json::{Map, Value};
-use tidegate_admin::site_file::FieldError;
-use tidegate_admin::site_file::toml_writer::format_key;
 use tidegate_base::text::{join_with_or, shorten, suggestion};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -15,12 +15,12 @@ use toml::de::{DeTable, DeValue};
 use super::SECTION;
 use super::slips::is_quoted_literal;
 use super::substitution::{MAX_NAME_BYTES, Variable, VariableValue, Variables, declaration_error, is_name};
-use crate::cli::site_file::syntax::{LineIndex, TomlFile, to_json};
+use crate::site_file::source::syntax::{LineIndex, TomlFile, to_json};
 
 pub(super) const MAX_VARIABLES: usize = 1_000;
 
 /// Looks up an environment variable.
-pub(in crate::cli::site_file) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(super) struct VariableType {
     pub(super) name: &'static str,
@@ -131,11 +131,11 @@ impl Declaration {
 }
 
 /// The variables of a site file by name, with `None` for an invalid declaration.
-pub(in crate::cli::site_file) struct Declarations(BTreeMap<String, Option<Declaration>>);
+pub(in crate::site_file::source) struct Declarations(BTreeMap<String, Option<Declaration>>);
 
 impl Declarations {
     /// `section` is the table `[variables]` of the document `text`.
-    pub(in crate::cli::site_file) fn parse(
+    pub(in crate::site_file::source) fn parse(
         text: &str,
         section: &Spanned<DeValue<'_>>,
         errors: &mut Vec<FieldError>,
@@ -155,8 +155,12 @@ impl Declarations {
         Self(declarations)
     }
 
+    pub(in crate::site_file::source) fn declares(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Takes the `values` of a variables `file`, and returns a line for each of its errors.
-    pub(in crate::cli::site_file) fn assign(&mut self, file: &TomlFile, values: &DeTable<'_>) -> Vec<String> {
+    pub(in crate::site_file::source) fn assign(&mut self, file: &TomlFile, values: &DeTable<'_>) -> Vec<String> {
         if values.len() > MAX_VARIABLES {
             return vec![format!("{}:1: has more than {MAX_VARIABLES} values", file.name)];
         }
@@ -196,7 +200,7 @@ impl Declarations {
         value.map(drop).map_err(|reason| reason + hint)
     }
 
-    pub(in crate::cli::site_file) fn into_variables(
+    pub(in crate::site_file::source) fn into_variables(
         self,
         environment: Environment<'_>,
         errors: &mut Vec<FieldError>,
@@ -217,7 +221,7 @@ impl Declarations {
 }
 
 /// The error does not quote the text, because it may be the secret itself.
-pub(in crate::cli::site_file) fn check_environment_name(name: &str) -> Result<(), &'static str> {
+pub(in crate::site_file::source) fn check_environment_name(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
         return Err("env must be the name of an environment variable, of letters, digits and _");
     }

@@ -10,14 +10,23 @@ use toml::de::{DeTable, DeValue};
 
 use super::syntax_slips::describe_syntax_error;
 
+/// The default of `limits.bulk_bytes`.
+const MAX_SITE_FILE_BYTES: u64 = 16 << 20;
+
 /// The text of a file, which may not be valid yet.
-pub(super) struct TomlFile {
+pub struct TomlFile {
     /// The path as the user gave it.
-    pub(super) name: String,
-    pub(super) text: String,
+    pub name: String,
+    /// Its lines end in `\n`.
+    pub text: String,
 }
 
 impl TomlFile {
+    /// Reads a site file.
+    pub fn read_site_file(path: &Path) -> anyhow::Result<Self> {
+        Self::read(path, MAX_SITE_FILE_BYTES)
+    }
+
     pub(super) fn read(path: &Path, max_bytes: u64) -> anyhow::Result<Self> {
         let name = path.display().to_string();
         let text = read_text(path, max_bytes).with_context(|| format!("cannot read {name}"))?;

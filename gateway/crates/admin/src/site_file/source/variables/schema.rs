@@ -6,8 +6,8 @@ use super::SECTION;
 use super::declarations::{MAX_VARIABLES, TYPES};
 
 /// The schema that `tidegate schema` prints.
-pub(in crate::cli) fn site_file_schema() -> Value {
-    let mut site = tidegate_admin::site_file::schema::schema();
+pub fn site_file_schema() -> Value {
+    let mut site = crate::site_file::schema::schema();
     allow_variables(&mut site["properties"]);
     site["properties"][SECTION] = declarations();
     let definitions = &mut site["definitions"];
@@ -27,7 +27,7 @@ fn allow_variables(schema: &mut Value) {
     }
     let has_type = matches!(schema["type"].as_str(), Some("number" | "integer" | "boolean" | "array"));
     if has_type || schema["enum"][0].is_number() {
-        tidegate_admin::site_file::schema::add_alternative(schema, "variable");
+        crate::site_file::schema::add_alternative(schema, "variable");
     }
 }
 

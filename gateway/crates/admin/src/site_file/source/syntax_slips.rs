@@ -109,7 +109,7 @@ fn advice_for_value(value: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cli::site_file::syntax::TomlFile;
+    use crate::site_file::source::syntax::TomlFile;
 
     #[test]
     fn common_slips_are_told_what_to_do() {

@@ -10,8 +10,8 @@
 pub(super) mod declarations;
 mod escaping;
 pub(super) mod positions;
-pub(in crate::cli) mod schema;
-mod slips;
+pub(super) mod schema;
+pub(super) mod slips;
 pub(super) mod substitution;
 #[cfg(test)]
 mod tests;

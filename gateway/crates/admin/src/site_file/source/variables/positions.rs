@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
+use crate::site_file::is_in_plugin_settings;
 use serde_json::Value;
-use tidegate_admin::site_file::is_in_plugin_settings;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_engine::output;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli::site_file) enum TextPosition {
+pub(in crate::site_file::source) enum TextPosition {
     /// A section, a whole item or the name of a field, which are the same for all sites.
     Outline,
     /// Always a string: a name that the user chooses, or the path of a file.
@@ -27,7 +27,7 @@ pub(in crate::cli::site_file) enum TextPosition {
 
 impl TextPosition {
     /// For the last key of `path`.
-    pub(in crate::cli::site_file) fn of_key(path: &[String]) -> Self {
+    pub(in crate::site_file::source) fn of_key(path: &[String]) -> Self {
         let path: Vec<_> = path.iter().map(String::as_str).collect();
         match path[..] {
             ["site" | "retention" | "mqtt", _] => Self::Outline,
@@ -37,7 +37,7 @@ impl TextPosition {
         }
     }
 
-    pub(in crate::cli::site_file) fn of_value(path: &[String]) -> Self {
+    pub(in crate::site_file::source) fn of_value(path: &[String]) -> Self {
         // Only the gateway knows a driver's secrets. It refuses a secret in another setting.
         if driver_setting(path).is_some() {
             return Self::Secret;
@@ -59,7 +59,7 @@ impl TextPosition {
 }
 
 /// The name of the driver's setting that `path` leads to.
-pub(in crate::cli::site_file) fn driver_setting(path: &[String]) -> Option<&str> {
+pub(in crate::site_file::source) fn driver_setting(path: &[String]) -> Option<&str> {
     let [section, _, field, settings, name] = path else { return None };
     ([section, field, settings] == ["inputs", "driver", "settings"]).then_some(name)
 }

@@ -7,43 +7,44 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use crate::site_file::toml_writer::format_key;
+use crate::site_file::{FieldError, PLUGIN_CONTENT, ShortHash};
 use anyhow::Context as _;
 use serde_json::Value;
-use tidegate_admin::site_file::toml_writer::format_key;
-use tidegate_admin::site_file::{FieldError, PLUGIN_CONTENT, ShortHash};
 use tidegate_backup::SiteReferences;
+use tidegate_base::config::RolloutsConfig;
+use tidegate_base::process::current_process::read_variable;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::converter::{ConversionReport, Converter};
+use super::files::FileSource;
 use super::syntax::{LineIndex, TomlFile, to_json};
 use super::toml_terms::{in_toml_terms, variable_hint};
 use super::variables::SECTION;
 use super::variables::declarations::{Declarations, Environment};
-use crate::cli::secrets::read_variable;
-use crate::cli::terminal::eprint;
 
-/// The default of `limits.bulk_bytes`.
-const MAX_SITE_FILE_BYTES: u64 = 16 << 20;
 /// Hiding a shorter value in a message would only garble the words that contain it.
 const MIN_HIDDEN_BYTES: usize = 4;
 
 /// A site file with valid TOML syntax.
-pub(in crate::cli) struct SiteFile {
+pub struct SiteFile {
     source: TomlFile,
     /// The site file, with all variables and references resolved.
-    pub(in crate::cli) site: Value,
+    pub site: Value,
     /// For a file with variables: the hash of what all its sites share.
-    pub(in crate::cli) hash: Option<ShortHash>,
+    pub hash: Option<ShortHash>,
     report: ConversionReport,
 }
 
-/// The errors of a site file, which have been printed.
+/// The errors of a site file. Its `Display` only counts them.
 #[derive(Debug)]
-pub(in crate::cli) struct InvalidSiteFile {
-    name: String,
-    pub(in crate::cli) lines: Vec<String>,
+pub struct InvalidSiteFile {
+    /// The name of the file.
+    pub name: String,
+    /// Each has the line of the file.
+    pub lines: Vec<String>,
 }
 
 impl fmt::Display for InvalidSiteFile {
@@ -55,30 +56,72 @@ impl fmt::Display for InvalidSiteFile {
 
 impl std::error::Error for InvalidSiteFile {}
 
+/// What to do with a value for a variable that the file does not declare.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Undeclared {
+    Refuse,
+    /// Nobody is at a site to edit its variables file when a revision adds or drops a variable.
+    Warn,
+}
+
 impl SiteFile {
     /// Reads the file, the file with the `values` of its variables, and everything that it refers to.
     ///
     /// # Errors
-    /// Fails if a file is unreadable or is not TOML, or if `values` has an error, after printing the errors. For the
+    /// Fails if a file is unreadable or is not TOML, or if `values` has an error. For the
     /// other errors, see [`Self::has_errors`].
-    pub(in crate::cli) fn read(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
-        Self::read_with(file, values, &read_variable)
+    pub fn read(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
+        Self::read_with(file, values, Undeclared::Refuse, &read_variable)
     }
 
-    fn read_with(file: &Path, values: Option<&Path>, environment: Environment<'_>) -> anyhow::Result<Self> {
-        let source = TomlFile::read(file, MAX_SITE_FILE_BYTES)?;
+    /// Like [`Self::read`], with a variables file that also serves revisions.
+    pub fn read_beside_revisions(file: &Path, values: Option<&Path>) -> anyhow::Result<Self> {
+        Self::read_with(file, values, Undeclared::Warn, &read_variable)
+    }
+
+    fn read_with(
+        file: &Path,
+        values: Option<&Path>,
+        undeclared: Undeclared,
+        environment: Environment<'_>,
+    ) -> anyhow::Result<Self> {
+        let source = TomlFile::read_site_file(file)?;
         let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose()?;
         let name = values
             .as_ref()
             .map_or_else(|| source.name.clone(), |values| format!("{} with {}", source.name, values.name));
         let directory = file.parent().unwrap_or(Path::new(""));
-        Self::parse(source, values.as_ref(), directory, environment).map_err(|lines| print_errors(name, lines))
+        let parsed = Self::parse(source, values.as_ref(), undeclared, FileSource::Directory(directory), environment);
+        Ok(parsed.map_err(|lines| InvalidSiteFile { name, lines })?)
+    }
+
+    /// Reads a revision with this gateway's variables file. Fails with a line for each error.
+    pub(crate) fn read_revision(
+        source: TomlFile,
+        values: Option<&Path>,
+        files: &BTreeMap<String, Vec<u8>>,
+        config: &RolloutsConfig,
+    ) -> Result<Self, Vec<String>> {
+        let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose();
+        let values = values.map_err(|error| vec![format!("{error:#}")])?;
+        let environment = |name: &str| read_variable(name).filter(|_| config.lists_variable(name));
+        let file =
+            Self::parse(source, values.as_ref(), Undeclared::Warn, FileSource::Revision(files, config), &environment)?;
+        if file.has_errors() { Err(file.error_lines(Vec::new())) } else { Ok(file) }
+    }
+
+    /// The lines for errors in a file that has not been converted.
+    pub(super) fn locate_errors(source: &TomlFile, errors: Vec<FieldError>) -> Vec<String> {
+        let source = TomlFile { name: source.name.clone(), text: source.text.clone() };
+        let report = ConversionReport { errors, ..ConversionReport::default() };
+        Self { source, site: Value::Null, hash: None, report }.error_lines(Vec::new())
     }
 
     pub(super) fn parse(
         source: TomlFile,
         values: Option<&TomlFile>,
-        directory: &Path,
+        undeclared: Undeclared,
+        files: FileSource<'_>,
         environment: Environment<'_>,
     ) -> Result<Self, Vec<String>> {
         let mut document = source.parse()?;
@@ -87,17 +130,25 @@ impl SiteFile {
         let mut errors = Vec::new();
         let mut declarations =
             document.remove(SECTION).map(|table| Declarations::parse(&source.text, &table, &mut errors));
+        let mut warnings = Vec::new();
         let value_errors = match (&mut declarations, values) {
-            (Some(declarations), Some(values)) => declarations.assign(values, &values.parse()?),
-            (None, Some(values)) => {
+            (Some(declarations), Some(values)) => {
+                let mut table = values.parse()?;
+                if undeclared == Undeclared::Warn {
+                    warnings = remove_undeclared(&mut table, declarations);
+                }
+                declarations.assign(values, &table)
+            }
+            (None, Some(values)) if undeclared == Undeclared::Refuse => {
                 vec![format!("{}:1: has no [variables] for the values in {}", source.name, values.name)]
             }
-            (_, None) => Vec::new(),
+            _ => Vec::new(),
         };
         let variables = declarations.map(|declarations| declarations.into_variables(environment, &mut errors));
         let (site, mut report) =
-            Converter::new(&source.text, directory, environment, variables).convert_site_file(&document);
+            Converter::new(&source.text, files, environment, variables).convert_site_file(&document);
         report.errors.extend(errors);
+        report.warnings.extend(warnings);
         drop(document);
         let hash = shared.map(|shared| ShortHash::of(&serde_json::json!([shared, report.file_digests])));
         let file = Self { source, site, hash, report };
@@ -105,24 +156,24 @@ impl SiteFile {
     }
 
     /// Whether a value could not be read. The site file must then not be applied.
-    pub(in crate::cli) fn has_errors(&self) -> bool {
+    pub fn has_errors(&self) -> bool {
         !self.report.errors.is_empty()
     }
 
     /// Whether a variable could not be substituted. Checking the rest of the site file would then give false errors.
-    pub(super) fn lacks_variables(&self) -> bool {
+    pub fn lacks_variables(&self) -> bool {
         !self.report.unsubstituted.is_empty()
     }
 
-    /// Fails, after printing the errors, if a value in the table at `path` could not be read.
-    pub(in crate::cli) fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
+    /// Fails if a value in the table at `path` could not be read.
+    pub fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
         let mut failed = self.report.errors.iter().map(|error| &error.path).chain(&self.report.unsubstituted);
         let is_inside = |failed: &Vec<String>| failed.iter().take(path.len()).eq(path);
         if failed.any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
     }
 
     /// Describes the gateway's warnings about a file without errors, and the likely slips with its variables.
-    pub(in crate::cli) fn warning_lines(&self, mut warnings: Vec<FieldError>) -> Vec<String> {
+    pub fn warning_lines(&self, mut warnings: Vec<FieldError>) -> Vec<String> {
         warnings.extend(self.report.warnings.iter().cloned());
         if warnings.is_empty() {
             return Vec::new();
@@ -130,12 +181,12 @@ impl SiteFile {
         self.error_lines(warnings).iter().map(|line| format!("warning: {line}")).collect()
     }
 
-    /// Prints the file's own errors and those that the gateway found, and returns the error that ends the command.
-    pub(in crate::cli) fn report_errors(&self, gateway_errors: Vec<FieldError>) -> anyhow::Error {
-        print_errors(self.source.name.clone(), self.error_lines(gateway_errors))
+    /// The file's own errors, and those that the gateway has found.
+    pub fn report_errors(&self, gateway_errors: Vec<FieldError>) -> anyhow::Error {
+        InvalidSiteFile { name: self.source.name.clone(), lines: self.error_lines(gateway_errors) }.into()
     }
 
-    pub(super) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
+    pub(crate) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
         let ConversionReport { errors, secrets, written_keys, .. } = &self.report;
         for error in &mut gateway_errors {
             if let [.., field] = &mut error.path[..]
@@ -166,23 +217,29 @@ impl SiteFile {
 }
 
 /// Finds the files and the environment variables that a site file reads, for a complete backup.
-pub(in crate::cli) fn find_references(file: &Path, values: Option<&Path>) -> anyhow::Result<SiteReferences> {
+pub fn find_references(file: &Path, values: Option<&Path>) -> anyhow::Result<SiteReferences> {
     let environment = RefCell::new(BTreeMap::new());
     let record = |name: &str| {
         let value = read_variable(name)?;
         environment.borrow_mut().insert(name.to_owned(), value.clone());
         Some(value)
     };
-    let site = SiteFile::read_with(file, values, &record).context("cannot find the files that the site file names")?;
+    let site = SiteFile::read_with(file, values, Undeclared::Warn, &record)
+        .context("cannot find the files that the site file names")?;
     let errors = site.error_lines(Vec::new());
     Ok(SiteReferences { files: site.report.files, environment: environment.into_inner(), errors })
 }
 
-fn print_errors(name: String, lines: Vec<String>) -> anyhow::Error {
-    for line in &lines {
-        eprint(line);
+/// Returns a warning for each value that it removes.
+fn remove_undeclared(values: &mut DeTable<'_>, declarations: &Declarations) -> Vec<FieldError> {
+    let mut warnings = Vec::new();
+    let undeclared: Vec<_> = values.keys().filter(|name| !declarations.declares(name.get_ref())).cloned().collect();
+    for name in undeclared {
+        let message = format!("does not declare {}, for which the site has a value", format_key(name.get_ref()));
+        warnings.push(FieldError { path: vec![SECTION.to_owned()], message });
+        values.remove(&name);
     }
-    InvalidSiteFile { name, lines }.into()
+    warnings
 }
 
 /// Returns the offset of the value at `path`, or else of the nearest value that encloses it, the path as text,
@@ -216,15 +273,17 @@ mod tests {
 
     use std::fs::{self, File};
 
+    use crate::site_file::toml_writer::format_site_file;
     use serde_json::{Map, json};
-    use tidegate_admin::site_file::toml_writer::format_site_file;
 
     use super::*;
-    use crate::cli::site_file::converter::MAX_INCLUDED_BYTES;
+    use crate::site_file::source::converter::MAX_INCLUDED_BYTES;
 
     fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
         let source = TomlFile { name: "site.toml".to_owned(), text: text.to_owned() };
-        SiteFile::parse(source, None, directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))
+        SiteFile::parse(source, None, Undeclared::Refuse, FileSource::Directory(directory), &|name| {
+            (name == "SET").then(|| "s3cret".to_owned())
+        })
     }
 
     fn parse(text: &str) -> SiteFile {

@@ -2,14 +2,16 @@
 
 use std::path::Path;
 
+use crate::site_file::FieldError;
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use tidegate_admin::site_file::FieldError;
 
 use super::declarations::MAX_VARIABLES;
 use super::substitution::{MAX_SUBSTITUTED_BYTES, MAX_USES_PER_STRING};
-use crate::cli::site_file::reader::SiteFile;
-use crate::cli::site_file::syntax::TomlFile;
+use crate::site_file::source::files::FileSource;
+use crate::site_file::source::reader::SiteFile;
+use crate::site_file::source::reader::Undeclared;
+use crate::site_file::source::syntax::TomlFile;
 
 /// Fails with the lines of all errors.
 fn parse(site: &str, values: &str) -> Result<SiteFile, String> {
@@ -20,7 +22,13 @@ fn parse(site: &str, values: &str) -> Result<SiteFile, String> {
         "TEXT" => Some("hunter${2}".to_owned()),
         _ => None,
     };
-    match SiteFile::parse(file("site", site), values.as_ref(), Path::new("/nonexistent"), &environment) {
+    match SiteFile::parse(
+        file("site", site),
+        values.as_ref(),
+        Undeclared::Refuse,
+        FileSource::Directory(Path::new("/nonexistent")),
+        &environment,
+    ) {
         Ok(file) if file.has_errors() => Err(file.error_lines(Vec::new()).join("\n")),
         result => result.map_err(|lines| lines.join("\n")),
     }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::site_file::FieldError;
 use serde_json::Value;
-use tidegate_admin::site_file::FieldError;
 use tidegate_base::text::suggestion;
 
 use super::SECTION;
@@ -34,7 +34,7 @@ pub(super) struct Variable {
     pub(super) is_secret: bool,
 }
 
-pub(in crate::cli::site_file) enum SubstitutionError {
+pub(in crate::site_file::source) enum SubstitutionError {
     Invalid(String),
     /// The variable has no valid value, which is reported once and not at each use.
     AlreadyReported,
@@ -46,14 +46,14 @@ impl<T: Into<String>> From<T> for SubstitutionError {
     }
 }
 
-pub(in crate::cli::site_file) struct Substituted {
-    pub(in crate::cli::site_file) value: Value,
-    pub(in crate::cli::site_file) has_secret: bool,
-    pub(in crate::cli::site_file) warnings: BTreeSet<String>,
+pub(in crate::site_file::source) struct Substituted {
+    pub(in crate::site_file::source) value: Value,
+    pub(in crate::site_file::source) has_secret: bool,
+    pub(in crate::site_file::source) warnings: BTreeSet<String>,
 }
 
 /// The variables of one site.
-pub(in crate::cli::site_file) struct Variables {
+pub(in crate::site_file::source) struct Variables {
     by_name: BTreeMap<String, Variable>,
     substituted_bytes: usize,
     used: BTreeSet<String>,
@@ -64,7 +64,7 @@ impl Variables {
         Self { by_name, substituted_bytes: 0, used: BTreeSet::new() }
     }
 
-    pub(in crate::cli::site_file) fn secrets(&self) -> impl Iterator<Item = String> {
+    pub(in crate::site_file::source) fn secrets(&self) -> impl Iterator<Item = String> {
         self.by_name.values().filter_map(|variable| match &variable.value {
             VariableValue::Known(Value::String(text)) if variable.is_secret => Some(text.clone()),
             _ => None,
@@ -72,14 +72,14 @@ impl Variables {
     }
 
     /// `None` stands for a name that could not be read.
-    pub(in crate::cli::site_file) fn set_site_name(&mut self, name: Option<Value>) {
+    pub(in crate::site_file::source) fn set_site_name(&mut self, name: Option<Value>) {
         let value = name.map_or(VariableValue::Invalid, VariableValue::Known);
         self.by_name.insert(SITE_NAME.to_owned(), Variable { value, is_secret: false });
     }
 
     /// Warns of a site's values that refer to a variable. Call it before [`Self::resolve_defaults`], because a default
     /// can escape a `${` on purpose.
-    pub(in crate::cli::site_file) fn check_values(&self) -> impl Iterator<Item = FieldError> {
+    pub(in crate::site_file::source) fn check_values(&self) -> impl Iterator<Item = FieldError> {
         self.by_name.iter().filter_map(|(name, variable)| {
             let VariableValue::Known(value) = &variable.value else { return None };
             let text = value.to_string();
@@ -90,7 +90,7 @@ impl Variables {
     }
 
     /// Warns of the variables that nothing has used so far.
-    pub(in crate::cli::site_file) fn check_unused(&self) -> impl Iterator<Item = FieldError> {
+    pub(in crate::site_file::source) fn check_unused(&self) -> impl Iterator<Item = FieldError> {
         let unused = self.by_name.keys().filter(|name| *name != SITE_NAME && !self.used.contains(*name));
         unused.map(|name| {
             declaration_error(name, format!("is never used; write ${{{name}}} where its value belongs, or remove it"))
@@ -98,7 +98,7 @@ impl Variables {
     }
 
     /// Resolves the defaults that use variables. They do not see each other, so there is no order and no cycle.
-    pub(in crate::cli::site_file) fn resolve_defaults(&mut self, errors: &mut Vec<FieldError>) {
+    pub(in crate::site_file::source) fn resolve_defaults(&mut self, errors: &mut Vec<FieldError>) {
         let mut resolved = Vec::new();
         for name in self.by_name.keys().cloned().collect::<Vec<_>>() {
             let VariableValue::Derived(default) = &self.by_name[&name].value else { continue };
@@ -125,7 +125,7 @@ impl Variables {
         Ok(())
     }
 
-    pub(in crate::cli::site_file) fn substitute(
+    pub(in crate::site_file::source) fn substitute(
         &mut self,
         text: &str,
         position: TextPosition,

@@ -1,0 +1,193 @@
+//! Decides whether a revision has failed its trial.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tidegate_base::message::Tenant;
+use tidegate_base::problems::{self, Condition, Subject};
+use tidegate_core::error::ApiError;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::http::problem::Problem;
+
+use super::attempt::link;
+use super::state::Trial;
+use crate::AdminState;
+use crate::api::topics::monitored_statistics;
+use crate::monitoring::endpoint_health::EndpointHealth;
+use crate::monitoring::status::{ProblemViewer, problem_sentence, tenant_problems};
+use crate::site_file::ItemKind;
+use crate::site_file::revision_steps::ItemName;
+
+/// Connections need time after a change, and a centre may restart. A failure counts once it has lasted this long, or
+/// for half of the trial.
+const MAX_GRACE: Duration = Duration::from_secs(120);
+/// The same for the faults of plugins. Messages are also held while a plugin is loaded.
+const MAX_PLUGIN_GRACE: Duration = Duration::from_secs(5);
+
+/// Something that does not work at the moment.
+pub(super) struct Failure {
+    /// The item of the site file. A new one that fails to connect has never worked, so it does not count.
+    item: Option<ItemName>,
+    is_plugin_fault: bool,
+    sentence: String,
+    cause: String,
+}
+
+/// By a key that stays the same while the failure lasts.
+pub(super) type Failures = BTreeMap<String, Failure>;
+
+/// The number of faults of the uploaded plugins that a set-up uses, by their digests.
+pub(super) type FaultCounts = BTreeMap<String, u64>;
+
+/// Finds what fails now. A plugin counts if it has more faults than in `counts`.
+pub(super) async fn check(app: &Arc<AdminState>, outline: &Value, counts: &FaultCounts) -> Result<Failures, ApiError> {
+    let state = app.clone();
+    let checking = tokio::task::spawn_blocking(move || check_status(&state));
+    let mut failures = checking.await.map_err(|_| Problem::internal("failed to collect the status"))?;
+    let link_state = link(app).map_or_else(|| Err("its output does not run".to_owned()), |link| link.check());
+    if let Err(cause) = link_state {
+        let sentence = "The link to the central gateway is down".to_owned();
+        failures.insert("link".to_owned(), Failure { item: None, is_plugin_fault: false, sentence, cause });
+    }
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let in_use =
+        outline["plugins"].as_object().into_iter().flatten().filter_map(|(_, plugin)| plugin["digest"].as_str());
+    let in_use: BTreeSet<_> = in_use.collect();
+    for (name, versions) in app.registry.list(&tenant).await? {
+        for version in versions.iter().filter(|version| in_use.contains(version.digest.as_str())) {
+            let usage = app.plugins.usage(&tenant, &version.id(&tenant));
+            let has_new_faults = usage.faults.iter().sum::<u64>() > counts.get(&version.digest).copied().unwrap_or(0);
+            if let Some(fault) = usage.last_fault.filter(|_| has_new_faults) {
+                let sentence = format!("The plugin {name} is failing");
+                let failure = Failure { item: None, is_plugin_fault: true, sentence, cause: fault.reason.into() };
+                failures.insert(format!("faults of {name}"), failure);
+            }
+        }
+    }
+    Ok(failures)
+}
+
+/// Counts the faults so far, which say nothing about the next revision.
+pub(super) async fn count_faults(app: &AdminState) -> Result<FaultCounts, ApiError> {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let versions = app.registry.list(&tenant).await?.into_values().flatten();
+    Ok(versions
+        .map(|version| (version.digest.clone(), app.plugins.usage(&tenant, &version.id(&tenant)).faults.iter().sum()))
+        .collect())
+}
+
+fn check_status(app: &AdminState) -> Failures {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let topics = monitored_statistics(app, Some(&tenant));
+    let endpoints = EndpointHealth::collect(app, &topics);
+    let mut failures = Failures::new();
+    for problem in tenant_problems(app, &tenant, ProblemViewer::Administrator, None, &topics, &endpoints) {
+        let Subject::Item(kind, name) = &problem.subject else { continue };
+        let item = match kind {
+            problems::ItemKind::Input => Some((ItemKind::Input, name.clone())),
+            problems::ItemKind::Rule => Some((ItemKind::Rule, name.clone())),
+            problems::ItemKind::Output => Some((ItemKind::Output, name.clone())),
+            problems::ItemKind::Bridge => Some((ItemKind::Bridge, name.clone())),
+            problems::ItemKind::Plugin | problems::ItemKind::Queue => None,
+            _ => continue,
+        };
+        let is_plugin_fault = match problem.condition {
+            Condition::Held | Condition::Quarantined => true,
+            Condition::Failing | Condition::Faulty | Condition::Offline | Condition::Refused | Condition::Rejected => {
+                false
+            }
+            _ => continue,
+        };
+        let sentence = problem_sentence(&problem.subject, "", problem.condition);
+        let failure = Failure { item, is_plugin_fault, sentence, cause: problem.description };
+        failures.entry(format!("{} {}", problem.subject, problem.condition)).or_insert(failure);
+    }
+    failures
+}
+
+/// Follows the failures during one run of a trial. It does no I/O.
+pub(super) struct TrialWatch {
+    duration: Duration,
+    /// When each present failure was first seen, as the time since the start.
+    since: BTreeMap<String, Duration>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Undecided,
+    Passed,
+    /// With a sentence that quotes nothing, followed by the causes.
+    Failed(Vec<String>),
+}
+
+impl TrialWatch {
+    pub(super) fn new(duration: Duration) -> Self {
+        Self { duration, since: BTreeMap::new() }
+    }
+
+    /// A trial does not end while a new failure is in its grace period.
+    pub(super) fn observe(&mut self, trial: &Trial, mut failures: Failures, elapsed: Duration) -> Verdict {
+        failures.retain(|key, failure| {
+            let has_existed = failure.item.as_ref().is_none_or(|item| trial.earlier_items.contains(item));
+            !trial.earlier_failures.contains(key) && (has_existed || failure.is_plugin_fault)
+        });
+        self.since.retain(|key, _| failures.contains_key(key));
+        for (key, failure) in &failures {
+            let since = *self.since.entry(key.clone()).or_insert(elapsed);
+            let grace = if failure.is_plugin_fault { MAX_PLUGIN_GRACE } else { MAX_GRACE };
+            if elapsed - since >= grace.min(self.duration / 2) {
+                let causes = failures.values().map(|failure| format!("{}: {}", failure.sentence, failure.cause));
+                return Verdict::Failed([failure.sentence.clone()].into_iter().chain(causes).collect());
+            }
+        }
+        if failures.is_empty() && elapsed >= self.duration { Verdict::Passed } else { Verdict::Undecided }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::revisions::state::Installation;
+
+    /// Returns the second of the verdict, and whether the trial has passed. `failing` gives the inputs that fail then.
+    fn run(failing: impl Fn(u64) -> &'static [&'static str]) -> (u64, bool) {
+        let input = |name: &str| (ItemKind::Input, name.to_owned());
+        let trial = Trial {
+            next: Installation::default(),
+            is_applied: true,
+            kept: BTreeSet::new(),
+            earlier_edits: BTreeSet::new(),
+            earlier_items: [input("good"), input("broken")].into(),
+            earlier_failures: ["broken".to_owned()].into(),
+            starts: 0,
+            failure: None,
+        };
+        let failure = |name: &&str| {
+            let failure = Failure {
+                item: Some(input(name)),
+                is_plugin_fault: false,
+                sentence: String::new(),
+                cause: String::new(),
+            };
+            ((*name).to_owned(), failure)
+        };
+        let mut watch = TrialWatch::new(Duration::from_secs(300));
+        for second in 0.. {
+            match watch.observe(&trial, failing(second).iter().map(failure).collect(), Duration::from_secs(second)) {
+                Verdict::Undecided => {}
+                verdict => return (second, verdict == Verdict::Passed),
+            }
+        }
+        unreachable!("the loop has no end")
+    }
+
+    #[test]
+    fn only_a_lasting_failure_of_what_has_worked_fails_a_trial() {
+        assert_eq!(run(|_| &["broken", "new"]), (300, true));
+        assert_eq!(run(|second| if second % 100 < 90 { &["good"] } else { &[] }), (390, true));
+        assert_eq!(run(|second| if second >= 10 { &["good"] } else { &[] }), (130, false));
+        assert_eq!(run(|second| if second >= 299 { &["good"] } else { &[] }), (419, false));
+    }
+}

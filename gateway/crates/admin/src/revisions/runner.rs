@@ -1,0 +1,248 @@
+//! Drives the revisions of a site: at a start, and whenever the centre offers one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use tidegate_base::process::fault_points;
+use tidegate_core::error::ApiError;
+use tidegate_fleet::link::{DownloadError, LinkHandle};
+use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionOffer};
+use tokio::time::{Instant, sleep};
+
+use super::attempt::{self, Refusal, link, parse_manifest, state};
+use super::health::{self, FaultCounts, TrialWatch, Verdict};
+use super::state::{Installation, RevisionState, attempt};
+use crate::AdminState;
+use crate::site_file::revision_steps::{ItemHashes, ItemNames, outline};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after the link or the disk has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How often a refused revision is checked again, and the removal of leftovers is tried again. A person may have edited
+/// the variables file, or an output may have delivered its messages.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// One or two restarts may be power cuts. More suggest that the revision ends the process.
+const MAX_STARTS_IN_TRIAL: u32 = 2;
+
+/// Continues the stored revision or trial, before clients can connect. Returns whether that takes the place of the
+/// startup file.
+pub fn resume_at_startup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiError>> {
+    Box::pin(async move {
+        let mut state = RevisionState::load(app).await?;
+        if app.config.rollouts.accept_from.is_none() {
+            if state != RevisionState::default() {
+                RevisionState::default().save(app, None).await?;
+            }
+            return Ok(false);
+        }
+        let has_trial = state.trial.is_some();
+        app.routes.keep_replaced_state(has_trial);
+        let has_revision = state.current.offer.is_some();
+        if let Some(trial) = &mut state.trial {
+            trial.starts += 1;
+            state.is_changing = !trial.is_applied || trial.failure.is_some();
+        }
+        let starts = state.trial.as_ref().filter(|trial| trial.failure.is_none()).map_or(0, |trial| trial.starts);
+        *app.revisions.state.lock() = state.clone();
+        let resuming = async {
+            if !has_trial {
+                // After a recovery, what is missing has not been deleted by a person.
+                return attempt::reapply(app, app.data_loss.is_some()).await;
+            }
+            state.save(app, None).await?;
+            if starts > MAX_STARTS_IN_TRIAL {
+                attempt::fail(app, vec![format!("The gateway has restarted {starts} times during the trial")]).await?;
+            }
+            attempt::finish_change(app).await
+        };
+        if let Err(refusal) = resuming.await {
+            report_unapplied(app, &refusal);
+        }
+        Ok(has_trial || has_revision)
+    })
+}
+
+/// Remembers the items of the startup file that has just been applied, which the first revision replaces.
+pub async fn record_startup_file(app: &AdminState, document: &Value) -> Result<(), ApiError> {
+    let before = state(app);
+    let removed = before.current.removed.clone();
+    let mut current = Installation { described: ItemHashes::of_file(document), removed, ..Installation::default() };
+    current.record(&ItemHashes::of(&outline(app).await?), &ItemNames::new());
+    if current == before.current {
+        return Ok(());
+    }
+    RevisionState { current, ..before }.save(app, None).await
+}
+
+fn report_unapplied(app: &AdminState, refusal: &Refusal) {
+    let reason = refusal.lines.first().map_or("", String::as_str);
+    tracing::error!(reason, "cannot apply the revision; running with the stored setup");
+    *app.site_file_error.lock() =
+        Some(format!("running with the stored setup, because the revision does not fit: {reason}"));
+}
+
+/// Runs until the gateway stops. Each change of the set-up runs to completion.
+pub fn run(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if app.config.rollouts.accept_from.is_none() {
+            return;
+        }
+        let mut runner =
+            Runner { app, faults: FaultCounts::new(), watch: None, refused: None, reapplied: Instant::now() };
+        let stopping = runner.app.inputs.context.stopping.clone();
+        let mut delay = Duration::ZERO;
+        while stopping.run_until_cancelled(sleep(delay)).await.is_some() {
+            let before = state(&runner.app);
+            delay = match runner.step().await {
+                Ok(()) => CHECK_INTERVAL,
+                Err(refusal) => {
+                    tracing::debug!(reason = refusal.lines.first(), "a step of a revision will be repeated");
+                    RETRY_DELAY
+                }
+            };
+            if let Some(link) = link(&runner.app).filter(|_| state(&runner.app) != before) {
+                link.report_now();
+            }
+        }
+    })
+}
+
+struct Runner {
+    app: Arc<AdminState>,
+    /// The faults of plugins before the trial.
+    faults: FaultCounts,
+    /// With the time at which this run began to watch the trial, and the set-up then.
+    watch: Option<(TrialWatch, Instant, Value)>,
+    /// The last offer that did not fit, and when it was checked.
+    refused: Option<(RevisionOffer, Instant)>,
+    reapplied: Instant,
+}
+
+impl Runner {
+    async fn step(&mut self) -> Result<(), Refusal> {
+        let app = self.app.clone();
+        attempt::finish_change(&app).await?;
+        let state = state(&app);
+        if state.trial.is_some() {
+            return self.watch_trial().await;
+        }
+        self.watch = None;
+        let has_work = !state.current.removed.is_empty() || app.site_file_error.lock().is_some();
+        if has_work && self.reapplied.elapsed() >= RECHECK_INTERVAL {
+            self.reapply().await;
+        }
+        let Some(link) = link(&app) else { return Ok(()) };
+        let last_id = state.current.offer.as_ref().map_or(0, |offer| offer.rollout);
+        let last_id = last_id.max(state.failure.as_ref().map_or(0, |failure| failure.rollout));
+        let Some(offer) = link.offer().filter(|offer| offer.rollout > last_id) else {
+            // A new link has no offer until its first report.
+            if link.has_reported() {
+                app.revisions.state.lock().pending = None;
+                self.refused = None;
+            }
+            return Ok(());
+        };
+        if self.refused.as_ref().is_some_and(|(refused, time)| *refused == offer && time.elapsed() < RECHECK_INTERVAL) {
+            return Ok(());
+        }
+        self.take(&link, offer).await
+    }
+
+    async fn reapply(&mut self) {
+        self.reapplied = Instant::now();
+        if let Err(refusal) = attempt::reapply(&self.app, false).await {
+            report_unapplied(&self.app, &refusal);
+        }
+    }
+
+    async fn take(&mut self, link: &LinkHandle, offer: RevisionOffer) -> Result<(), Refusal> {
+        let app = self.app.clone();
+        let is_recheck = self.refused.take().is_some_and(|(refused, _)| refused == offer);
+        if !is_recheck {
+            app.revisions.state.lock().pending = Some(attempt(&offer, AttemptState::Downloading, Vec::new()));
+            link.report_now();
+        }
+        let Some(downloaded) = app.inputs.context.stopping.run_until_cancelled(download(&app, link, &offer)).await
+        else {
+            return Ok(());
+        };
+        let refusal = match downloaded {
+            Err(DownloadError::Link(reason)) => return Err(Refusal { lines: vec![reason], is_temporary: true }),
+            Err(DownloadError::Refused(reason)) => vec![reason].into(),
+            // The roll-out may have been stopped meanwhile.
+            Ok(_) if link.offer().as_ref() != Some(&offer) => return Ok(()),
+            Ok(files) => {
+                self.faults = health::count_faults(&app).await?;
+                match attempt::begin(&app, &offer, files).await {
+                    Err(refusal) if state(&app).trial.is_none() => refusal,
+                    result => return result,
+                }
+            }
+        };
+        if !is_recheck {
+            tracing::warn!(
+                revision = offer.revision,
+                reason = refusal.lines.first(),
+                "a revision does not fit this site"
+            );
+        }
+        app.revisions.state.lock().pending = Some(attempt(&offer, AttemptState::Refused, refusal.lines));
+        self.refused = Some((offer, Instant::now()));
+        Ok(())
+    }
+
+    async fn watch_trial(&mut self) -> Result<(), Refusal> {
+        let app = self.app.clone();
+        let Some(trial) = state(&app).trial else { return Ok(()) };
+        let seconds = trial.next.offer.as_ref().map_or(0, |offer| offer.options.trial_seconds);
+        // A failing disk makes many things fail that the revision is not to blame for.
+        if app.writer.is_degraded() {
+            self.watch = None;
+            return Ok(());
+        }
+        let (watch, started, setup) = match &mut self.watch {
+            Some(watch) => watch,
+            None => {
+                let watch = TrialWatch::new(Duration::from_secs(seconds.into()));
+                self.watch.insert((watch, Instant::now(), outline(&app).await?))
+            }
+        };
+        fault_points::async_point("revision-on-trial").await;
+        let failures = health::check(&app, setup, &self.faults).await?;
+        match if seconds == 0 { Verdict::Passed } else { watch.observe(&trial, failures, started.elapsed()) } {
+            Verdict::Undecided => return Ok(()),
+            Verdict::Passed => {
+                attempt::accept(&app).await?;
+                self.reapply().await;
+            }
+            Verdict::Failed(reasons) => {
+                attempt::fail(&app, reasons).await?;
+                attempt::finish_change(&app).await?;
+            }
+        }
+        self.watch = None;
+        Ok(())
+    }
+}
+
+/// Returns the digests of all files of the revision.
+async fn download(app: &AdminState, link: &LinkHandle, offer: &RevisionOffer) -> Result<Vec<String>, DownloadError> {
+    let unreadable = |refusal: Refusal| DownloadError::Refused(refusal.lines.join("; "));
+    // JSON takes up to twice the space for a text with many quotes and line breaks.
+    let manifest = link.download(&offer.digest, 2 * Manifest::MAX_REVISION_BYTES).await?;
+    let Manifest { files, .. } = parse_manifest(&manifest).map_err(unreadable)?;
+    drop(manifest);
+    let digests: Vec<_> = files.values().chain([&offer.digest]).cloned().collect();
+    // This deletes the files of the revisions that were refused.
+    let state = RevisionState { pending_files: digests.clone(), ..state(app) };
+    state.save(app, None).await.map_err(|error| unreadable(error.into()))?;
+    let mut remaining_bytes = Manifest::MAX_REVISION_BYTES;
+    for digest in files.values() {
+        let bytes = link.download(digest, remaining_bytes).await?.len();
+        remaining_bytes =
+            remaining_bytes.checked_sub(bytes).ok_or(DownloadError::Refused("the revision is too large".to_owned()))?;
+    }
+    Ok(digests)
+}

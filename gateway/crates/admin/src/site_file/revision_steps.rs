@@ -1,0 +1,171 @@
+//! What revisions need of the site file: applying a part of one, and comparing set-ups item by item.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_server::access::{DEFAULT_TENANT, Roles};
+use tidegate_server::http::caller::Caller;
+
+use super::document::{ItemKind, SETTINGS_NAME};
+use super::export::describe;
+use super::field_errors::DocumentError;
+use super::item_records::Occasion;
+use super::journal::ApplyOptions;
+pub(crate) use super::journal::DataPolicy;
+pub(crate) use super::plan::ItemNames;
+use super::plugins::PluginForm;
+use super::secrets::SecretForm;
+use super::{ShortHash, SiteFileReport, apply};
+use crate::AdminState;
+
+/// The kind and the name of an item.
+pub(crate) type ItemName = (ItemKind, String);
+
+/// A hash of each item of a set-up, with its secrets. Disabling an item does not change its hash.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Vec<(ItemName, ShortHash)>", into = "Vec<(ItemName, ShortHash)>")]
+pub(crate) struct ItemHashes(pub(crate) BTreeMap<ItemName, ShortHash>);
+
+impl From<Vec<(ItemName, ShortHash)>> for ItemHashes {
+    fn from(list: Vec<(ItemName, ShortHash)>) -> Self {
+        Self(list.into_iter().collect())
+    }
+}
+
+impl From<ItemHashes> for Vec<(ItemName, ShortHash)> {
+    fn from(hashes: ItemHashes) -> Self {
+        hashes.0.into_iter().collect()
+    }
+}
+
+impl ItemHashes {
+    pub(crate) fn of(document: &Value) -> Self {
+        Self::collect(document, |item| {
+            let mut item = item.clone();
+            let tables = match &mut item {
+                Value::Array(tables) => &mut tables[..],
+                table => std::slice::from_mut(table),
+            };
+            for fields in tables.iter_mut().filter_map(Value::as_object_mut) {
+                fields.retain(|name, _| !["enabled", "paused"].contains(&name.as_str()));
+            }
+            item
+        })
+    }
+
+    /// For what a file asks for: an item also changes with the plugins that it names.
+    pub(crate) fn of_file(document: &Value) -> Self {
+        let plugins = document["plugins"].as_object().into_iter().flatten();
+        let plugins: Vec<_> =
+            plugins.map(|(label, plugin)| (json!(label).to_string(), ShortHash::of(plugin))).collect();
+        Self::collect(document, |item| {
+            let text = item.to_string();
+            let named = plugins.iter().filter(|(label, _)| text.contains(&format!("\"plugin\":{label}")));
+            json!([ShortHash::of(item), Vec::from_iter(named)])
+        })
+    }
+
+    fn collect(document: &Value, relevant_part: impl Fn(&Value) -> Value) -> Self {
+        let mut hashes = BTreeMap::new();
+        for kind in ItemKind::ALL {
+            let section = kind.section().iter().fold(document, |table, name| &table[name]);
+            let Some(items) = section.as_object() else { continue };
+            if kind.is_single_table() {
+                hashes.insert((kind, SETTINGS_NAME.to_owned()), ShortHash::of(section));
+                continue;
+            }
+            for (name, item) in items {
+                hashes.insert((kind, name.clone()), ShortHash::of(&relevant_part(item)));
+            }
+        }
+        Self(hashes)
+    }
+
+    pub(crate) fn get(&self, item: &ItemName) -> Option<ShortHash> {
+        self.0.get(item).copied()
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &ItemName> {
+        self.0.keys()
+    }
+}
+
+/// A revision acts with all roles, like the file at startup.
+fn caller(app: &AdminState) -> Caller {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+    caller.principal.roles = Roles::all_for_tenant(&tenant);
+    caller
+}
+
+/// The present set-up with its secrets, and with the digests of its plugins and tables.
+pub(crate) async fn outline(app: &AdminState) -> Result<Value, ApiError> {
+    let caller = caller(app);
+    let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
+    describe(app, &caller, PluginForm::Digest, SecretForm::Plain).await
+}
+
+/// A site file that restores the present set-up. It has the secrets.
+pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
+    let caller = caller(app);
+    let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
+    let mut document = describe(app, &caller, PluginForm::Content, SecretForm::Plain).await?;
+    // Without the table, the time would stay as it is then.
+    if document["retention"].is_null() {
+        document["retention"] = json!({});
+    }
+    Ok(document)
+}
+
+/// One application of a revision, or of the set-up from before it.
+pub(crate) struct RevisionStep {
+    pub(crate) document: Value,
+    pub(crate) file_hash: Option<ShortHash>,
+    /// The items to leave as they are, although the document may describe them.
+    pub(crate) kept: ItemNames,
+    /// The items to delete, unless the document describes them.
+    pub(crate) removed: ItemNames,
+    pub(crate) data: DataPolicy,
+}
+
+impl RevisionStep {
+    /// It must run to completion.
+    pub(crate) async fn apply(self, app: &AdminState) -> Result<SiteFileReport, DocumentError> {
+        let (document, options, deletable) = self.into_request();
+        apply::apply(app, &caller(app), document, options, Some(deletable)).await
+    }
+
+    pub(crate) async fn preview(self, app: &AdminState) -> Result<SiteFileReport, DocumentError> {
+        let (document, options, deletable) = self.into_request();
+        apply::preview(app, &caller(app), document, options, Some(deletable)).await
+    }
+
+    fn into_request(self) -> (Value, ApplyOptions, ItemNames) {
+        let Self { mut document, file_hash, kept, removed, data } = self;
+        for (kind, name) in &kept {
+            let mut path = kind.section().to_vec();
+            path.extend((!kind.is_single_table()).then_some(name.as_str()));
+            let key = path.pop().expect("invariant: a section has a name");
+            let parent = path.iter().try_fold(&mut document, |table, name| table.get_mut(name));
+            if let Some(table) = parent.and_then(Value::as_object_mut) {
+                table.remove(key);
+            }
+        }
+        // These are pruned only if the file has their section.
+        for section in ["devices", "tables"] {
+            if let Some(sections) = document.as_object_mut() {
+                sections.entry(section).or_insert_with(|| json!({}));
+            }
+        }
+        // A plugin is deleted by its name, with all its versions.
+        let to_deletable = |(kind, name): &ItemName| match name.split_once('@') {
+            Some((plugin, _)) if *kind == ItemKind::Plugin => (*kind, plugin.to_owned()),
+            _ => (*kind, name.clone()),
+        };
+        let deletable = removed.difference(&kept).map(to_deletable).collect();
+        (document, ApplyOptions { prune: true, file_hash, occasion: Occasion::Revision, data }, deletable)
+    }
+}

@@ -1,0 +1,103 @@
+//! Removes what the centre has, or has had, from items whose ids do not show that: those of a replay, and those of a
+//! site that was restored with a backlog.
+
+use tidegate_core::devices::site_deletions::{DeletedKind, DeletedPeriods};
+use tidegate_core::error::ApiError;
+use tidegate_core::history::repeats::{find_measurements, has_event, state_since};
+use tidegate_core::mixed_batch::ParsedObject;
+
+use super::items::ParsedItem;
+use super::state::Centre;
+use crate::link::wire::{DataItem, Replay};
+use crate::sites::Site;
+
+impl ParsedItem<'_> {
+    /// Returns `None` for current values and open alarms, which the site still has whatever the centre has deleted.
+    fn deletable_as(&self) -> Option<(DeletedKind, i64)> {
+        match (&self.object, &self.states) {
+            (_, Some(states)) => states.replay.is_none().then_some((DeletedKind::Values, self.time_ms)),
+            (Some(ParsedObject::Event(_)), _) => Some((DeletedKind::Events, self.time_ms)),
+            (Some(ParsedObject::Alarm(new)), _) => {
+                new.origin.filter(|_| self.item.is_replayed).map(|origin| (DeletedKind::Alarms, origin.first_ms))
+            }
+            _ => Some((DeletedKind::Values, self.time_ms)),
+        }
+    }
+}
+
+impl Centre {
+    /// Removes the items that users have deleted here. Call it before their devices are created again.
+    pub(super) async fn remove_deleted(
+        &self,
+        site: &Site,
+        items: &mut Vec<ParsedItem<'_>>,
+        may_repeat: impl Fn(&DataItem) -> bool,
+    ) -> sqlx::Result<()> {
+        let deletable = |parsed: &ParsedItem<'_>| parsed.deletable_as().filter(|_| may_repeat(parsed.item));
+        let times = || items.iter().filter_map(deletable).map(|(_, time_ms)| time_ms);
+        let Some((first_ms, last_ms)) = times().min().zip(times().max()) else { return Ok(()) };
+        let deleted = DeletedPeriods::load(&self.sites.app.store, site.id, first_ms..=last_ms).await?;
+        items.retain(|parsed| {
+            deletable(parsed).is_none_or(|(kind, time_ms)| !deleted.contains(&parsed.item.device, kind, time_ms))
+        });
+        Ok(())
+    }
+
+    /// Removes the measurements, events and states that are stored already. States up to the id `compared_id` have been
+    /// overtaken by current values.
+    pub(super) async fn remove_stored(
+        &self,
+        items: &mut Vec<ParsedItem<'_>>,
+        may_repeat: impl Fn(&DataItem) -> bool,
+        compared_id: u64,
+    ) -> Result<(), ApiError> {
+        let app = &self.sites.app;
+        let mut is_stored = vec![false; items.len()];
+        let mut indices = Vec::new();
+        let mut measurements = Vec::new();
+        for (index, parsed) in items.iter().enumerate() {
+            match &parsed.object {
+                _ if parsed.states.is_some() || !may_repeat(parsed.item) => {}
+                Some(ParsedObject::Measurement(new)) => {
+                    indices.push(index);
+                    measurements.push((parsed.device, new));
+                }
+                Some(ParsedObject::Event(new)) => is_stored[index] = has_event(&app.store, parsed.device, new).await?,
+                _ => {}
+            }
+        }
+        for (index, is_repeat) in indices.into_iter().zip(find_measurements(app, &measurements).await?) {
+            is_stored[index] = is_repeat;
+        }
+        let mut is_stored = is_stored.into_iter();
+        items.retain(|_| is_stored.next() == Some(false));
+        for parsed in items {
+            let may_repeat = may_repeat(parsed.item);
+            if may_repeat || parsed.item.id <= compared_id {
+                self.check_states(parsed, may_repeat).await?;
+            } else if compared_id > 0 && parsed.states.as_ref().is_some_and(|it| it.replay == Some(Replay::Reported)) {
+                self.check_states(parsed, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides whether states enter the history even if they equal the current values.
+    async fn check_states(&self, parsed: &mut ParsedItem<'_>, may_repeat: bool) -> sqlx::Result<()> {
+        let Some(states) = &mut parsed.states else { return Ok(()) };
+        let mut stored = Vec::new();
+        for (name, value) in &states.values {
+            let since_ms = state_since(&self.sites.app.store, parsed.device, name, value, parsed.time_ms).await?;
+            // A current value is no change. A change can equal the last stored one, if a gap lies between them.
+            if since_ms.is_some_and(|since_ms| since_ms == parsed.time_ms || states.replay.is_some()) {
+                stored.push(name.clone());
+            }
+        }
+        if may_repeat && states.replay.is_none() {
+            states.values.retain(|name, _| !stored.contains(name));
+            stored.clear();
+        }
+        parsed.is_overtaken = stored.len() < states.values.len();
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! Makes the centre agree with the site, before the site sends any backlog.
+//!
+//! A comparison is due in each new epoch, after an outage, and after the queue has dropped messages. It finds out what
+//! the centre has lost, and then sends the open alarms and the current values.
+
+use std::sync::atomic::Ordering;
+
+use tidegate_client::failure::{ClientFailure, Suspicion};
+use tokio::sync::MutexGuard;
+
+use super::client::{local_failure, parse_response};
+use super::data::wire_id;
+use super::state::SiteLink;
+use crate::link::wire::{LinkRequest, Resumption};
+
+/// The situation at the last complete comparison.
+#[derive(Default)]
+pub(super) struct ComparedState {
+    /// `None` if another one is due.
+    epoch: Option<u64>,
+    /// How many messages the queue had dropped.
+    dropped: u64,
+    /// When it began, by the monotonic clock.
+    time: Option<tokio::time::Instant>,
+}
+
+impl SiteLink {
+    /// While the returned guard lives, no comparison begins. So no message can overtake current values.
+    pub(super) async fn compare_if_needed(&self) -> Result<MutexGuard<'_, ComparedState>, ClientFailure> {
+        let mut compared = self.compared.lock().await;
+        // The failure concerns no message of the queue.
+        let unspecific = |failure: ClientFailure| failure.with_message_specific(false).with_suspicion(Suspicion::None);
+        if self.client.epoch().is_none() {
+            self.client.send(&LinkRequest::Results(Vec::new())).await.map_err(unspecific)?;
+        }
+        if self.client.can_compare() {
+            self.compare(&mut compared).await.map_err(unspecific)?;
+        }
+        Ok(compared)
+    }
+
+    async fn compare(&self, compared: &mut ComparedState) -> Result<(), ClientFailure> {
+        let epoch = self.client.epoch();
+        let dropped = self.queue().map_or(0, |queue| queue.dropped_count());
+        // A full queue drops messages all the time.
+        let has_dropped =
+            dropped != compared.dropped && compared.time.is_none_or(|time| time.elapsed() >= self.heartbeat());
+        let has_had_outage = self.has_had_outage.swap(false, Ordering::Relaxed);
+        let has_backlog = self.receiver().is_some_and(|receiver| receiver.next_waiting_id().is_some());
+        let is_behind = has_had_outage && (has_backlog || dropped != compared.dropped);
+        if compared.epoch == epoch && !has_dropped && !is_behind {
+            return Ok(());
+        }
+        compared.epoch = None;
+        let output = self.app.outputs.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
+        let request = LinkRequest::Resume { instance: self.instance, output: wire_id(&output) };
+        let resumption: Resumption = parse_response(&self.client.send(&request).await?)?;
+        let epoch = self.client.epoch();
+        self.find_loss(&resumption, output.created_ms).await?;
+        self.compare_alarms().await?;
+        self.compare_values().await?;
+        *compared = ComparedState { epoch, dropped, time: Some(tokio::time::Instant::now()) };
+        Ok(())
+    }
+}
