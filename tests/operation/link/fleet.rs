@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde_json::json;
 
 use super::network::Condition;
-use super::{Site, cli, stored_counts};
+use super::{Site, cli, stored_counts, wait_for_equal};
 use crate::cumulocity::uplink::text;
 use crate::devices::commands::expect_result;
 use crate::harness::{Gateway, eventually};
@@ -65,7 +65,7 @@ async fn three_sites_lose_no_reading_switch_nothing_late_and_are_missed_when_dea
     for (index, site) in (0..).zip(&sites) {
         let expected = Vec::from_iter(1000 * index..1000 * index + 20);
         site.wait_for(&centre, json!({"values": {"Count": {"value": expected[19]}}})).await;
-        assert_eq!(stored_counts(&centre, &site.path).await, expected);
+        wait_for_equal(expected, async || stored_counts(&centre, &site.path).await).await;
     }
     wait_for_json(&centre, ALARMS, "/alarms/0", &json!({"text": "south is too hot", "count": 1})).await;
     let alarm = format!("/alarm/alarms/{}", text(&sites[1].gateway.get(ALARMS).await.json()["alarms"][0]["id"]));

@@ -1,19 +1,27 @@
 //! Sites and their central gateway, over links that fail. See `docs/reference/link.md`.
 
+mod alarms;
+mod clones;
 mod commands;
+pub(crate) mod disk_image;
 mod fleet;
 pub(crate) mod network;
 mod protocol;
+mod repair;
+mod rollouts;
 mod values;
 
+use std::fmt::Debug;
 use std::fs;
+use std::process::Output;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use self::network::Network;
 use crate::cumulocity::uplink::text;
 use crate::devices::commands::{Fan, expect_result};
-use crate::harness::{Gateway, GatewayBuilder, TestRequest, eventually};
+use crate::harness::{Gateway, GatewayBuilder, TEST_TIMEOUT, TestRequest, eventually};
 use crate::rules::wait_for_json;
 
 const SITE_FILE: &str = include_str!("site.toml");
@@ -50,6 +58,7 @@ impl Site {
     async fn connect(&self, centre: &Gateway, more_variables: &str) {
         self.apply(SITE_FILE, more_variables).await;
         self.wait_for(centre, json!({"values": {"Mode": {"value": "eco"}, "White": {"unit": "%"}}})).await;
+        self.wait_for(centre, json!({"descriptions": {"White": {"label": "Light"}}})).await;
     }
 
     async fn apply(&self, file: &str, more_variables: &str) {
@@ -100,10 +109,45 @@ impl Site {
 
 /// Runs a command without blocking the test's networks, and returns its output.
 async fn cli(gateway: &Gateway, arguments: &[&str]) -> String {
+    let output = run(gateway, arguments).await;
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{arguments:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
+    stdout
+}
+
+/// Like [`cli`], for a command that must fail. Its error follows its output.
+async fn failing_cli(gateway: &Gateway, arguments: &[&str]) -> String {
+    let output = run(gateway, arguments).await;
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!output.status.success(), "{arguments:?}: {printed}");
+    printed
+}
+
+async fn run(gateway: &Gateway, arguments: &[&str]) -> Output {
     let mut command = gateway.cli_command(arguments, "");
-    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+}
+
+/// Waits until `site show north` has this text, and returns all of it.
+async fn wait_for_page(centre: &Gateway, part: &str) -> String {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let page = cli(centre, &["site", "show", "north"]).await;
+        if page.contains(part) {
+            return page;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for {part:?} in:\n{page}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Waits until `probe` returns `expected`.
+async fn wait_for_equal<T: PartialEq + Debug>(expected: T, probe: impl AsyncFn() -> T) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while probe().await != expected && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(probe().await, expected);
 }
 
 /// The stored readings of the value `Count` of a device, sorted.

@@ -1,8 +1,10 @@
 //! The network between a site and its centre.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use flate2::read::GzDecoder;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -87,7 +89,7 @@ impl Network {
             self.traffic.lock().requests += usize::from(bytes.starts_with(b"POST "));
             let condition = *self.condition.borrow();
             if let Condition::Delaying(text) | Condition::Losing(text) = condition
-                && String::from_utf8_lossy(bytes).contains(text)
+                && contains(bytes, text)
             {
                 self.traffic.lock().faults += 1;
                 if condition == Condition::Losing(text) {
@@ -100,4 +102,15 @@ impl Network {
             }
         }
     }
+}
+
+/// Also searches a compressed body.
+fn contains(bytes: &[u8], text: &str) -> bool {
+    const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+    let mut readable = bytes.to_vec();
+    if let Some(start) = bytes.windows(2).position(|window| window == GZIP_MAGIC) {
+        // The rest of a large body arrives later.
+        let _ = GzDecoder::new(&bytes[start..]).read_to_end(&mut readable);
+    }
+    String::from_utf8_lossy(&readable).contains(text)
 }

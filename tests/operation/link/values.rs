@@ -124,3 +124,22 @@ async fn traffic_is_small_and_one_device_too_many_stops_nothing() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn a_site_offers_to_wait_only_without_a_backlog() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    site.apply(&SITE_FILE.replace("batch = { maxDelayMs = 0 }", ""), "").await;
+    site.report(json!({"Count": 0})).await;
+    site.wait_until_idle().await;
+    site.network.set(Condition::Losing(r#""canWait":true"#));
+    site.report(json!({"Count": 1})).await;
+    site.network.wait_for_faults(1).await;
+    // Only a request that does not offer to wait gets through.
+    site.report(json!({"Count": 2})).await;
+    eventually("the first reading arrives", async || {
+        stored_counts(&centre, &site.path).await.contains(&1).then_some(())
+    })
+    .await;
+}

@@ -103,7 +103,7 @@ async fn hundred_sites_connect_at_once_beside_a_stuck_one() {
         let mut socket = TcpStream::connect(centre.addr).await.unwrap();
         socket.write_all(head.as_bytes()).await.unwrap();
         sockets.push(socket);
-        stuck.heartbeat(&centre).await.text().contains("8 requests at once").then_some(())
+        stuck.heartbeat(&centre).await.text().contains("12 requests at once").then_some(())
     })
     .await;
 

@@ -4,6 +4,7 @@
 mod commands;
 mod isolation;
 mod quotas;
+mod rollouts;
 mod shared_commits;
 mod silence;
 

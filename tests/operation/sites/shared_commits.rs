@@ -5,29 +5,13 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 
 use super::*;
-use crate::devices::inputs::register_device;
-use crate::harness::{MockEndpoint, MockReply, eventually, with_timeout};
+use crate::harness::{MockEndpoint, MockReply, eventually};
 use crate::operation::small_machines::{commit_count, expect_no_wait};
 use crate::storage::crash::switches::FaultSwitches;
 
 fn batch(id: u64, api: &str, body: &Value, can_wait: bool) -> Value {
     let item = json!({"id": id, "device": "pump", "api": api, "waitedSeconds": 0, "body": body});
     json!({"data": {"output": 2, "items": [item], "canWait": can_wait}})
-}
-
-#[tokio::test]
-async fn a_site_offers_to_wait_only_without_a_backlog() {
-    let site = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await;
-    // Its responses have no stamp, so the site keeps repeating its first batch.
-    let mut endpoint = MockEndpoint::start().await;
-    let output = json!({"uri": endpoint.url(""), "format": "tidegate", "user": "north", "password": "the-key"});
-    site.put("/tidegate/v1/site", &json!({"outputs": {"central": output}})).await.expect(200);
-    let pump = register_device(&site, "Pump", "pump").await;
-    for can_wait in [true, false] {
-        site.measure(&pump, "t", 1).await;
-        let request = async { while endpoint.next().await.json()["data"]["canWait"] != can_wait {} };
-        with_timeout("the request", request).await;
-    }
 }
 
 #[tokio::test]

@@ -1,0 +1,142 @@
+//! After an outage, a restore or a replacement, the centre has the site's values and history.
+
+use std::ops::Range;
+
+use serde_json::json;
+
+use super::disk_image::DiskImage;
+use super::network::Condition;
+use super::{OUTPUTS, SITE_FILE, Site, cli, stored_counts, wait_for_equal};
+use crate::cumulocity::uplink::text;
+use crate::devices::commands::Fan;
+use crate::harness::{Gateway, eventually};
+use crate::rules::{MINUTE_MS, StoppedClock, wait_for_json};
+
+const FAN: &str = "/tidegate/v1/devices/fan";
+
+impl Site {
+    async fn report_counts(&mut self, counts: Range<u64>) {
+        for count in counts {
+            self.report(json!({"Count": count})).await;
+        }
+    }
+
+    async fn wait_for_counts(&self, centre: &Gateway, expected: impl IntoIterator<Item = u64>) {
+        wait_for_equal(Vec::from_iter(expected), async || stored_counts(centre, &self.path).await).await;
+    }
+
+    /// Waits until the link's queue is empty, and no replay runs. While the link is down, the messages have expired then.
+    pub(super) async fn wait_until_idle(&self) {
+        self.gateway.wait_for_backlog("output.central", "central", 0).await;
+        let id = text(&self.gateway.get(OUTPUTS).await.json()["consumers"][0]["id"]);
+        eventually("no replay runs", async || {
+            let status = self.gateway.get(&format!("{OUTPUTS}/{id}/replay")).await.expect(200).json();
+            (status["replay"]["state"] != "running").then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn expired_readings_are_replayed_within_the_links_start_and_filters() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.report_counts(0..2).await;
+    let filter = r#"filters = [{ plugin = "threshold", settings = { value = "Count", below = 100 } }]"#;
+    site.apply(&format!("{SITE_FILE}ttlSeconds = 2\n{filter}"), "").await;
+    site.report_counts(2..4).await;
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 3}}})).await;
+
+    site.network.set(Condition::Down);
+    site.report_counts(500..502).await;
+    site.report_counts(4..12).await;
+    site.wait_until_idle().await;
+    site.gateway.restart().await;
+    site.network.set(Condition::Up);
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 11}}})).await;
+    site.wait_for_counts(&centre, 2..12).await;
+    site.wait_until_idle().await;
+    site.wait_for_counts(&centre, 2..12).await;
+}
+
+#[tokio::test]
+async fn restores_of_either_end_leave_no_gap_no_duplicate_and_no_deleted_reading() {
+    let mut centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    let enrolled_centre = DiskImage::take_during_restart(&mut centre).await;
+    site.connect(&centre, "").await;
+    site.report_counts(0..3).await;
+    site.wait_for_counts(&centre, 0..3).await;
+    let earlier_centre = DiskImage::take_during_restart(&mut centre).await;
+    site.report_counts(3..6).await;
+    site.wait_for_counts(&centre, 0..6).await;
+    site.wait_until_idle().await;
+
+    for image in [earlier_centre, enrolled_centre] {
+        image.restore(&mut centre).await;
+        site.wait_for(&centre, json!({"values": {"Count": {"value": 5}}})).await;
+        site.wait_for_counts(&centre, 0..6).await;
+        site.wait_until_idle().await;
+    }
+
+    // The site's image has a backlog, which the centre then gets, and partly deletes.
+    site.network.set(Condition::Down);
+    site.report_counts(6..9).await;
+    let earlier_site = DiskImage::take_during_restart(&mut site.gateway).await;
+    site.fan = Fan::connect(&site.gateway).await;
+    site.network.set(Condition::Up);
+    site.report_counts(9..10).await;
+    site.wait_for_counts(&centre, 0..10).await;
+    let page = centre.get("/measurement/measurements?pageSize=100").await.json();
+    let seventh = page["measurements"].as_array().unwrap().iter().find(|it| it["Count"]["Count"]["value"] == 7);
+    centre.delete(&format!("/measurement/measurements/{}", text(&seventh.unwrap()["id"]))).await.expect(204);
+    earlier_site.restore(&mut site.gateway).await;
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 8}}})).await;
+    site.fan = Fan::connect(&site.gateway).await;
+    site.report_counts(10..11).await;
+    site.wait_for_counts(&centre, (0..11).filter(|count| *count != 7)).await;
+}
+
+#[tokio::test]
+async fn the_current_value_precedes_the_backlog_and_survives_a_corrected_clock() {
+    let centre = Gateway::start().await;
+    let tomorrow = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24);
+    let mut clock = StoppedClock::at(&tomorrow.to_string());
+    let mut site = Site::install(&centre, "north", clock.gateway()).await;
+    site.connect(&centre, "").await;
+    clock.advance(1000);
+    site.report(json!({"Heat": -19})).await;
+    site.wait_for(&centre, json!({"values": {"Heat": {"value": -19}}})).await;
+    clock.advance(-24 * 60 * MINUTE_MS);
+    site.report(json!({"Heat": 0})).await;
+    site.wait_for(&centre, json!({"values": {"Heat": {"value": 0}}})).await;
+
+    site.network.set(Condition::Down);
+    for count in 0..3 {
+        clock.advance(1000);
+        site.report(json!({"Count": count})).await;
+    }
+    site.wait_for_output("failing").await;
+    site.network.set(Condition::Losing(r#"{"data":"#));
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 2}}})).await;
+    site.network.set(Condition::Up);
+    site.wait_for_counts(&centre, 0..3).await;
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 2}, "Heat": {"value": 0}}})).await;
+}
+
+#[tokio::test]
+async fn the_centre_keeps_one_history_when_a_device_is_replaced() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    site.report_counts(0..2).await;
+    site.fan.0.publish("home/spare/values", 1, r#"{"Count":50}"#).await;
+    let spare = "/tidegate/v1/devices/north:device:spare";
+    wait_for_json(&centre, spare, "/values/Count", &json!({"value": 50})).await;
+    cli(&site.gateway, &["device", "replace", "fan", "spare"]).await;
+    site.fan.0.publish("home/spare/values", 1, r#"{"Count":2}"#).await;
+    wait_for_json(&site.gateway, FAN, "/values/Count", &json!({"value": 2})).await;
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 2}}})).await;
+    site.wait_for_counts(&centre, 0..3).await;
+    wait_for_json(&centre, spare, "", &json!({"settable": null})).await;
+}

@@ -1,0 +1,198 @@
+//! Revisions that travel from a centre to real sites. See `docs/reference/rollouts.md`.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::network::Condition;
+use super::{SITE_FILE, Site, cli, failing_cli, wait_for_page};
+use crate::devices::commands::Fan;
+use crate::harness::{Gateway, GatewayBuilder, MockEndpoint, MockReply};
+use crate::rules::wait_for_json;
+use crate::storage::crash::switches::FaultSwitches;
+
+const ROLLOUT: &str = "/tidegate/v1/rollout";
+const RULE: &str = "/tidegate/v1/rules/overheat";
+
+impl Site {
+    /// A connected site that has started from the common file, and takes revisions.
+    async fn managed(centre: &Gateway, name: &str, builder: GatewayBuilder) -> Self {
+        let builder = builder.config("[rollouts]\naccept_from = 'central'\nenvironment = ['LISTED']");
+        let mut site = Self::install(centre, name, builder.env("LISTED", "a").env("UNLISTED", "b")).await;
+        site.connect(centre, "").await;
+        fs::write(site.gateway.path("variables.toml"), format!("{}\nfor_later = 1", site.variables)).unwrap();
+        for (variable, file) in [("TIDEGATE_SITE", "site.toml"), ("TIDEGATE_VARIABLES", "variables.toml")] {
+            let path = site.gateway.path(file);
+            site.gateway.set_env(variable, path.to_str().unwrap());
+        }
+        site.restart().await;
+        site
+    }
+
+    async fn restart(&mut self) {
+        self.gateway.kill9();
+        self.gateway.start_process().await;
+        self.fan = Fan::connect(&self.gateway).await;
+    }
+
+    async fn condition(&self) -> Value {
+        self.gateway.get(RULE).await.expect(200).json()["when"].take()
+    }
+}
+
+fn with_threshold(threshold: u32) -> String {
+    SITE_FILE.replace("heat > 90", &format!("heat > {threshold}"))
+}
+
+/// Stores `source`, and returns the arguments that send it to north.
+fn create<'a>(centre: &Gateway, source: &str, options: &'a str) -> Vec<&'a str> {
+    fs::write(centre.path("site.toml"), source).unwrap();
+    ["rollout", "create", "site.toml", "--site", "north"].into_iter().chain(options.split_whitespace()).collect()
+}
+
+async fn wait_for_site(centre: &Gateway, name: &str, expected: Value) -> Value {
+    wait_for_json(centre, ROLLOUT, &format!("/sites/{name}"), &expected).await
+}
+
+#[tokio::test]
+async fn a_revision_reaches_the_first_site_then_the_rest_and_replaces_the_startup_file() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let south = Site::managed(&centre, "south", Gateway::builder()).await;
+    let east = Site::install(&centre, "east", Gateway::builder()).await;
+    east.connect(&centre, "").await;
+
+    let extra = "[rules.cold]\nvalues = { heat = 'fan/Heat' }\nwhen = 'heat < 0'\nthen = [{ alarm = 'cold' }]";
+    cli(&centre, &create(&centre, &format!("{}{extra}", with_threshold(80)), "--trial 1s --wait")).await;
+    assert_eq!((north.condition().await, south.condition().await), (json!("heat > 80"), json!("heat > 90")));
+    south.network.set(Condition::Down);
+    cli(&centre, &["rollout", "promote"]).await;
+    wait_for_site(&centre, "south", json!({"state": "away", "wanted": 1})).await;
+    south.network.set(Condition::Up);
+    wait_for_site(&centre, "south", json!({"state": "current", "running": 1})).await;
+    wait_for_site(&centre, "east", json!({"state": "unmanaged"})).await;
+    assert_eq!((south.condition().await, east.condition().await), (json!("heat > 80"), json!("heat > 90")));
+    // The startup file no longer matters.
+    fs::write(north.gateway.path("site.toml"), "not TOML").unwrap();
+    north.restart().await;
+    assert_eq!(north.condition().await, "heat > 80");
+
+    // What the next revision lacks is removed, and what a person has disabled stays so.
+    cli(&north.gateway, &["rule", "disable", "overheat"]).await;
+    cli(&centre, &create(&centre, &with_threshold(70), "--trial 1s --wait")).await;
+    north.gateway.get("/tidegate/v1/rules/cold").await.expect(404);
+    wait_for_json(&north.gateway, RULE, "", &json!({"when": "heat > 70", "enabled": false})).await;
+    cli(&centre, &["rollout", "promote", "1", "--trial", "0", "--wait"]).await;
+    north.gateway.get("/tidegate/v1/rules/cold").await.expect(200);
+    wait_for_json(&north.gateway, RULE, "", &json!({"when": "heat > 80", "enabled": false})).await;
+
+    for gateway in [&centre, &north.gateway] {
+        let log = cli(gateway, &["audit"]).await;
+        assert!(log.contains("revision"), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_faulty_filter_stops_at_the_first_site_which_goes_back_and_loses_nothing() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let south = Site::managed(&centre, "south", Gateway::builder()).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let hook = format!("[plugins.pass]\nfile = 'pass.js'\n[outputs.hook]\nuri = '{}'", endpoint.url("/"));
+    let source = format!("{SITE_FILE}{hook}\nfilters = [{{ plugin = 'pass' }}]");
+    let write_filter = |body: &str| {
+        fs::write(
+            centre.path("pass.js"),
+            format!("export default function filter(message, settings, state) {{ {body} }}"),
+        )
+        .unwrap();
+    };
+    write_filter("state.total = (state.total ?? 0) + (message.values.Count ?? 0); return true;");
+    cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+    north.report(json!({"Count": 1000})).await;
+
+    write_filter("throw new Error('a typing error');");
+    cli(&centre, &create(&centre, &source.replace("heat > 90", "heat > 50"), "--trial 10m")).await;
+    wait_for_site(&centre, "north", json!({"state": "trial"})).await;
+    assert!(failing_cli(&centre, &["rollout", "promote"]).await.contains("north"));
+    north.gateway.restart().await;
+    north.fan = Fan::connect(&north.gateway).await;
+    north.report(json!({"Count": 4711})).await;
+    let printed = failing_cli(&centre, &["rollout", "show", "--wait"]).await;
+    assert!(printed.contains("revision 2 is stopped") && printed.contains("The plugin pass is failing"), "{printed}");
+    wait_for_site(&centre, "north", json!({"state": "failed", "running": 1})).await;
+    assert_eq!((north.condition().await, south.condition().await), (json!("heat > 90"), json!("heat > 90")));
+    while !endpoint.next().await.text().contains("4711") {}
+    let state = cli(&north.gateway, &["plugin", "state", "hook"]).await;
+    assert!(state.contains("5711"), "{state}");
+    centre.wait_for_status("sites", "unapplied").await;
+}
+
+#[tokio::test]
+async fn a_site_goes_back_from_a_revision_that_cuts_its_link_also_across_power_cuts() {
+    let centre = Gateway::start().await;
+    let switches = FaultSwitches::new();
+    let mut north = Site::managed(&centre, "north", switches.gateway()).await;
+    let source = with_threshold(50).replace(r#"user = "${site}""#, r#"user = "nobody""#);
+    for (number, point) in (1..).zip(["revision-stored", "revision-applied", "revision-failed"]) {
+        switches.hold(point);
+        cli(&centre, &create(&centre, &source, "--trial 2s")).await;
+        switches.reached(point).await;
+        north.gateway.kill9();
+        switches.release(point);
+        north.gateway.start_process().await;
+        let site = wait_for_site(&centre, "north", json!({"state": "failed", "wanted": number})).await;
+        assert!(site["reasons"].to_string().contains("central"), "{site}");
+        assert_eq!(north.condition().await, "heat > 90");
+    }
+}
+
+#[tokio::test]
+async fn a_revision_that_does_not_fit_changes_nothing_and_the_centre_shows_the_line() {
+    let centre = Gateway::start().await;
+    let north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let source = with_threshold(50);
+    let header = |value: &str| format!("{source}headers.X-Shop = {value}");
+    for (source, reason) in [
+        (source.replace("set_values = true", "set_values = { type = 'boolean' }"), "site.toml:6:"),
+        (source.replace("decoder.plugin = \"json\"", "decoder.plugin = \"later\""), "site.toml:14:"),
+        (header("{ env = 'UNLISTED' }"), "rollouts.environment"),
+        (header("{ file = '/etc/hostname' }"), "rollouts.files"),
+        (source.replace("outputs.central", "outputs.other"), "its output 'central'"),
+    ] {
+        let printed = failing_cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+        assert!(printed.contains("refused") && printed.contains(reason), "{reason}: {printed}");
+        assert_eq!(north.condition().await, "heat > 90");
+    }
+    let with_secret = source.replace("${central_key}", "hunter2");
+    let printed = failing_cli(&centre, &create(&centre, &with_secret, "")).await;
+    assert!(printed.contains("secret") && !printed.contains("stopped"), "{printed}");
+    cli(&centre, &create(&centre, &header("{ env = 'LISTED' }"), "--trial 0 --wait")).await;
+}
+
+#[tokio::test]
+async fn local_edits_and_undelivered_messages_are_removed_only_on_request() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(503));
+    let hook = format!("[outputs.hook]\nuri = '{}'", endpoint.url("/"));
+    cli(&centre, &create(&centre, &format!("{SITE_FILE}{hook}"), "--trial 0 --wait")).await;
+    north.report(json!({"Count": 1})).await;
+
+    north.apply(&with_threshold(60), "").await;
+    wait_for_page(&centre, "rule 'overheat'").await;
+    north.restart().await;
+    assert_eq!(north.condition().await, "heat > 60");
+    let printed = failing_cli(&centre, &create(&centre, &with_threshold(50), "--trial 0 --wait")).await;
+    assert!(printed.contains("local edits of rule 'overheat'"), "{printed}");
+
+    // This revision leaves the rule alone, and drops an output that still has a message.
+    cli(&centre, &create(&centre, SITE_FILE, "--trial 0 --wait")).await;
+    assert_eq!(north.condition().await, "heat > 60");
+    wait_for_page(&centre, "output 'hook'").await;
+    cli(&north.gateway, &["output", "show", "hook"]).await;
+    cli(&centre, &create(&centre, &with_threshold(50), "--trial 1s --overwrite --prune --wait")).await;
+    assert_eq!(north.condition().await, "heat > 50");
+    failing_cli(&north.gateway, &["output", "show", "hook"]).await;
+}
