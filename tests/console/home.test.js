@@ -130,6 +130,17 @@ test("the first page", async (t) => {
     await seeRows(1);
   });
 
+  await t.test("lists a device that is offline only once if it has an alarm for that", async () => {
+    const source = { id: (await gateway.api("GET", "/tidegate/v1/devices/shed")).objectId };
+    const problem = { type: "tidegate_Problem", tidegate_Problem: { causes: ["offline"] } };
+    const time = new Date(Date.now() - 60_000);
+    await gateway.api("POST", "/alarm/alarms", { source, time, severity: "MAJOR", text: "Offline", ...problem });
+    await visit(page, "#/");
+    await see("shed: Offline");
+    assert.equal(await page.getByText("shed is offline.").count(), 0);
+    await seeCount(".overview-problems li", 5);
+  });
+
   await t.test("shows a reader the same, without anything that changes it", async (t) => {
     await gateway.addUser("reader", ["INVENTORY_READ", "MEASUREMENT_READ", "ALARM_READ"]);
     const reader = await openConsole(t, gateway, { user: "reader", address: "#/?search=n" });

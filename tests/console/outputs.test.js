@@ -206,6 +206,8 @@ test("an output that lets another machine set values asks for the password", asy
   await label("Let it set values").waitFor({ state: "attached" });
   await page.locator("main details").evaluateAll((all) => all.forEach((details) => (details.open = true)));
   await label("Let it set values").selectOption({ label: "Yes" });
+  await label("Send the causes of problems").selectOption({ label: "Yes" });
+  await label("Send InfluxDB series").selectOption({ label: "No" });
   await click("Save");
   await confirm("Cancel");
   await see("This needs your password");
@@ -220,4 +222,6 @@ test("an output that lets another machine set values asks for the password", asy
   await confirm("Confirm");
   await seePage("centre");
   assert.equal(await setsValues(), true);
+  const { series, statusDetails } = (await gateway.api("GET", `/tidegate/v1/consumers/${id}`)).push;
+  assert.deepEqual({ series, statusDetails }, { series: false, statusDetails: true });
 });

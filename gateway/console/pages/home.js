@@ -4,6 +4,7 @@ import { discoveryOffers } from "../lib/discovery.js";
 import { fill } from "../lib/dom.js";
 import { every } from "../lib/live.js";
 import { hasRole } from "../lib/session.js";
+import { siteLoader } from "../lib/sites.js";
 import { card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
 import { attentionSection } from "./home/attention.js";
 import { REFRESH_MS, deviceSections } from "./home/devices.js";
@@ -13,9 +14,13 @@ import { sceneButtons } from "./rules/scenes.js";
 /** @param {import("../lib/page.js").Page} page */
 export async function render(page) {
   const { root, signal } = page;
-  const attention = attentionSection(signal);
-  const [overview, devices, scenes] =
-    await Promise.all([attention.refresh(), hasRole("INVENTORY_READ") && deviceSections(page), sceneButtons(signal)]);
+  const loadSites = siteLoader(signal);
+  const attention = attentionSection(signal, loadSites);
+  const [overview, devices, scenes] = await Promise.all([
+    attention.refresh(),
+    hasRole("INVENTORY_READ") && deviceSections(page, { loadSites }),
+    sceneButtons(signal),
+  ]);
   const guide = createGuide(overview);
   guide?.update(overview);
   root.classList.add("home");

@@ -1,71 +1,94 @@
 // The sites of a central gateway. Those that need attention come first.
 
-import { get, path } from "../lib/api.js";
+import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { bytes, capitalize, dateTime, number } from "../lib/format.js";
+import { searchBox } from "../lib/form.js";
+import { bytes, count, dateTime, number } from "../lib/format.js";
 import { keepLoaded } from "../lib/live.js";
-import { hasRole } from "../lib/session.js";
+import { replaceQuery } from "../lib/page.js";
+import { SITES, alarmsBadge, siteLink, stateBadge } from "../lib/sites.js";
 import { pageOf, pagedTable } from "../lib/table.js";
-import { badge, card, code, emptyState, muted, pageHeader } from "../lib/ui.js";
+import { card, code, emptyState, pageHeader } from "../lib/ui.js";
+import { renderSite } from "./sites/detail.js";
+import { centralProblems, revisionNumbers, revisionState } from "./sites/status.js";
 
-/**
- * @typedef {object} Site
- * @property {string} name
- * @property {string} state
- * @property {string} [lastSeen]
- * @property {string} [refusal]
- * @property {boolean} isFilling
- * @property {boolean} hasConflict
- * @property {number} storedBytes
- * @property {number} maxBytes
- * @property {{version: string, setupHash?: string, problemCount: number, problems: string[], diskPercent?: number,
- *   backlogMessages: number}} [report]
- */
-
-/** @type {Record<string, import("../lib/ui.js").Tone>} */
-const TONES = { connected: "good", silent: "bad" };
+/** @import { Site } from "../lib/sites.js" */
 
 /** @param {Site} site */
-function problemsOf({ refusal, isFilling, hasConflict, report }) {
-  const more = report ? report.problemCount - report.problems.length : 0;
-  const quota = refusal ?? (isFilling && "Its share of this disk is nearly full");
-  const conflict = hasConflict && "Several gateways use its key";
-  return [conflict, quota, ...report?.problems ?? [], more > 0 && `and ${more} more`].filter(Boolean);
+function problemsOf(site) {
+  const { problems = [], problemCount = 0 } = site.report ?? {};
+  const more = problemCount - problems.length;
+  const central = centralProblems(site).map(({ summary }) => summary);
+  return [...central, ...problems, more > 0 && `and ${more} more`].filter(Boolean);
 }
 
 /** @param {Site} site */
 function urgency(site) {
   if (site.state === "revoked") return -1;
-  return site.state === "silent" ? 2 : Math.sign(problemsOf(site).length);
+  if (site.state === "silent") return 3;
+  if (site.openAlarms > 0) return 2;
+  const isStuck = site.revision && ["bad", "warning"].includes(revisionState(site.revision).tone);
+  return isStuck || problemsOf(site).length > 0 ? 1 : 0;
+}
+
+/** @param {Site} site */
+function revisionCell({ revision, report }) {
+  if (!revision) return undefined;
+  const { runs, target } = revisionNumbers(revision);
+  return [
+    h("div", null, "Runs ", runs),
+    target && h("div", null, "Target ", target),
+    Boolean(report?.revisions?.localEdits?.length) && h("small", { class: "detail" }, "Local edits"),
+  ];
 }
 
 /** @type {import("../lib/table.js").Column<Site>[]} */
 const COLUMNS = [
-  { title: "Site", cell: ({ name }) =>
-    (hasRole("INVENTORY_READ") ? h("a", { href: path`#/devices?search=${name}:device:` }, name) : name) },
-  { title: "State", cell: ({ state, lastSeen }) =>
-    [badge(capitalize(state), TONES[state]), state === "silent" && muted(`since ${dateTime(lastSeen)}`)] },
-  { title: "Version", cell: ({ report }) => report?.version },
-  { title: "Set-up", cell: ({ report }) => code(report?.setupHash) },
+  { title: "Site", cell: ({ name }) => siteLink(name) },
+  { title: "State", cell: (site) =>
+    [stateBadge(site), site.state === "silent" && h("small", { class: "detail" }, `since ${dateTime(site.lastSeen)}`)] },
+  { title: "Alarms", cell: ({ openAlarms }) => alarmsBadge(openAlarms) },
   { title: "Problems", cell: (site) => problemsOf(site).map((text) => h("div", null, text)) },
+  { title: "Revision", cell: revisionCell },
+  { title: "Version, set-up", cell: ({ report }) =>
+    report && [report.version, h("small", { class: "detail" }, code(report.setupHash))] },
   { title: "Disk", kind: "number", cell: ({ report }) =>
     report?.diskPercent !== undefined && `${report.diskPercent}%` },
   { title: "Backlog", kind: "number", cell: ({ report }) => report && number(report.backlogMessages) },
-  { title: "Stored here", kind: "number", cell: (site) => `${bytes(site.storedBytes)} of ${bytes(site.maxBytes)}` },
+  { title: "Stored here", kind: "number", cell: (site) =>
+    [bytes(site.storedBytes), h("small", { class: "detail" }, `of ${bytes(site.maxBytes)}`)] },
 ];
 
 /** @param {import("../lib/page.js").Page} page */
-export async function render({ root, signal }) {
+async function renderList({ root, query, signal }) {
+  let search = query.get("search") ?? "";
+  const total = h("span", { class: "muted" });
   const list = pagedTable({
     columns: COLUMNS,
     load: async (page) => {
       /** @type {{sites: Site[]}} */
-      const { sites } = await get("/tidegate/v1/sites", {}, signal);
-      return pageOf(sites.sort((a, b) => urgency(b) - urgency(a)), page);
+      const { sites } = await get(SITES, {}, signal);
+      const found = sites.filter(({ name }) => name.toLowerCase().includes(search.toLowerCase()));
+      total.textContent = count(found.length, "site");
+      return pageOf(found.sort((a, b) => urgency(b) - urgency(a)), page);
     },
-    empty: () => emptyState("entity", "No sites", "Add one with the command “tidegate site create NAME”."),
+    empty: () => search
+      ? emptyState("search", "No site matches")
+      : emptyState("entity", "No sites", "Add one with the command “tidegate site create NAME”."),
   });
+  const box = searchBox("Find a site", (text) => {
+    search = text;
+    replaceQuery({ search });
+    return list.refresh(1);
+  }, search);
   await keepLoaded(list, signal);
   const description = "The gateways that send their data to this one, with their last reports.";
-  fill(root, pageHeader("Sites", { description }), card({}, list.element));
+  fill(root, pageHeader("Sites", { description }),
+    card({ class: "sites-list" }, h("div", { class: "card-header" }, box, total), list.element));
+}
+
+/** @param {import("../lib/page.js").Page} page */
+export function render(page) {
+  const [, name] = page.segments;
+  return name ? renderSite(page, name) : renderList(page);
 }

@@ -32,6 +32,48 @@ function toOptions(constants) {
 }
 
 /**
+ * The columns of a table of alarms. A site's page has only summaries of alarms, which lack a `type`.
+ * @param {() => unknown} onChange Called after the user has changed an alarm.
+ * @param {{showsDevice?: boolean, timeTitle?: string}} options
+ * @returns {(import("../../lib/table.js").Column<any> | false)[]}
+ */
+export function alarmColumns(onChange, { showsDevice = true, timeTitle = "Last raised" }) {
+  /**
+   * @param {string} text
+   * @param {any} alarm
+   * @param {string} newStatus
+   */
+  const changeButton = (text, alarm, newStatus) => button(text, async () => {
+    const target = path`/alarm/alarms/${alarm.id}`;
+    // The row can be some seconds old, and acknowledging a cleared alarm would reopen it.
+    const isCleared = (await get(target)).status === "CLEARED";
+    if (!isCleared) await request("PUT", target, { json: { status: newStatus } });
+    toast(isCleared ? "The alarm was already cleared." : `Alarm ${newStatus.toLowerCase()}.`);
+    await onChange();
+  }, { small: true });
+
+  return [
+    { title: "Alarm", cell: (alarm) => [
+      h("strong", null, alarm.text),
+      alarm.type && h("small", { class: "detail" },
+        h("span", null, origin(alarm.type)), alarm.count > 1 && ` · ${number(alarm.count)} times`),
+    ] },
+    { title: "Severity", cell: (alarm) =>
+      badge(sentenceCase(alarm.severity), alarm.status === "CLEARED" ? "neutral" : SEVERITIES[alarm.severity]) },
+    showsDevice && { title: "Device", cell: (alarm) => deviceLink(alarm.source) },
+    { title: "Status", cell: (alarm) => h("span", { class: "nowrap" }, sentenceCase(alarm.status)) },
+    { title: timeTitle, cell: (alarm) => timeAgo(alarm.time) },
+    { title: "Actions", kind: "actions", cell: (alarm) => [
+      hasRole("ALARM_ADMIN") && [
+        alarm.status === "ACTIVE" && changeButton("Acknowledge", alarm, "ACKNOWLEDGED"),
+        alarm.status !== "CLEARED" && changeButton("Clear", alarm, "CLEARED"),
+      ],
+      alarm.type && jsonButton("Alarm", alarm),
+    ] },
+  ];
+}
+
+/**
  * @param {Page} page
  * @param {string} [source] The ID of a device.
  * @param {() => unknown} [onChange] Called after the user has changed an alarm.
@@ -47,40 +89,10 @@ export async function alarmCard({ query, signal }, source, onChange) {
     query.get("severity"), { "aria-label": "Severity", onchange });
   const total = h("span", { class: "muted devices-total" });
 
-  /**
-   * @param {string} text
-   * @param {any} alarm
-   * @param {string} newStatus
-   */
-  const changeButton = (text, alarm, newStatus) => button(text, async () => {
-    const target = path`/alarm/alarms/${alarm.id}`;
-    // The row can be some seconds old, and acknowledging a cleared alarm would reopen it.
-    const isCleared = (await get(target)).status === "CLEARED";
-    if (!isCleared) await request("PUT", target, { json: { status: newStatus } });
-    toast(isCleared ? "The alarm was already cleared." : `Alarm ${newStatus.toLowerCase()}.`);
-    await Promise.all([list.refresh(), onChange?.()]);
-  }, { small: true });
-
+  /** @type {() => Promise<unknown>} */
+  const refreshAll = () => Promise.all([list.refresh(), onChange?.()]);
   const list = pagedTable({
-    columns: [
-      { title: "Alarm", cell: (alarm) => [
-        h("strong", null, alarm.text),
-        h("small", { class: "detail" },
-          h("span", null, origin(alarm.type)), alarm.count > 1 && ` · ${number(alarm.count)} times`),
-      ] },
-      { title: "Severity", cell: (alarm) =>
-        badge(sentenceCase(alarm.severity), alarm.status === "CLEARED" ? "neutral" : SEVERITIES[alarm.severity]) },
-      !source && { title: "Device", cell: (alarm) => deviceLink(alarm.source) },
-      { title: "Status", cell: (alarm) => h("span", { class: "nowrap" }, sentenceCase(alarm.status)) },
-      { title: "Last raised", cell: (alarm) => timeAgo(alarm.time) },
-      { title: "Actions", kind: "actions", cell: (alarm) => [
-        hasRole("ALARM_ADMIN") && [
-          alarm.status === "ACTIVE" && changeButton("Acknowledge", alarm, "ACKNOWLEDGED"),
-          alarm.status !== "CLEARED" && changeButton("Clear", alarm, "CLEARED"),
-        ],
-        jsonButton("Alarm", alarm),
-      ] },
-    ],
+    columns: alarmColumns(refreshAll, { showsDevice: !source }),
     async load(page) {
       const byStatus = status.value === "" ? { resolved: false } : status.value !== "all" && { status: status.value };
       const filter = { source, severity: severity.value, ...byStatus };

@@ -20,13 +20,22 @@ export function statusBadges(object, online) {
   ].filter(Boolean);
 }
 
+/**
+ * The number of open alarms of each severity that has any, the worst first.
+ * @param {any} object A managed object.
+ */
+export function openAlarmsOf(object) {
+  return Object.entries(SEVERITIES).flatMap(([severity, tone]) => {
+    /** @type {number} */
+    const open = object.c8y_ActiveAlarmsStatus?.[severity.toLowerCase()];
+    return Number.isInteger(open) && open > 0 ? [{ severity, tone, open }] : [];
+  });
+}
+
 /** @param {any} device */
 function alarmBadges(device) {
-  return Object.entries(SEVERITIES).flatMap(([severity, tone]) => {
-    const open = device.c8y_ActiveAlarmsStatus?.[severity.toLowerCase()];
-    if (!Number.isInteger(open) || open <= 0) return [];
-    return badge(severity === "WARNING" ? count(open, "warning") : `${open} ${severity.toLowerCase()}`, tone);
-  });
+  return openAlarmsOf(device).map(({ severity, tone, open }) =>
+    badge(severity === "WARNING" ? count(open, "warning") : `${open} ${severity.toLowerCase()}`, tone));
 }
 
 /** @param {any} device */

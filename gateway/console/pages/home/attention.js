@@ -1,4 +1,4 @@
-// What needs attention: open alarms, offline devices and the gateway's problems.
+// What needs attention: open alarms, offline devices, and the problems of the gateway and its sites.
 //
 // A user can dismiss a problem in this browser until it changes or ends. The system's page always shows all of them.
 
@@ -9,43 +9,115 @@ import { count, sentenceCase, shorten } from "../../lib/format.js";
 import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
+import { SITE_SEPARATOR, currentProblemCount, siteAddress, siteLink } from "../../lib/sites.js";
 import { button, muted, row, timeAgo } from "../../lib/ui.js";
 import { problemsCard, statusProblems } from "../overview/health.js";
 import { loadOpenAlarms } from "./alarms.js";
 
 /** @import { Problem } from "../overview/health.js" */
+/** @import { LoadSites, Site } from "../../lib/sites.js" */
 
+/** More alarms than this would push the other problems out of sight, so they follow those. */
 const SHOWN = 3;
+const MAX_ALARM_ROWS = 20;
 const MAX_TEXT_CHARS = 100;
 const MAX_DISMISSED = 100;
 const TONES = ["bad", "warning", "info"];
+const SITE_ALARM_PREFIX = "tidegate_Problem_site ";
 
 /**
- * @param {import("./alarms.js").OpenAlarms} open
- * @param {number} limit
- * @returns {Problem[]}
+ * @param {any} alarm
+ * @param {number} total
+ * @returns {Problem}
  */
-function alarmProblems({ alarms, total }, limit) {
-  return alarms.slice(0, limit).map(({ id, severity, status, text, source, time }) => ({
+function alarmProblem({ id, severity, status, text, source, time }, total) {
+  return {
     key: `alarm ${id} ${severity}`,
     symbol: "alarm",
     tone: SEVERITIES[severity],
     sentence: shorten(`${deviceName(source)}: ${text.trim() || "Alarm"}`, MAX_TEXT_CHARS),
     details: [muted(sentenceCase(status === "ACTIVE" ? severity : status), " · ", deviceLink(source), " · ", timeAgo(time))],
     action: [`Show ${count(total, "alarm")}`, "#/alarms"],
-  }));
+  };
 }
 
 /**
- * @param {AbortSignal} signal
- * @returns {Promise<Problem[]>}
+ * Whether an alarm of the gateway has only this cause.
+ * @param {any} alarm
+ * @param {unknown} cause
  */
-async function offlineProblems(signal) {
-  /** @type {{devices: any[], statistics: any}} */
-  const { devices, statistics: { totalElements: total } } =
-    await get(DEVICES, { offline: true, pageSize: SHOWN, withTotalElements: true }, signal);
+function hasOnlyCause(alarm, cause) {
+  return JSON.stringify(alarm.tidegate_Problem?.causes) === JSON.stringify([cause]);
+}
+
+/**
+ * The name of the site that an alarm calls silent, if that site is connected again.
+ * @param {any} alarm
+ * @param {Map<string, Site> | undefined} sites
+ * @param {AbortSignal} signal
+ * @returns {Promise<string | undefined>}
+ */
+async function recoveredSite(alarm, sites, signal) {
+  if (!alarm.type.startsWith(SITE_ALARM_PREFIX) || !hasOnlyCause(alarm, { status: "silent" })) return undefined;
+  const name = alarm.type.slice(SITE_ALARM_PREFIX.length);
+  if (sites) return sites.get(name)?.state === "connected" ? name : undefined;
+  if (!hasRole("INVENTORY_READ")) return undefined;
+  // This user may not list the sites, but all devices of a silent site are offline.
+  const prefix = name + SITE_SEPARATOR;
+  /** @type {{devices: any[]}} */
+  const { devices } = await get(DEVICES, { search: prefix }, signal);
+  return devices.some(({ id, online }) => id.startsWith(prefix) && online !== false) ? name : undefined;
+}
+
+/**
+ * @param {string} name
+ * @returns {Problem}
+ */
+function recoveryNotice(name) {
+  return {
+    key: `recovered ${name}`,
+    symbol: "check",
+    tone: "good",
+    sentence: `The site ${name} has recovered.`,
+    details: [muted("Its alarm clears once the link has stayed up for a minute, or longer after repeated outages.")],
+    action: ["Open the site", siteAddress(name)],
+  };
+}
+
+/**
+ * The gateway's own status only counts the problems that its sites report.
+ * @param {Map<string, Site> | undefined} sites
+ * @returns {Problem[]}
+ */
+function siteProblems(sites) {
+  const troubled = [...sites?.values() ?? []].filter((site) => currentProblemCount(site) > 0);
+  if (troubled.length === 0) return [];
+  const [first] = troubled;
+  const listed = troubled.slice(0, SHOWN);
+  const isOne = troubled.length === 1;
+  return [{
+    key: `sites ${troubled.length} ${listed.map((site) => `${site.name}:${currentProblemCount(site)}`)}`,
+    symbol: "entity",
+    tone: "warning",
+    sentence: isOne
+      ? `The site ${first.name} reports ${count(currentProblemCount(first), "problem")}.`
+      : `${count(troubled.length, "site")} report problems.`,
+    details: listed.map(({ name, report }) => h("p", null, siteLink(name), ": ", report?.problems[0])),
+    action: isOne ? ["Open the site", siteAddress(first.name)] : ["Open the sites", "#/sites"],
+  }];
+}
+
+/**
+ * @param {{devices: any[], statistics: any}} offline
+ * @param {any[]} alarms The listed alarms. A device that is offline is not listed twice.
+ * @returns {Problem[]}
+ */
+function offlineProblems({ devices, statistics: { totalElements: total } }, alarms) {
+  const hasAlarm = (/** @type {any} */ { objectId }) =>
+    alarms.some((alarm) => alarm.source.id === objectId && hasOnlyCause(alarm, "offline"));
+  if (total <= devices.length && devices.every(hasAlarm)) return [];
   const links = devices.map((device, index) => [index > 0 && ", ", deviceLink(device)]);
-  return devices.length === 0 ? [] : [{
+  return [{
     // One more device that is offline is a change.
     key: `offline ${total} ${devices.map(({ objectId }) => objectId)}`,
     symbol: "device",
@@ -58,8 +130,11 @@ async function offlineProblems(signal) {
   }];
 }
 
-/** @param {AbortSignal} signal */
-export function attentionSection(signal) {
+/**
+ * @param {AbortSignal} signal
+ * @param {LoadSites} loadSites
+ */
+export function attentionSection(signal, loadSites) {
   const element = h("div", { class: "overview-part" });
   const storageKey = `tidegate:dismissed:${currentLogin()?.tenant}/${currentLogin()?.user}`;
   /** @type {Problem[]} */
@@ -95,23 +170,32 @@ export function attentionSection(signal) {
   async function refresh() {
     // Another tab may have dismissed something.
     load();
-    const alarmLimit = SHOWN + dismissed.filter((key) => key.startsWith("alarm ")).length;
-    /** @type {[import("../overview/types.js").Overview, import("./alarms.js").OpenAlarms, Problem[]]} */
-    const [overview, open, offline] = await Promise.all([
-      get("/tidegate/v1/overview", {}, signal),
+    const dismissedAlarms = dismissed.filter((key) => key.startsWith("alarm ")).length;
+    /** @type {Promise<import("../overview/types.js").Overview>} */
+    const loadingOverview = get("/tidegate/v1/overview", {}, signal);
+    const [overview, open, offline, sites] = await Promise.all([
+      loadingOverview,
       loadOpenAlarms(signal),
-      hasRole("INVENTORY_READ") ? offlineProblems(signal) : [],
+      hasRole("INVENTORY_READ") && get(DEVICES, { offline: true, pageSize: SHOWN, withTotalElements: true }, signal),
+      loadSites(),
     ]);
-    const alarms = alarmProblems(open, alarmLimit);
     alarmCount = open.total;
     // Approvals have their own notice.
     if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !check.awaitsApproval);
     // A problem alarm repeats the sentence of the status, which has the details.
     const ofStatus = statusProblems(overview);
-    const others = alarms.filter((alarm) =>
-      !ofStatus.some((it) => `${alarm.sentence}.` === `Tidegate: ${it.sentence}`));
-    problems = [...others, ...offline, ...ofStatus];
+    const repeatsStatus = (/** @type {any} */ { source, text }) =>
+      ofStatus.some(({ sentence }) => `${deviceName(source)}: ${text}.` === `Tidegate: ${sentence}`);
+    const listed = open.alarms.filter((alarm) => !repeatsStatus(alarm)).slice(0, MAX_ALARM_ROWS + dismissedAlarms);
+    const recovered = await Promise.all(listed.map((alarm) => recoveredSite(alarm, sites, signal)));
+    const alarms = listed.filter((_, index) => !recovered[index]);
+    const first = alarms.slice(0, SHOWN + dismissedAlarms);
+    const toProblem = (/** @type {any} */ alarm) => alarmProblem(alarm, open.total);
+    const ofDevices = offline ? offlineProblems(offline, alarms) : [];
+    problems = [...first.map(toProblem), ...ofDevices, ...ofStatus, ...siteProblems(sites)];
     problems.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
+    problems.push(...alarms.slice(first.length).map(toProblem));
+    problems.push(...recovered.flatMap((name) => (name ? [recoveryNotice(name)] : [])));
     // A problem that has ended is new when it returns.
     show(dismissed.filter((key) => problems.some((problem) => problem.key === key)));
     return overview;

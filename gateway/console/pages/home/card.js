@@ -1,7 +1,7 @@
 // The card of one device on Home.
 
 import { path } from "../../lib/api.js";
-import { SEVERITIES, deviceLink, deviceName } from "../../lib/devices.js";
+import { deviceLink, deviceName } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { count, number } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
@@ -60,7 +60,7 @@ function selectShown(main) {
  * @param {any} device
  * @param {import("./readings.js").ShowReading} show
  * @param {() => void} choose Opens the choice of pins.
- * @param {any[]} alarms Its open alarms, the worst first.
+ * @param {import("./alarms.js").AlarmCount} [alarms] Absent if it has no open alarm.
  */
 export function deviceCard(device, show, choose, alarms) {
   const readings = readingsOf(device);
@@ -75,15 +75,17 @@ export function deviceCard(device, show, choose, alarms) {
   const isActive = !isOffline && shown.some(({ value, quality }) => value === true && !quality);
   const hasLowBattery = readings.some(({ name, unit, value }) =>
     /battery/i.test(name) && unit === "%" && Number(value) <= LOW_BATTERY_PERCENT);
-  const alarmTone = alarms.length > 0 && SEVERITIES[alarms[0].severity];
-  const warning = alarmTone
-    ? badge(count(alarms.length, "alarm"), alarmTone)
-    : hasLowBattery && badge("Low battery", "warning");
-  return h("li", { class: `card home-device ${isOffline ? "home-offline" : ""}`, "data-key": device.objectId },
-    h("header", { class: alarmTone || (isActive ? "good" : "neutral") },
+  const badges = [
+    isOffline && badge("Offline", "bad"),
+    alarms && badge(count(alarms.total, "alarm"), alarms.tone),
+    hasLowBattery && !isOffline && !alarms && badge("Low battery", "warning"),
+  ];
+  const classes = `card home-device ${isOffline ? "home-offline" : ""}`;
+  return h("li", { class: classes, "data-key": device.objectId, "data-alarm": alarms?.tone },
+    h("header", { class: alarms?.tone ?? (isActive ? "good" : "neutral") },
       icon(symbolOf(device, main)),
       h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, modelOf(device))),
-      isOffline ? badge("Offline", "bad") : warning,
+      h("span", { class: "home-badges" }, badges),
       all.length > 0 && hasRole("INVENTORY_ADMIN") &&
         button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
     h("div", { class: "home-values" },

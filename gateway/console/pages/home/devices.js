@@ -1,4 +1,5 @@
-// The cards of the devices by area, one page at a time, below the pinned values.
+// The cards of the devices by area and site, one page at a time. Home has them below the pinned values, and a site's
+// page has those of its own devices.
 
 import { get } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
@@ -11,13 +12,19 @@ import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, emptyState, linkButton } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
-import { areaHeading } from "../devices/common.js";
 import { usersPath } from "../users/form.js";
-import { loadOpenAlarms } from "./alarms.js";
+import { loadAlarmCounts } from "./alarms.js";
 import { deviceCard } from "./card.js";
 import { pinnedCharts } from "./charts.js";
+import { groupByArea, groupBySite, isEmptyGatewayObject, siteGroupView } from "./groups.js";
 import { PINS, choosePins, pinnedSection } from "./pins.js";
 import { readingView } from "./readings.js";
+
+/**
+ * @typedef {object} Scope Home sets `loadSites`, and a site's page sets `deviceIds`.
+ * @property {import("../../lib/sites.js").LoadSites} [loadSites]
+ * @property {() => string[]} [deviceIds]
+ */
 
 export const REFRESH_MS = 5000;
 /** Fills rows of two, three and four cards. */
@@ -34,10 +41,12 @@ async function shouldSuggestImport(signal) {
 /**
  * Returns a function that draws what stands in for an empty list.
  * @param {string} search
+ * @param {boolean} isOfSite
  * @param {AbortSignal} signal
  */
-async function noDevices(search, signal) {
+async function noDevices(search, isOfSite, signal) {
   if (search) return () => emptyState("search", "No device matches");
+  if (isOfSite) return () => emptyState("device", "No devices to show", "They appear once the site sends their data.");
   /** @type {{devices: any[]}} */
   const { devices } = await get(DEVICES, {}, signal);
   if (devices.some(({ hidden }) => hidden)) {
@@ -55,35 +64,56 @@ async function noDevices(search, signal) {
 }
 
 /**
- * Loads the pins and a page of devices. `devices` also has the pinned ones of other pages.
  * @param {string} search
  * @param {number} currentPage
+ * @param {string[] | undefined} ids The only devices to select from.
  * @param {AbortSignal} signal
+ * @returns {Promise<{devices: any[], statistics: any}>}
  */
-async function loadSite(search, currentPage, signal) {
+async function loadDevices(search, currentPage, ids, signal) {
+  if (ids?.length === 0) return { devices: [], statistics: { totalElements: 0 } };
   // A search also finds hidden devices.
-  const filter = { search, visible: !search, byArea: true };
-  /** @type {[{pins: import("./pins.js").Pin[]}, {devices: any[], statistics: any}, {alarms: any[]}]} */
-  const [{ pins }, { devices: listed, statistics }, { alarms }] = await Promise.all([
-    get(PINS, {}, signal),
-    get(DEVICES, { ...filter, currentPage, pageSize: PAGE_SIZE, withTotalElements: true }, signal),
-    loadOpenAlarms(signal),
-  ]);
-  const ids = pins.map(({ objectId }) => objectId).filter((id) => !listed.some(({ objectId }) => objectId === id));
-  const others = ids.length > 0 ? (await get(DEVICES, { ids: ids.join(), pageSize: ids.length }, signal)).devices : [];
-  const empty = listed.length === 0 && await noDevices(search, signal);
-  return { pins, listed, alarms, devices: [...listed, ...others], total: statistics.totalElements, empty };
+  const filter = { search, visible: !search, byArea: true, ids: ids?.join() };
+  return get(DEVICES, { ...filter, currentPage, pageSize: PAGE_SIZE, withTotalElements: true }, signal);
 }
 
-/** @param {import("../../lib/page.js").Page} page */
-export async function deviceSections({ query, signal }) {
+/**
+ * Loads the pins and a page of devices. On Home, `devices` also has the pinned ones of other pages.
+ * @param {string} search
+ * @param {number} currentPage
+ * @param {Scope} scope
+ * @param {AbortSignal} signal
+ */
+async function loadContent(search, currentPage, { loadSites, deviceIds }, signal) {
+  /** @type {Promise<{pins: import("./pins.js").Pin[]}>} */
+  const loadingPins = get(PINS, {}, signal);
+  const [{ pins }, { devices: listed, statistics }, sites] =
+    await Promise.all([loadingPins, loadDevices(search, currentPage, deviceIds?.(), signal), loadSites?.()]);
+  const pinnedIds = deviceIds ? [] : pins.map(({ objectId }) => objectId);
+  const ids = pinnedIds.filter((id) => !listed.some(({ objectId }) => objectId === id));
+  const [others, alarms] = await Promise.all([
+    ids.length > 0 ? get(DEVICES, { ids: ids.join(), pageSize: ids.length }, signal) : { devices: [] },
+    loadAlarmCounts(listed, signal),
+  ]);
+  const empty = listed.length === 0 && await noDevices(search, Boolean(deviceIds), signal);
+  const devices = [...listed, ...others.devices];
+  return { pins, listed, alarms, sites, devices, total: statistics.totalElements, empty };
+}
+
+/**
+ * @param {import("../../lib/page.js").Page} page
+ * @param {Scope} scope
+ */
+export async function deviceSections({ query, signal }, scope) {
+  const isHome = !scope.deviceIds;
   let search = query.get("search") ?? "";
   let page = 1;
   let lastRequest = 0;
-  /** @type {Awaited<ReturnType<typeof loadSite>>} */
-  let site = { pins: [], listed: [], alarms: [], devices: [], total: 0, empty: false };
+  /** @type {Awaited<ReturnType<typeof loadContent>>} */
+  let content = { pins: [], listed: [], alarms: new Map(), sites: undefined, devices: [], total: 0, empty: false };
   const show = readingView(signal, draw);
-  const pinned = pinnedSection(signal, show, draw, refresh);
+  const pinned = isHome ? pinnedSection(signal, show, draw, refresh) : undefined;
+  const siteGroup = siteGroupView(draw);
   const heading = h("h2");
   const toolbar = h("div", { class: "card-header home-toolbar" }, heading, searchBox("Find a device", (text) => {
     search = text;
@@ -107,27 +137,50 @@ export async function deviceSections({ query, signal }) {
     }), { disabled });
   }
 
-  function draw() {
-    const pageCount = Math.ceil(site.total / PAGE_SIZE);
+  // Like hidden devices, the objects that stand for gateways are found by a search.
+  const hasCard = (/** @type {any} */ device) => Boolean(search) || !isEmptyGatewayObject(device);
+
+  /** @param {any[]} devices */
+  function cardGrid(devices) {
     // `patch` keeps the first listener of a button, so it must look up the current device.
     const choose = (/** @type {string} */ id) => () =>
-      choosePins(site.listed.find(({ objectId }) => objectId === id), site.pins, refresh);
-    /** @type {{title: string | false, cards: HTMLElement[]}[]} */
-    const groups = [];
-    site.listed.forEach((device, index, devices) => {
-      const title = areaHeading(device, index, devices);
-      if (title || index === 0) groups.push({ title, cards: [] });
-      const alarms = site.alarms.filter(({ source }) => source.id === device.objectId);
-      groups.at(-1)?.cards.push(deviceCard(device, show, choose(device.objectId), alarms));
-    });
-    pinned.draw(site.pins, site.devices);
-    toolbar.hidden = site.total === 0 && !search;
+      choosePins(content.listed.find(({ objectId }) => objectId === id), content.pins, refresh);
+    return h("ul", { class: "plain home-grid" }, devices.filter(hasCard).map((device) =>
+      deviceCard(device, show, choose(device.objectId), content.alarms.get(device.objectId))));
+  }
+
+  /**
+   * @param {import("./groups.js").Group} group
+   * @param {number} index
+   * @param {import("./groups.js").Group[]} groups
+   */
+  function drawGroup({ title, isSite, devices }, index, groups) {
+    if (!isSite || !title) return [index > 0 && h("h2", null, title), cardGrid(devices)];
+    const site = content.sites?.get(title);
+    const onThisPage = devices.reduce((sum, { objectId }) => sum + (content.alarms.get(objectId)?.total ?? 0), 0);
+    const openAlarms = site?.openAlarms ?? onThisPage;
+    const isOneOfMany = groups.length > 1 && !search;
+    return siteGroup(title, { site, openAlarms, isOneOfMany, cards: () => cardGrid(devices) });
+  }
+
+  /** @param {import("./groups.js").Group[]} groups */
+  function firstHeading([first]) {
+    if (!first?.isSite && first?.title) return first.title;
+    if (first?.isSite) return content.sites && !search ? count(content.sites.size, "site") : "Sites";
+    // A site's total would include the objects that get no card.
+    return isHome ? count(content.total, "device") : "Devices";
+  }
+
+  function draw() {
+    const pageCount = Math.ceil(content.total / PAGE_SIZE);
+    const groups = isHome ? groupBySite(content.listed, content.sites) : groupByArea(content.listed.filter(hasCard));
+    pinned?.draw(content.pins, content.devices);
+    toolbar.hidden = content.total === 0 && !search;
     // The first heading shares its row with the search.
-    patch(heading, groups[0]?.title || count(site.total, "device"));
+    patch(heading, firstHeading(groups));
     patch(list,
-      groups.map(({ title, cards }, index) =>
-        [index > 0 && h("h2", null, title), h("ul", { class: "plain home-grid" }, cards)]),
-      site.empty && card({}, site.empty()),
+      groups.map(drawGroup),
+      content.empty && card({}, content.empty()),
       pageCount > 1 && h("div", { class: "row end" }, `Page ${number(page)} of ${number(pageCount)}`,
         pageButton("Previous", -1, page === 1), pageButton("Next", 1, page >= pageCount)));
   }
@@ -135,17 +188,17 @@ export async function deviceSections({ query, signal }) {
   /** @returns {Promise<void>} */
   async function refresh() {
     const current = ++lastRequest;
-    const loading = loadSite(search, page, signal);
+    const loading = loadContent(search, page, scope, signal);
     await track(loading.then(({ devices }) => devices));
     if (current !== lastRequest) return;
-    site = await loading;
-    if (site.listed.length > 0 || page === 1) return draw();
+    content = await loading;
+    if (content.listed.length > 0 || page === 1) return draw();
     page = 1;
     return refresh();
   }
 
   const firstLoad = refresh();
-  const [charts] = await Promise.all([hasRole("MEASUREMENT_READ") && pinnedCharts(signal), firstLoad]);
+  const [charts] = await Promise.all([isHome && hasRole("MEASUREMENT_READ") && pinnedCharts(signal), firstLoad]);
   every(REFRESH_MS, signal, refresh);
-  return [pinned.element, charts, toolbar, list];
+  return [pinned?.element, charts, toolbar, list];
 }

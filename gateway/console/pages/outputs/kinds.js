@@ -120,6 +120,18 @@ export const FIELDS = [
   { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
   { name: "heartbeatSeconds", label: "Seconds between heartbeats", type: "number", example: "60" },
   { name: "setValues", label: "Let it set values", type: [[undefined, "No"], [true, "Yes"]] },
+  {
+    name: "series",
+    label: "Send InfluxDB series",
+    type: [[undefined, "Default (yes)"], [true, "Yes"], [false, "No"]],
+    hint: "The series that clients write to this gateway through InfluxDB's API.",
+  },
+  {
+    name: "statusDetails",
+    label: "Send the causes of problems",
+    type: [[undefined, "Default (no)"], [true, "Yes"], [false, "No"]],
+    hint: "They can quote user names, addresses and payloads. Only an operator can enable this.",
+  },
   { name: "devices", label: "Devices", type: "list", example: "All", hint: "Their IDs, separated by commas." },
   { name: "discoveryPrefix", label: "Discovery prefix", isShown: true, example: "homeassistant" },
   { name: "mqttVersion", label: "MQTT version", type: MQTT_VERSIONS },
@@ -303,7 +315,7 @@ export const KINDS = {
     apis: ["measurements", "events", "alarms"],
     defaults: { format: "tidegate" },
     main: ["uri!", "user", "password"],
-    more: ["setValues", "heartbeatSeconds", ...HTTP],
+    more: ["setValues", "statusDetails", "series", "heartbeatSeconds", ...HTTP],
   },
   stream: {
     title: "Stream",

@@ -69,7 +69,7 @@ export function healthBadge(health) {
  * The status puts commands and single words between backticks. A quoted error can contain a stray one.
  * @param {string} text
  */
-function withCode(text) {
+export function withCode(text) {
   const local = text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, dateTime).replace(/ \(os error \d+\)/g, "");
   return local.split(/`(tidegate [^`]*|[^`\s]+)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
 }
