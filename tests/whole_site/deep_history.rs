@@ -10,7 +10,7 @@ use super::site::Site;
 use crate::harness::eventually;
 
 /// More than the 50,000 measurements that one search for current values reads.
-const BOILER_READINGS: i64 = 54_000;
+pub(super) const BOILER_READINGS: i64 = 54_000;
 /// Keeps the boiler's readings too young to be sealed. A search would skip sealed ones without reading them.
 const BOILER_INTERVAL_MS: i64 = 10;
 const BOILER_SETPOINT: u32 = 60;
@@ -23,13 +23,13 @@ const ROWS_PER_FILE: usize = 18_000;
 ///
 /// Searches share their progress, so an earlier search by an output would hide a bug in the rules' search. The boiler is
 /// therefore a discovered device, which the output to Home Assistant ignores.
-pub(super) async fn import(site: &Site) {
+pub(super) async fn import(site: &Site, boiler_readings: i64) {
     let boiler = eventually("the boiler is discovered", async || {
         site.gateway.get("/tidegate/v1/devices/boiler").await.json().get("objectId").cloned()
     })
     .await;
     let now = Timestamp::now();
-    let start = now - SignedDuration::from_millis(BOILER_READINGS * BOILER_INTERVAL_MS);
+    let start = now - SignedDuration::from_millis(boiler_readings * BOILER_INTERVAL_MS);
     let setpoint = json!({
         "source": {"id": boiler}, "type": "settings", "time": format!("{start:.3}"),
         "setpoint": {"setpoint": {"value": BOILER_SETPOINT}},
@@ -42,7 +42,7 @@ pub(super) async fn import(site: &Site) {
     import_csv(site, "outside/temperature", &month.collect::<Vec<_>>()).await;
 
     let mut rows = Vec::new();
-    for index in 1..=BOILER_READINGS {
+    for index in 1..=boiler_readings {
         rows.push(format!("{},50", start.as_millisecond() + index * BOILER_INTERVAL_MS));
     }
     for rows in rows.chunks(ROWS_PER_FILE) {

@@ -17,12 +17,14 @@
 //! | Another event | [`actions`]: a variant, its entry in `ALL`, and what it does |
 //! | An invariant | [`invariants`]: a function that lists violations, and a line in `check_all` |
 //!
-//! [`disk_faults`] runs the same site on a failing disk. Neither test covers wrong clocks, restores, dead sensors, plugs that are switched by hand, stateful
-//! or failing filters, edits of a rule's trigger, or outages in which queued messages expire or are dropped.
+//! [`disk_faults`] runs the same site on a failing disk, and [`fleet_faults`] through restores, a clone and roll-outs. No
+//! test covers wrong clocks, dead sensors, plugs that are switched by hand, stateful filters, edits of a rule's trigger,
+//! or messages that expire for other receivers than the centre.
 
 mod actions;
 mod deep_history;
 mod disk_faults;
+mod fleet_faults;
 mod guide;
 mod invariants;
 mod ledger;

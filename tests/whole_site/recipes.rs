@@ -54,7 +54,7 @@ fn data_recipes(destinations: &Destinations) -> Vec<Recipe> {
             .replace("seconds = 60", "seconds = 2, graceSeconds = 0"),
         Recipe::block("site-file.md", "[plugins.low-battery]")
             .replace("https://hooks.example", &format!("http://{}", destinations.hooks.addr)),
-        Recipe::block("many-sites.md", "[outputs.central]"),
+        Recipe::block("many-sites.md", "[outputs.central]").replace("series = false", "series = true"),
         Recipe::block("outputs.md", "[outputs.ha]"),
         Recipe::block("discovery.md", "[inputs.home]"),
         Recipe::block("devices.md", "[devices.gas]"),

@@ -35,6 +35,10 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) async fn install(rng: &mut SeededRng) -> Self {
+        Self::install_with_history(rng, deep_history::BOILER_READINGS).await
+    }
+
+    pub(super) async fn install_with_history(rng: &mut SeededRng, boiler_readings: i64) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let centre = start_centre().await;
         let destinations = Destinations::start(&centre).await;
@@ -70,7 +74,7 @@ impl Site {
             switches,
         };
         log("importing the history");
-        deep_history::import(&site).await;
+        deep_history::import(&site, boiler_readings).await;
         log("starting the sensors");
         site.sensors.start().await;
         site
@@ -124,6 +128,7 @@ async fn start_gateway(folder: &TempDir, switches: &FaultSwitches) -> Gateway {
         let (name, path) = line.text().split_once('=').unwrap();
         builder = builder.env(name, path);
     }
+    builder = builder.config(&format!("rollouts = {{ accept_from = 'central', environment = {SECRET_VARIABLES:?} }}"));
     for name in SECRET_VARIABLES {
         builder = builder.env(name, SECRET);
     }

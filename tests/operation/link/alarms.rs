@@ -126,6 +126,9 @@ async fn alarms_pass_the_limit_of_devices_and_a_backlog_that_is_held_up() {
     site.network.set(Condition::Up);
     site.wait_until_idle().await;
     let history = centre.get("/alarm/alarms?type=b").await.json();
+    let freezer = site.gateway.get("/tidegate/v1/devices/freezer").await.json();
+    site.gateway.delete(&format!("/inventory/managedObjects/{}", text(&freezer["objectId"]))).await.expect(204);
+    wait_for_alarms(&centre, &[]).await;
     assert!(matches!(&history["alarms"].as_array().unwrap()[..], [alarm] if alarm["count"] == 1), "{history}");
 }
 

@@ -40,7 +40,7 @@ async fn only_safe_commands_reach_a_box_and_its_clone_and_none_is_confirmed() {
     centre.delete("/tidegate/v1/rules/dim").await.expect(204);
 
     clone.kill9();
-    wait_for_json(&centre, NORTH, "", &json!({"isKeyShared": null})).await;
+    wait_for_json(&centre, NORTH, "", &json!({"isKeyShared": false})).await;
     let beep = site.set(&centre, "Beep", json!(true), "1m").await;
     expect_result(&centre, &beep, "sent").await;
 }

@@ -140,3 +140,18 @@ async fn the_centre_keeps_one_history_when_a_device_is_replaced() {
     site.wait_for_counts(&centre, 0..3).await;
     wait_for_json(&centre, spare, "", &json!({"settable": null})).await;
 }
+
+#[tokio::test]
+async fn a_first_state_is_stored_once_although_it_also_travels_as_a_current_value() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.apply(&SITE_FILE.replace("maxDelayMs = 0", "maxDelayMs = 3000"), "").await;
+    site.wait_for(&centre, json!({"descriptions": {"White": {"label": "Light"}}})).await;
+    site.wait_until_idle().await;
+    site.fan.0.publish("home/hall/values", 1, r#"{"door":"open"}"#).await;
+    let hall = "/tidegate/v1/devices/north:device:hall";
+    wait_for_json(&centre, hall, "", &json!({"values": {"door": {"value": "open"}}, "settable": {"Beep": {}}})).await;
+    site.wait_until_idle().await;
+    let history = centre.get("/tidegate/v1/history?format=csv&value=north:device:hall/door").await.expect(200).text();
+    assert_eq!(history.matches("open").count(), 1, "{history}");
+}

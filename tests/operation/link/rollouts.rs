@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::network::Condition;
 use super::{SITE_FILE, Site, cli, failing_cli, wait_for_page};
 use crate::devices::commands::Fan;
-use crate::harness::{Gateway, GatewayBuilder, MockEndpoint, MockReply};
+use crate::harness::{Gateway, GatewayBuilder, MockEndpoint, MockReply, eventually};
 use crate::rules::wait_for_json;
 use crate::storage::crash::switches::FaultSwitches;
 
@@ -79,6 +79,7 @@ async fn a_revision_reaches_the_first_site_then_the_rest_and_replaces_the_startu
 
     // What the next revision lacks is removed, and what a person has disabled stays so.
     cli(&north.gateway, &["rule", "disable", "overheat"]).await;
+    cli(&centre, &create(&centre, &SITE_FILE.replace("rules.overheat", "rules.renamed"), "--trial 0 --wait")).await;
     cli(&centre, &create(&centre, &with_threshold(70), "--trial 1s --wait")).await;
     north.gateway.get("/tidegate/v1/rules/cold").await.expect(404);
     wait_for_json(&north.gateway, RULE, "", &json!({"when": "heat > 70", "enabled": false})).await;
@@ -133,7 +134,11 @@ async fn a_site_goes_back_from_a_revision_that_cuts_its_link_also_across_power_c
     let centre = Gateway::start().await;
     let switches = FaultSwitches::new();
     let mut north = Site::managed(&centre, "north", switches.gateway()).await;
-    let source = with_threshold(50).replace(r#"user = "${site}""#, r#"user = "nobody""#);
+    let webhook = |secret: &str| format!("[inputs.meters]\ndecoder.plugin = 'json'\nwebhook.secret = {secret}");
+    let old_secret = "the-secret-before-the-revision";
+    north.apply(&format!("{SITE_FILE}{}", webhook(&format!("'{old_secret}'"))), "").await;
+    north.restart().await;
+    let source = with_threshold(50).replace(r#"user = "${site}""#, r#"user = "nobody""#) + &webhook("'${central_key}'");
     for (number, point) in (1..).zip(["revision-stored", "revision-applied", "revision-failed"]) {
         switches.hold(point);
         cli(&centre, &create(&centre, &source, "--trial 2s")).await;
@@ -145,6 +150,32 @@ async fn a_site_goes_back_from_a_revision_that_cuts_its_link_also_across_power_c
         assert!(site["reasons"].to_string().contains("central"), "{site}");
         assert_eq!(north.condition().await, "heat > 90");
     }
+    let path = format!("/tidegate/v1/webhooks/edge/meters/m1?secret={old_secret}");
+    assert!(north.gateway.post(&path, &json!({"energy": 1})).anonymous().await.status < 300);
+}
+
+#[tokio::test]
+async fn the_leftovers_of_a_failed_revision_excuse_nothing_and_keep_their_messages() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    cli(&centre, &create(&centre, SITE_FILE, "--trial 0 --prune --wait")).await;
+    let endpoint = MockEndpoint::start().await;
+    fs::write(centre.path("bad.js"), "export default function filter() { throw new Error('a typing error'); }")
+        .unwrap();
+    let hook = format!("[plugins.bad]\nfile = 'bad.js'\n[outputs.hook]\nuri = '{}'", endpoint.url("/"));
+    let source = format!("{SITE_FILE}{hook}\nfilters = [{{ plugin = 'bad' }}]");
+    for number in [2, 3] {
+        cli(&centre, &create(&centre, &source, "--trial 10m")).await;
+        eventually("the trial fails", async || {
+            north.publish(json!({"Count": number})).await;
+            let site = centre.get(ROLLOUT).await.json()["sites"]["north"].take();
+            (site["state"] == "failed" && site["wanted"] == number).then_some(())
+        })
+        .await;
+    }
+    north.restart().await;
+    cli(&centre, &create(&centre, &with_threshold(70), "--trial 2s --wait")).await;
+    assert!(cli(&north.gateway, &["output", "held", "hook"]).await.contains("a typing error"));
 }
 
 #[tokio::test]

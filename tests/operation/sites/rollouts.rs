@@ -10,6 +10,7 @@ const REVISIONS: &str = "/tidegate/v1/revisions";
 const ROLLOUT: &str = "/tidegate/v1/rollout";
 
 fn revision(source: &str) -> Value {
+    let source = format!("{source}\n[outputs.central]\nformat = 'tidegate'");
     json!({"name": "site.toml", "source": source, "firstSites": ["north"]})
 }
 

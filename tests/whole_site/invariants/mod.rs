@@ -1,10 +1,11 @@
 //! What must hold once the site has settled. Each invariant is a function that lists its violations in plain words.
 
+pub(super) mod alarms;
 pub(super) mod control;
 mod delivery;
 mod growth;
 mod status;
-mod values;
+pub(super) mod values;
 
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,12 @@ impl Invariants {
         self.first_snapshot = None;
     }
 
+    /// Leaves the readings so far unchecked.
+    pub(super) async fn skip_readings(&mut self, site: &Site) {
+        let _pause = site.sensors.pause().await;
+        self.delivered = FirstUnchecked::now(site);
+    }
+
     pub(super) async fn check_all(&mut self, site: &Site) {
         let _pause = site.sensors.pause().await;
         settle(site, "every receiver has its readings", async || delivery::violations(site, self.delivered).await)
@@ -45,6 +52,7 @@ impl Invariants {
             [values::violations(site).await, control::violations(site)].concat()
         })
         .await;
+        settle(site, "the centre has the open alarms", async || alarms::violations(site).await).await;
         check_healthy(site).await;
 
         if let Some(first) = &self.first_snapshot {

@@ -13,7 +13,7 @@ use crate::whole_site::site::{CENTRE_PREFIX, Site};
 /// By `DEVICE/VALUE`.
 type Values = BTreeMap<String, Value>;
 
-pub(super) async fn violations(site: &Site) -> Vec<String> {
+pub(crate) async fn violations(site: &Site) -> Vec<String> {
     let api = api_values(&site.gateway).await;
     let mut violations = Vec::new();
     let mut compare = |address: &str, holder: &str, value: Option<&Value>| {

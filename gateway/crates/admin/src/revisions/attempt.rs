@@ -193,7 +193,10 @@ pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: V
     if !offer.options.overwrite {
         kept = check_local_edits(app, &rendered, &state.current, &next, &present).await?;
     }
-    let earlier_failures = health::check(app, &outline, &FaultCounts::new()).await?.into_keys().collect();
+    let mut earlier_failures = health::check(app, &outline, &FaultCounts::new()).await?;
+    // What a failed revision has left behind is no excuse for the next one.
+    earlier_failures.retain(|_, failure| !failure.concerns(&state.current.removed));
+    let earlier_failures = earlier_failures.into_keys().collect();
     let earlier_items = present.names().cloned().collect();
     state.trial = Some(Trial {
         next,
@@ -333,7 +336,11 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
         let document =
             load_previous_setup(app).await?.ok_or_else(|| vec!["the previous set-up is damaged".to_owned()])?;
         let data = DataPolicy::KeepExceptProcessors;
-        let step = RevisionStep { document, file_hash: None, kept: trial.kept.clone(), removed: added.clone(), data };
+        let is_touched = |item: &&_| trial.next.described.get(item).is_some() || trial.next.removed.contains(*item);
+        // The restored items name their plugins by the labels in the document.
+        let untouched = trial.earlier_items.iter().filter(|item| item.0 != ItemKind::Plugin && !is_touched(item));
+        let kept = trial.kept.iter().chain(untouched).cloned().collect();
+        let step = RevisionStep { document, file_hash: None, kept, removed: added.clone(), data };
         step.apply(app).await.map_err(|error| match error {
             DocumentError::Failed(error) => error.into(),
             invalid @ DocumentError::Invalid(_) => Refusal::from(vec![invalid.to_string()]),
@@ -351,6 +358,7 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
     }
     let mut state = state(app);
     state.current.removed.extend(added);
+    state.current.end_pruning();
     state.current.record(&present_hashes(app).await?, &trial.earlier_edits.union(&trial.kept).cloned().collect());
     state.failure = trial.next.attempt(AttemptState::Failed, reasons);
     state.trial = None;
@@ -387,6 +395,7 @@ pub(super) async fn reapply(app: &AdminState, overwrites: bool) -> Result<(), Re
         current.removed.extend(earlier.names().filter(|item| current.described.get(item).is_none()).cloned());
         let data = if offer.options.prune { DataPolicy::Delete } else { DataPolicy::Keep };
         let report = rendered.apply(app, &offer, rendered.step(&kept, &current.removed, data)).await?;
+        current.end_pruning();
         current.warnings = rendered.file.warning_lines(report.warnings);
         current.record(&present_hashes(app).await?, &kept);
         if current != before.current {

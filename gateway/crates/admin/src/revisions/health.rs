@@ -1,6 +1,6 @@
 //! Decides whether a revision has failed its trial.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::status::{ProblemViewer, problem_sentence, tenant_problems};
 use crate::site_file::ItemKind;
-use crate::site_file::revision_steps::ItemName;
+use crate::site_file::revision_steps::{ItemName, ItemNames};
 
 /// Connections need time after a change, and a centre may restart. A failure counts once it has lasted this long, or
 /// for half of the trial.
@@ -33,6 +33,12 @@ pub(super) struct Failure {
     is_plugin_fault: bool,
     sentence: String,
     cause: String,
+}
+
+impl Failure {
+    pub(super) fn concerns(&self, items: &ItemNames) -> bool {
+        self.item.as_ref().is_some_and(|item| items.contains(item))
+    }
 }
 
 /// By a key that stays the same while the failure lasts.
@@ -52,17 +58,19 @@ pub(super) async fn check(app: &Arc<AdminState>, outline: &Value, counts: &Fault
         failures.insert("link".to_owned(), Failure { item: None, is_plugin_fault: false, sentence, cause });
     }
     let tenant = Tenant::from(DEFAULT_TENANT);
-    let in_use =
-        outline["plugins"].as_object().into_iter().flatten().filter_map(|(_, plugin)| plugin["digest"].as_str());
-    let in_use: BTreeSet<_> = in_use.collect();
+    let plugins = outline["plugins"].as_object().into_iter().flatten();
+    let labels: BTreeMap<_, _> =
+        plugins.filter_map(|(label, plugin)| Some((plugin["digest"].as_str()?, label))).collect();
     for (name, versions) in app.registry.list(&tenant).await? {
-        for version in versions.iter().filter(|version| in_use.contains(version.digest.as_str())) {
+        for version in &versions {
+            let Some(label) = labels.get(version.digest.as_str()) else { continue };
             let usage = app.plugins.usage(&tenant, &version.id(&tenant));
             let has_new_faults = usage.faults.iter().sum::<u64>() > counts.get(&version.digest).copied().unwrap_or(0);
             if let Some(fault) = usage.last_fault.filter(|_| has_new_faults) {
                 let sentence = format!("The plugin {name} is failing");
-                let failure = Failure { item: None, is_plugin_fault: true, sentence, cause: fault.reason.into() };
-                failures.insert(format!("faults of {name}"), failure);
+                let item = Some((ItemKind::Plugin, (*label).clone()));
+                let failure = Failure { item, is_plugin_fault: true, sentence, cause: fault.reason.into() };
+                failures.insert(format!("faults of {}", version.digest), failure);
             }
         }
     }
@@ -90,7 +98,8 @@ fn check_status(app: &AdminState) -> Failures {
             problems::ItemKind::Rule => Some((ItemKind::Rule, name.clone())),
             problems::ItemKind::Output => Some((ItemKind::Output, name.clone())),
             problems::ItemKind::Bridge => Some((ItemKind::Bridge, name.clone())),
-            problems::ItemKind::Plugin | problems::ItemKind::Queue => None,
+            problems::ItemKind::Plugin => Some((ItemKind::Plugin, name.clone())),
+            problems::ItemKind::Queue => Some((ItemKind::Subscription, name.clone())),
             _ => continue,
         };
         let is_plugin_fault = match problem.condition {
@@ -131,7 +140,8 @@ impl TrialWatch {
     pub(super) fn observe(&mut self, trial: &Trial, mut failures: Failures, elapsed: Duration) -> Verdict {
         failures.retain(|key, failure| {
             let has_existed = failure.item.as_ref().is_none_or(|item| trial.earlier_items.contains(item));
-            !trial.earlier_failures.contains(key) && (has_existed || failure.is_plugin_fault)
+            let is_excused = trial.earlier_failures.contains(key) || failure.concerns(&trial.next.removed);
+            !is_excused && (has_existed || failure.is_plugin_fault)
         });
         self.since.retain(|key, _| failures.contains_key(key));
         for (key, failure) in &failures {
@@ -148,6 +158,8 @@ impl TrialWatch {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::revisions::state::Installation;
 

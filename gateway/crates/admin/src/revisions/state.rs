@@ -78,6 +78,13 @@ pub(super) fn describe_item((kind, name): &ItemName) -> String {
 }
 
 impl Installation {
+    /// `--prune` applies to what its own roll-out has dropped, and not to later leftovers.
+    pub(super) fn end_pruning(&mut self) {
+        if let Some(offer) = &mut self.offer {
+            offer.options.prune = false;
+        }
+    }
+
     /// Its items that a person has changed or deleted since.
     pub(super) fn edits(&self, present: &ItemHashes) -> ItemNames {
         self.described.names().filter(|item| present.get(item) != self.applied.get(item)).cloned().collect()

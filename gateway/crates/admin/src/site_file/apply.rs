@@ -132,6 +132,7 @@ impl<'a> Plan<'a> {
         }
         planner.data = options.data;
         if options.data != DataPolicy::Delete {
+            planner.stopped = records.stopped_items(app);
             let query = sqlx::query_scalar("SELECT DISTINCT owner FROM plugin_state");
             planner.state_owners = query.fetch_all(&app.store).await.map_err(ApiError::from)?;
         }

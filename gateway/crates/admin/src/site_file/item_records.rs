@@ -17,6 +17,7 @@ use tidegate_store::Statement;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::FieldErrors;
+use super::plan::ItemNames;
 use crate::AdminState;
 
 /// How many leftovers the status names.
@@ -124,6 +125,12 @@ impl ItemRecords {
                 }
             }
         }
+    }
+
+    /// The items that a file has enabled, and a person has disabled since.
+    pub(super) fn stopped_items(&self, app: &AdminState) -> ItemNames {
+        let records = self.0.iter().filter(|((kind, name), record)| record.is_enabled && is_disabled(app, *kind, name));
+        records.map(|(key, _)| key.clone()).collect()
     }
 
     /// Records a file that has been applied. The caller holds the setup lock.

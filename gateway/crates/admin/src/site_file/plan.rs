@@ -132,6 +132,8 @@ pub(super) struct Planner<'a> {
     pub(super) data: DataPolicy,
     /// The ids of the items with stored plugin state. Empty if `data` allows deleting it.
     pub(super) state_owners: Vec<u64>,
+    /// The items that stay because a person has disabled them. A later revision would create them enabled.
+    pub(super) stopped: ItemNames,
     /// The items that are disabled in place of a deletion.
     pub(super) disabled: ItemNames,
     pub(super) errors: FieldErrors,
@@ -174,6 +176,7 @@ impl<'a> Planner<'a> {
             accepted_deletions: None,
             data: DataPolicy::Delete,
             state_owners: Vec::new(),
+            stopped: ItemNames::new(),
             disabled: ItemNames::new(),
             errors,
             warnings: FieldErrors::default(),
@@ -223,7 +226,7 @@ impl<'a> Planner<'a> {
         if !self.caller.principal.allows(kind.role()) {
             return None;
         }
-        if self.prunes(kind, name) && !must_stay {
+        if self.prunes(kind, name) && !must_stay && !self.stopped.contains(&(kind, name.to_owned())) {
             return Some(SiteFileChange::new(ChangeAction::Delete, kind, name));
         }
         self.undescribed.push(UndescribedItem { kind: kind.into(), name: name.to_owned() });

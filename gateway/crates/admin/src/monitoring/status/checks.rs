@@ -23,7 +23,7 @@ use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
-use super::replay_checks::{check_replays, describe_gaps};
+use super::replay_checks::{check_replays, describe_gaps, without_repaired_drops};
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
@@ -98,7 +98,8 @@ pub(super) fn collect_status(
         sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names)));
     }
     if !queues.is_empty() {
-        sections.push(StatusSection::new(Component::Queues, check_topics(queues, &names)));
+        let queues: Vec<_> = queues.into_iter().map(|queue| without_repaired_drops(app, queue)).collect();
+        sections.push(StatusSection::new(Component::Queues, check_topics(&queues, &names)));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());

@@ -3,7 +3,7 @@
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_core::replay::{ReplayPhase, ReplayStatus, Replays};
-use tidegate_engine::backlog::ReplayReceiver;
+use tidegate_engine::backlog::{ReplayReceiver, TopicStatistics};
 
 use super::display_names::{DisplayNames, consumer_subject};
 use super::section::{MAX_LISTED_ITEMS, StatusProblem};
@@ -69,4 +69,17 @@ pub(super) fn describe_gaps(app: &AdminState, outputs: &[OutputHealth], names: &
         gaps.push(format!("and {more} more"));
     }
     gaps
+}
+
+/// What a link's queue has dropped is no longer a problem once the link has filled its gap.
+pub(super) fn without_repaired_drops(app: &AdminState, queue: &TopicStatistics) -> TopicStatistics {
+    let is_repaired = |name: &str| {
+        let outputs = app.outputs.list(&queue.key.tenant);
+        let is_link = outputs.iter().any(|it| it.topic == queue.key && it.settings().target.is_site_link());
+        let receiver = ReplayReceiver::find(&app.topics, &queue.key, name);
+        is_link && receiver.is_some_and(|receiver| receiver.missed_period(app.clock.now_ms()).is_none())
+    };
+    let mut repaired = queue.clone();
+    repaired.drops.last_drop.take_if(|_| queue.key.owning_output().is_some_and(is_repaired));
+    repaired
 }

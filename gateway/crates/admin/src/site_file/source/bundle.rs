@@ -98,8 +98,8 @@ impl Scan {
     }
 
     fn check_text(&mut self, text: &str) {
-        let secret = if self.is_secret_field() { Some(text) } else { password_in_url(text) };
-        if secret.is_some_and(|secret| !secret.is_empty() && !self.comes_from_site(secret)) {
+        let secrets = if self.is_secret_field() { vec![text] } else { secrets_in_url(text) };
+        if secrets.iter().any(|secret| !secret.is_empty() && !self.comes_from_site(secret)) {
             self.errors.push(FieldError { path: self.path.clone(), message: SECRET_ADVICE.to_owned() });
         }
     }
@@ -110,10 +110,7 @@ impl Scan {
             [.., table, name] if table == "headers" => Some(name.as_str()),
             path => driver_setting(path),
         };
-        match name.map(str::to_lowercase) {
-            Some(name) => SECRET_NAME_PARTS.iter().any(|part| name.contains(part)) && name != "authentication",
-            None => TextPosition::of_value(&self.path) == TextPosition::Secret,
-        }
+        name.map_or_else(|| TextPosition::of_value(&self.path) == TextPosition::Secret, suggests_secret)
     }
 
     /// Whether the text uses a variable that has no default.
@@ -123,10 +120,19 @@ impl Scan {
     }
 }
 
-fn password_in_url(text: &str) -> Option<&str> {
-    let authority = text.split_once("://")?.1.split('/').next()?;
-    let login = authority.rsplit_once('@')?.0;
-    Some(login.split_once(':')?.1)
+/// The password of a URL's login, and the parameters whose names suggest a secret. InfluxDB calls its password `p`.
+fn secrets_in_url(text: &str) -> Vec<&str> {
+    let Some((_, rest)) = text.split_once("://") else { return Vec::new() };
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let password = location.split('/').next().and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
+    let parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
+    let parameters = parameters.filter(|(name, _)| *name == "p" || suggests_secret(name));
+    password.into_iter().chain(parameters).map(|(_, secret)| secret).collect()
+}
+
+fn suggests_secret(name: &str) -> bool {
+    let name = name.to_lowercase();
+    SECRET_NAME_PARTS.iter().any(|part| name.contains(part)) && name != "authentication"
 }
 
 #[cfg(test)]
@@ -157,6 +163,7 @@ mod tests {
             "token = 'hunter2'",
             "token = '${weak}'",
             "uri = 'mqtt://me:hunter2@broker'",
+            "uri = 'http://influx/write?u=me&p=hunter2'",
             "headers.X-Api-Key = 'hunter2'",
             "tls.key = 'hunter2'",
         ] {

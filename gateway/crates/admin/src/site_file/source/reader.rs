@@ -56,6 +56,9 @@ impl fmt::Display for InvalidSiteFile {
 
 impl std::error::Error for InvalidSiteFile {}
 
+const NO_VARIABLES_FILE: &str = "the site has no variables file; start it with `serve --variables FILE` or \
+                                 TIDEGATE_VARIABLES, because `apply` does not keep the file";
+
 /// What to do with a value for a variable that the file does not declare.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Undeclared {
@@ -107,7 +110,14 @@ impl SiteFile {
         let environment = |name: &str| read_variable(name).filter(|_| config.lists_variable(name));
         let file =
             Self::parse(source, values.as_ref(), Undeclared::Warn, FileSource::Revision(files, config), &environment)?;
-        if file.has_errors() { Err(file.error_lines(Vec::new())) } else { Ok(file) }
+        if !file.has_errors() {
+            return Ok(file);
+        }
+        let mut lines = file.error_lines(Vec::new());
+        if file.lacks_variables() && values.is_none() {
+            lines.insert(0, NO_VARIABLES_FILE.to_owned());
+        }
+        Err(lines)
     }
 
     /// The lines for errors in a file that has not been converted.

@@ -1,6 +1,9 @@
 //! Removes what the centre has, or has had, from items whose ids do not show that: those of a replay, and those of a
 //! site that was restored with a backlog.
 
+use std::collections::HashSet;
+
+use tidegate_base::reading::DiscreteValue;
 use tidegate_core::devices::site_deletions::{DeletedKind, DeletedPeriods};
 use tidegate_core::error::ApiError;
 use tidegate_core::history::repeats::{find_measurements, has_event, state_since};
@@ -10,6 +13,13 @@ use super::items::ParsedItem;
 use super::state::Centre;
 use crate::link::wire::{DataItem, Replay};
 use crate::sites::Site;
+
+/// A device, the name of its value, and the value as JSON.
+type StateKey = (u64, String, String);
+
+fn state_key(parsed: &ParsedItem<'_>, name: &str, value: &DiscreteValue) -> StateKey {
+    (parsed.device, name.to_owned(), serde_json::json!(value).to_string())
+}
 
 impl ParsedItem<'_> {
     /// Returns `None` for current values and open alarms, which the site still has whatever the centre has deleted.
@@ -71,28 +81,39 @@ impl Centre {
         }
         let mut is_stored = is_stored.into_iter();
         items.retain(|_| is_stored.next() == Some(false));
+        // The store does not have the earlier items of this batch yet.
+        let mut in_batch = HashSet::new();
         for parsed in items {
             let may_repeat = may_repeat(parsed.item);
-            if may_repeat || parsed.item.id <= compared_id {
-                self.check_states(parsed, may_repeat).await?;
-            } else if compared_id > 0 && parsed.states.as_ref().is_some_and(|it| it.replay == Some(Replay::Reported)) {
-                self.check_states(parsed, false).await?;
+            let is_current = parsed.states.as_ref().is_some_and(|states| states.replay == Some(Replay::Reported));
+            if may_repeat || parsed.item.id <= compared_id || (is_current && compared_id > 0) {
+                self.check_states(parsed, may_repeat, &in_batch).await?;
+            }
+            for (name, value) in parsed.states.iter().flat_map(|states| &states.values) {
+                in_batch.insert(state_key(parsed, name, value));
             }
         }
         Ok(())
     }
 
     /// Decides whether states enter the history even if they equal the current values.
-    async fn check_states(&self, parsed: &mut ParsedItem<'_>, may_repeat: bool) -> sqlx::Result<()> {
-        let Some(states) = &mut parsed.states else { return Ok(()) };
+    async fn check_states(
+        &self,
+        parsed: &mut ParsedItem<'_>,
+        may_repeat: bool,
+        in_batch: &HashSet<StateKey>,
+    ) -> sqlx::Result<()> {
+        let Some(states) = &parsed.states else { return Ok(()) };
         let mut stored = Vec::new();
         for (name, value) in &states.values {
             let since_ms = state_since(&self.sites.app.store, parsed.device, name, value, parsed.time_ms).await?;
             // A current value is no change. A change can equal the last stored one, if a gap lies between them.
-            if since_ms.is_some_and(|since_ms| since_ms == parsed.time_ms || states.replay.is_some()) {
+            let is_stored = since_ms.is_some_and(|since_ms| since_ms == parsed.time_ms || states.replay.is_some());
+            if is_stored || (states.replay.is_some() && in_batch.contains(&state_key(parsed, name, value))) {
                 stored.push(name.clone());
             }
         }
+        let Some(states) = &mut parsed.states else { return Ok(()) };
         if may_repeat && states.replay.is_none() {
             states.values.retain(|name, _| !stored.contains(name));
             stored.clear();

@@ -115,7 +115,10 @@ impl SiteLink {
         let epoch = self.client.epoch();
         // In this order, the alarms are at least as new as that message.
         let queued = self.newest_queued_id();
-        let alarms = open_alarms(&self.app.store, &self.tenant, MAX_OPEN_ALARMS as u32).await.map_err(local_failure)?;
+        let mut alarms =
+            open_alarms(&self.app.store, &self.tenant, MAX_OPEN_ALARMS as u32).await.map_err(local_failure)?;
+        let is_complete = alarms.len() < MAX_OPEN_ALARMS;
+        alarms.retain(|alarm| self.app.inventory.exists(&self.tenant, alarm.source));
         let is_sent = |alarm: &&Alarm| sent.epoch == epoch && sent.open.get(&key_of(alarm)) == Some(*alarm);
         let changed: Vec<_> = alarms.iter().rev().filter(|alarm| !is_sent(alarm)).collect();
         let mut requests = Vec::new();
@@ -128,7 +131,7 @@ impl SiteLink {
         }
         let open: HashMap<_, _> = alarms.into_iter().map(|alarm| (key_of(&alarm), alarm)).collect();
         // With more alarms than that, the centre must not conclude that one has ended.
-        let keys = (open.len() < MAX_OPEN_ALARMS).then(|| open.keys().copied().collect());
+        let keys = is_complete.then(|| open.keys().copied().collect());
         for (key, clears) in self.send_alarms(queued, keys, last).await? {
             if let Some(alarm) = open.get(&key).filter(|_| self.options.sets_values) {
                 self.acknowledge(alarm.clone(), clears).await?;

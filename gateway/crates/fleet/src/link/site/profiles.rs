@@ -129,6 +129,10 @@ impl SiteLink {
             self.send_changes(&devices, sent).await?;
         }
         if !sent.has_sent_list || !sent.fingerprints.keys().all(|address| existing.contains(address)) {
+            // The alarms of a deleted device end without a message.
+            if sent.has_sent_list && self.client.can_compare() {
+                self.compare_alarms().await?;
+            }
             sent.has_sent_list = false;
             sent.fingerprints.retain(|address, _| existing.contains(address));
             self.client.send(&LinkRequest::Existing(existing.iter().cloned().collect())).await?;

@@ -16,6 +16,8 @@ use super::{GeneratedSecret, InputAddress, InputSource, SourceKind, SourceReques
 
 pub(super) static KIND: SourceKind = SourceKind::new::<WebhookSource>("webhook", "webhook");
 
+/// Marks a hash in place of the secret, so that a site that goes back from a revision can restore it.
+const HASH_PREFIX: &str = "stored-sha256:";
 const INVALID_SECRET: &str =
     "must have 16 to 256 printable ASCII characters without spaces; omit it to have one generated";
 
@@ -54,7 +56,8 @@ impl InputSource for WebhookSource {
             if !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(InvalidInput::new("secret", INVALID_SECRET));
             }
-            self.secret_sha256 = hash_secret(secret.as_bytes());
+            let stored = secret.strip_prefix(HASH_PREFIX).filter(|hash| hash.len() == hash_secret(b"").len());
+            self.secret_sha256 = stored.map_or_else(|| hash_secret(secret.as_bytes()), str::to_owned);
             return Ok(None);
         }
         if let Some(previous) = request.previous_as::<Self>() {
@@ -76,7 +79,7 @@ impl InputSource for WebhookSource {
     }
 
     fn to_site(&self) -> Value {
-        json!(Self { secret: Some(self.secret_sha256.as_str().into()), ..self.clone() })
+        json!(Self { secret: Some(format!("{HASH_PREFIX}{}", self.secret_sha256).as_str().into()), ..self.clone() })
     }
 
     fn setup_lines(&self) -> Vec<String> {
