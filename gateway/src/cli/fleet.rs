@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tidegate_admin::api::devices::Device;
 use tidegate_admin::api::sites::{NewSite, SITES_PATH, SiteAlarm, SiteDetails, SiteEnrolment, SiteList};
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_admin::monitoring::status::{SILENT_SITE_REMEDY, format_bytes};
 use tidegate_admin::site_file::toml_writer::format_string;
 use tidegate_base::text::text_encoding::read_small_text;
 use tidegate_fleet::report::{ProblemDetails, SiteHealth};
@@ -293,11 +293,14 @@ fn details(SiteDetails { status: site, alarms, .. }: &SiteDetails) -> Vec<String
     facts.extend(site.revision.iter().flat_map(explanations).map(|reason| ("", reason.clone())));
     if let Some(report) = site.report.as_ref().and_then(|report| report.revisions.as_ref()) {
         facts.extend(report.local_edits.iter().map(|edit| ("local edit", edit.clone())));
-        let kept = |item| format!("{item} has left the revisions, but holds data; a roll-out with --prune deletes it");
+        let kept = |item| {
+            format!("{item} has left the revisions, but is disabled or holds data; a roll-out with --prune deletes it")
+        };
         facts.extend(report.leftovers.iter().map(|item| ("leftover", kept(item))));
         facts.extend(report.warnings.iter().map(|line| ("warning", line.trim_start_matches("warning: ").to_owned())));
     }
     facts.push(("last seen", optional_cell(site.last_seen.as_ref())));
+    facts.extend((site.state == SiteState::Silent).then(|| ("  remedy", SILENT_SITE_REMEDY.to_owned())));
     facts.push(("stored", format!("{} of {}", format_bytes(site.stored_bytes), format_bytes(site.max_bytes))));
     facts.push(("limits", format!("devices {max_devices}, values {max_values}, disk weight {disk_weight}")));
     facts.extend(site.refusal.iter().map(|reason| ("refused", reason.clone())));

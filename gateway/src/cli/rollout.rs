@@ -22,7 +22,7 @@ use tidegate_fleet::rollouts::{Manifest, RevisionState, Rollout, RolloutOptions,
 
 use super::client::{ClientArgs, GatewayClient, decode, json_body};
 use super::site_file::print_errors;
-use super::terminal::{eprint, optional_cell, print, print_response, print_table, print_text, table};
+use super::terminal::{eprint, optional_cell, print_response, print_table, table};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// In a larger fleet, the sites that have nothing to do are only counted.
@@ -142,15 +142,12 @@ pub(crate) async fn run(RolloutArgs { gateway, json, command }: RolloutArgs) -> 
     let (response, WaitArgs { wait }) = match command {
         RolloutCommand::List => {
             let notice = "There are no revisions. Store one with `tidegate rollout create FILE`.";
-            return print_table(json, client.get(REVISIONS_PATH).await?, revision_table, notice);
+            let status = decode(&client.get_unlimited(ROLLOUT_PATH).await?)?;
+            return print_table(json, client.get(REVISIONS_PATH).await?, |list| revision_table(list, &status), notice);
         }
         RolloutCommand::Show { revision: Some(number), .. } => {
             let response = client.get_unlimited(&format!("{REVISIONS_PATH}/{number}")).await?;
-            return if json {
-                print(&[response])
-            } else {
-                print_text(decode::<RevisionContents>(&response)?.source.trim_end())
-            };
+            return print_response(json, &response, revision_lines);
         }
         RolloutCommand::Show { revision: None, wait } => (client.get_unlimited(ROLLOUT_PATH).await?, wait),
         RolloutCommand::Create { file, sites, options, wait } => {
@@ -225,6 +222,9 @@ async fn wait_for_sites(client: &GatewayClient, mut response: Value) -> anyhow::
             return Ok(response);
         }
         let counts = count_states(addressed(rollout, &status));
+        if shown.is_empty() {
+            eprint(&describe_rollout(rollout));
+        }
         if counts != shown {
             eprint(&format!("revision {}: {counts}", rollout.revision));
             shown = counts;
@@ -243,12 +243,21 @@ fn count_states<'a>(sites: impl Iterator<Item = &'a SiteRevision>) -> String {
     counts.iter().map(|(state, count)| format!("{count} {state}")).collect::<Vec<_>>().join(", ")
 }
 
-fn revision_table(list: &RevisionList) -> Vec<String> {
+fn revision_table(list: &RevisionList, status: &RolloutStatus) -> Vec<String> {
     let rows = list.revisions.iter().map(|revision| {
-        let number = revision.number.to_string();
-        vec![number, revision.name.clone(), revision.created.clone(), revision.by.clone(), format_bytes(revision.bytes)]
+        let number = revision.number;
+        let outcome = optional_cell(list.failed.contains(&number).then_some("failed"));
+        let sites = status.sites.values().filter(|site| site.running == Some(number)).count();
+        let (name, created, by) = (revision.name.clone(), revision.created.clone(), revision.by.clone());
+        vec![number.to_string(), name, created, by, outcome, format_bytes(revision.bytes), sites.to_string()]
     });
-    table(&["REVISION", "FILE", "CREATED", "BY", "SIZE"], 4, rows)
+    table(&["REVISION", "FILE", "CREATED", "BY", "TRIAL", "SIZE", "SITES"], 5, rows)
+}
+
+/// The digests tell revisions apart that differ only in a plugin.
+fn revision_lines(revision: &RevisionContents) -> Vec<String> {
+    let files = revision.files.iter().map(|(path, digest)| format!("# {path} has the SHA-256 digest {digest}"));
+    revision.source.trim_end().lines().map(str::to_owned).chain(files).collect()
 }
 
 fn describe_rollout(rollout: &Rollout) -> String {

@@ -83,6 +83,9 @@ async fn a_revision_reaches_the_first_site_then_the_rest_and_replaces_the_startu
     cli(&centre, &create(&centre, &with_threshold(70), "--trial 1s --wait")).await;
     north.gateway.get("/tidegate/v1/rules/cold").await.expect(404);
     wait_for_json(&north.gateway, RULE, "", &json!({"when": "heat > 70", "enabled": false})).await;
+    // Going back does not wait for the end of a trial.
+    cli(&centre, &create(&centre, &with_threshold(600), "--trial 1h")).await;
+    wait_for_site(&centre, "north", json!({"state": "trial"})).await;
     cli(&centre, &["rollout", "promote", "1", "--trial", "0", "--wait"]).await;
     north.gateway.get("/tidegate/v1/rules/cold").await.expect(200);
     wait_for_json(&north.gateway, RULE, "", &json!({"when": "heat > 80", "enabled": false})).await;
@@ -109,7 +112,8 @@ async fn a_faulty_filter_stops_at_the_first_site_which_goes_back_and_loses_nothi
         .unwrap();
     };
     write_filter("state.total = (state.total ?? 0) + (message.values.Count ?? 0); return true;");
-    cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+    let printed = cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+    assert!(printed.contains("no message has reached the plugin pass"), "{printed}");
     north.report(json!({"Count": 1000})).await;
 
     write_filter("throw new Error('a typing error');");
@@ -226,4 +230,16 @@ async fn local_edits_and_undelivered_messages_are_removed_only_on_request() {
     cli(&centre, &create(&centre, &with_threshold(50), "--trial 1s --overwrite --prune --wait")).await;
     assert_eq!(north.condition().await, "heat > 50");
     failing_cli(&north.gateway, &["output", "show", "hook"]).await;
+}
+
+#[tokio::test]
+async fn a_revision_that_would_fill_the_store_is_not_downloaded() {
+    let centre = Gateway::start().await;
+    let north = Site::managed(&centre, "north", Gateway::builder().config("[store]\nmax_bytes = 8388608")).await;
+    fs::write(centre.path("large.js"), vec![b' '; 3 << 20]).unwrap();
+    let source = format!("{}[plugins.large]\nfile = 'large.js'", with_threshold(50));
+    let printed = failing_cli(&centre, &create(&centre, &source, "--wait")).await;
+    assert!(printed.contains("too little space"), "{printed}");
+    assert_eq!(north.condition().await, "heat > 90");
+    assert!(north.gateway.metric("tidegate_store_used_bytes").await < 3e6);
 }

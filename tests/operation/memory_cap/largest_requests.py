@@ -259,6 +259,12 @@ def table_upload(sender):
     return Request("PUT", "/tidegate/v1/tables/large", f"id,a\n{rows}".encode(), {"Content-Type": "text/csv"})
 
 
+def revision_with_a_large_plugin(sender):
+    content = base64.b64encode(script(sender, 23 * MIB).encode()).decode()
+    source = "[plugins.a]\nfile = 'a.js'\n[outputs.central]\nformat = 'tidegate'"
+    return post("/tidegate/v1/revisions", dump({"name": "site.toml", "source": source, "files": {"a.js": content}}))
+
+
 def batch_of_a_site(_):
     body = '{"type":"t",' + wide_fields(BODY_BYTES // 1000 + 200) + "}"
     item = f'{{"id":1#,"device":"d#","api":"measurements","waitedSeconds":0,"body":{body}}}'
@@ -294,5 +300,6 @@ ALL = [
     site_with_large_plugins,
     plugin_upload,
     table_upload,
+    revision_with_a_large_plugin,
     batch_of_a_site,
 ]

@@ -1,6 +1,6 @@
 //! `/tidegate/v1/revisions` and `/tidegate/v1/rollout`: stores site files, and rolls them out to the sites.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -94,6 +94,8 @@ pub struct PromotionRequest {
 pub struct RevisionList {
     /// Oldest first.
     pub revisions: Vec<Revision>,
+    /// The numbers of those from which a site has gone back.
+    pub failed: BTreeSet<u32>,
 }
 
 /// A revision with its text.
@@ -145,7 +147,7 @@ fn describe_list() -> Operation {
 }
 
 async fn list(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
-    Ok(ok(&RevisionList { revisions: app.rollouts.revisions() }))
+    Ok(ok(&RevisionList { revisions: app.rollouts.revisions(), failed: app.rollouts.failed_revisions() }))
 }
 
 fn describe_get() -> Operation {

@@ -18,9 +18,9 @@ use super::health::{self, FaultCounts};
 use super::state::{Installation, RevisionState, Trial, describe_item, load_previous_setup};
 use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
-use crate::site_file::revision_steps::{DataPolicy, ItemHashes, ItemNames, RevisionStep, outline, snapshot};
+use crate::site_file::revision_steps::{DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, outline, snapshot};
 use crate::site_file::source::{SiteFile, TomlFile};
-use crate::site_file::{ItemKind, SiteFileReport};
+use crate::site_file::{ItemKind, SiteFileReport, file_hash};
 
 /// These keep receiving during a trial, so that going back leaves no gap in what they have delivered.
 const RECEIVERS: [ItemKind; 5] =
@@ -187,7 +187,7 @@ pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: V
         described,
         applied: state.current.applied.clone(),
         removed,
-        warnings: Vec::new(),
+        ..Installation::default()
     };
     let mut kept = ItemNames::new();
     if !offer.options.overwrite {
@@ -205,6 +205,7 @@ pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: V
         earlier_edits,
         earlier_items,
         earlier_failures,
+        earlier_file: file_hash(app).await?,
         starts: 0,
         failure: None,
     });
@@ -340,7 +341,7 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
         // The restored items name their plugins by the labels in the document.
         let untouched = trial.earlier_items.iter().filter(|item| item.0 != ItemKind::Plugin && !is_touched(item));
         let kept = trial.kept.iter().chain(untouched).cloned().collect();
-        let step = RevisionStep { document, file_hash: None, kept, removed: added.clone(), data };
+        let step = RevisionStep { document, file_hash: trial.earlier_file, kept, removed: added.clone(), data };
         step.apply(app).await.map_err(|error| match error {
             DocumentError::Failed(error) => error.into(),
             invalid @ DocumentError::Invalid(_) => Refusal::from(vec![invalid.to_string()]),
@@ -369,7 +370,11 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
 /// Makes the revision on trial the current one.
 pub(super) async fn accept(app: &AdminState) -> Result<(), Refusal> {
     let mut state = state(app);
-    let Some(Trial { next, .. }) = state.trial.take() else { return Ok(()) };
+    let Some(Trial { mut next, .. }) = state.trial.take() else { return Ok(()) };
+    let is_new = |item: &ItemName| state.current.described.get(item) != next.described.get(item);
+    let mut untried_plugins = health::uncalled_plugins(app, &outline(app).await?).await?;
+    untried_plugins.retain(|label| is_new(&(ItemKind::Plugin, label.clone())));
+    next.untried_plugins = untried_plugins;
     let Some(offer) = next.offer.clone() else { return Ok(()) };
     tracing::info!(revision = offer.revision, "a revision has passed its trial");
     state.current = next;

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{self, Condition, Subject};
 use tidegate_core::error::ApiError;
+use tidegate_plugin::PluginUsage;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
@@ -57,24 +58,42 @@ pub(super) async fn check(app: &Arc<AdminState>, outline: &Value, counts: &Fault
         let sentence = "The link to the central gateway is down".to_owned();
         failures.insert("link".to_owned(), Failure { item: None, is_plugin_fault: false, sentence, cause });
     }
-    let tenant = Tenant::from(DEFAULT_TENANT);
-    let plugins = outline["plugins"].as_object().into_iter().flatten();
-    let labels: BTreeMap<_, _> =
-        plugins.filter_map(|(label, plugin)| Some((plugin["digest"].as_str()?, label))).collect();
-    for (name, versions) in app.registry.list(&tenant).await? {
-        for version in &versions {
-            let Some(label) = labels.get(version.digest.as_str()) else { continue };
-            let usage = app.plugins.usage(&tenant, &version.id(&tenant));
-            let has_new_faults = usage.faults.iter().sum::<u64>() > counts.get(&version.digest).copied().unwrap_or(0);
-            if let Some(fault) = usage.last_fault.filter(|_| has_new_faults) {
-                let sentence = format!("The plugin {name} is failing");
-                let item = Some((ItemKind::Plugin, (*label).clone()));
-                let failure = Failure { item, is_plugin_fault: true, sentence, cause: fault.reason.into() };
-                failures.insert(format!("faults of {}", version.digest), failure);
-            }
+    for UsedPlugin { label, digest, usage } in used_plugins(app, outline).await? {
+        let has_new_faults = usage.faults.iter().sum::<u64>() > counts.get(&digest).copied().unwrap_or(0);
+        if let Some(fault) = usage.last_fault.filter(|_| has_new_faults) {
+            let sentence = format!("The plugin {label} is failing");
+            let item = Some((ItemKind::Plugin, label));
+            let failure = Failure { item, is_plugin_fault: true, sentence, cause: fault.reason.into() };
+            failures.insert(format!("faults of {digest}"), failure);
         }
     }
     Ok(failures)
+}
+
+/// An uploaded plugin of the set-up.
+struct UsedPlugin {
+    label: String,
+    digest: String,
+    usage: PluginUsage,
+}
+
+async fn used_plugins(app: &AdminState, outline: &Value) -> Result<Vec<UsedPlugin>, ApiError> {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let versions: Vec<_> = app.registry.list(&tenant).await?.into_values().flatten().collect();
+    let mut used = Vec::new();
+    for (label, plugin) in outline["plugins"].as_object().into_iter().flatten() {
+        for version in versions.iter().filter(|version| plugin["digest"] == version.digest) {
+            let usage = app.plugins.usage(&tenant, &version.id(&tenant));
+            used.push(UsedPlugin { label: label.clone(), digest: version.digest.clone(), usage });
+        }
+    }
+    Ok(used)
+}
+
+/// The labels of the plugins that have had no message since the gateway started.
+pub(super) async fn uncalled_plugins(app: &AdminState, outline: &Value) -> Result<Vec<String>, ApiError> {
+    let plugins = used_plugins(app, outline).await?.into_iter();
+    Ok(plugins.filter(|plugin| plugin.usage.calls == 0).map(|plugin| plugin.label).collect())
 }
 
 /// Counts the faults so far, which say nothing about the next revision.
@@ -173,6 +192,7 @@ mod tests {
             earlier_edits: BTreeSet::new(),
             earlier_items: [input("good"), input("broken")].into(),
             earlier_failures: ["broken".to_owned()].into(),
+            earlier_file: None,
             starts: 0,
             failure: None,
         };

@@ -9,12 +9,14 @@ use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_fleet::link::{DownloadError, LinkHandle};
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionOffer};
+use tidegate_store::DatabaseSize;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::{self, Refusal, link, parse_manifest, state};
 use super::health::{self, FaultCounts, TrialWatch, Verdict};
 use super::state::{Installation, RevisionState, attempt};
 use crate::AdminState;
+use crate::monitoring::status::format_bytes;
 use crate::site_file::revision_steps::{ItemHashes, ItemNames, outline};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -125,7 +127,13 @@ impl Runner {
         let app = self.app.clone();
         attempt::finish_change(&app).await?;
         let state = state(&app);
-        if state.trial.is_some() {
+        if let Some(trial) = &state.trial {
+            // A revision that is wrong without failing must not have to last through its trial.
+            let tried_id = trial.next.offer.as_ref().map_or(0, |offer| offer.rollout);
+            if link(&app).and_then(|link| link.offer()).is_some_and(|offer| offer.rollout > tried_id) {
+                self.watch = None;
+                return attempt::fail(&app, vec!["A newer roll-out has ended the trial".to_owned()]).await;
+            }
             return self.watch_trial().await;
         }
         self.watch = None;
@@ -141,6 +149,7 @@ impl Runner {
             if link.has_reported() {
                 app.revisions.state.lock().pending = None;
                 self.refused = None;
+                discard_download(&app).await?;
             }
             return Ok(());
         };
@@ -170,7 +179,7 @@ impl Runner {
         };
         let refusal = match downloaded {
             Err(DownloadError::Link(reason)) => return Err(Refusal { lines: vec![reason], is_temporary: true }),
-            Err(DownloadError::Refused(reason)) => vec![reason].into(),
+            Err(DownloadError::Refused(reason)) => Refusal { lines: vec![reason], is_temporary: true },
             // The roll-out may have been stopped meanwhile.
             Ok(_) if link.offer().as_ref() != Some(&offer) => return Ok(()),
             Ok(files) => {
@@ -181,6 +190,10 @@ impl Runner {
                 }
             }
         };
+        if refusal.is_temporary {
+            // The store may be short of space. Otherwise the files stay, so that a recheck costs no traffic.
+            let _ = discard_download(&app).await;
+        }
         if !is_recheck {
             tracing::warn!(
                 revision = offer.revision,
@@ -227,9 +240,34 @@ impl Runner {
     }
 }
 
+async fn discard_download(app: &AdminState) -> Result<(), ApiError> {
+    let state = state(app);
+    if state.pending_files.is_empty() {
+        return Ok(());
+    }
+    RevisionState { pending_files: Vec::new(), ..state }.save(app, None).await
+}
+
+/// A revision is stored twice: as files, and as plugins and tables. It must leave space for readings.
+async fn check_space(app: &AdminState, offer: &RevisionOffer) -> Result<(), DownloadError> {
+    let size = DatabaseSize::measure(&app.store).await.map_err(|error| DownloadError::Refused(error.to_string()))?;
+    let free_bytes = size.capacity(&app.config.store).saturating_sub(size.used());
+    let needed_bytes = offer.bytes.saturating_mul(4);
+    if needed_bytes <= free_bytes {
+        return Ok(());
+    }
+    Err(DownloadError::Refused(format!(
+        "the site has too little space: the revision needs {} to be free, but only {} are; raise store.max_bytes, or \
+         free space on its disk",
+        format_bytes(needed_bytes),
+        format_bytes(free_bytes)
+    )))
+}
+
 /// Returns the digests of all files of the revision.
 async fn download(app: &AdminState, link: &LinkHandle, offer: &RevisionOffer) -> Result<Vec<String>, DownloadError> {
     let unreadable = |refusal: Refusal| DownloadError::Refused(refusal.lines.join("; "));
+    check_space(app, offer).await?;
     // JSON takes up to twice the space for a text with many quotes and line breaks.
     let manifest = link.download(&offer.digest, 2 * Manifest::MAX_REVISION_BYTES).await?;
     let Manifest { files, .. } = parse_manifest(&manifest).map_err(unreadable)?;

@@ -11,8 +11,8 @@ use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_store::Statement;
 
 use crate::AdminState;
-use crate::site_file::ItemKind;
 use crate::site_file::revision_steps::{ItemHashes, ItemName, ItemNames};
+use crate::site_file::{ItemKind, ShortHash};
 
 /// The kinds that do something by themselves, so that a local addition is worth showing.
 const ACTIVE_KINDS: [ItemKind; 5] =
@@ -51,6 +51,8 @@ pub(super) struct Installation {
     /// The items that earlier revisions had and this one lacks, while they still exist.
     pub(super) removed: ItemNames,
     pub(super) warnings: Vec<String>,
+    /// The new plugins that its trial has not tested.
+    pub(super) untried_plugins: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -67,6 +69,8 @@ pub(super) struct Trial {
     pub(super) earlier_items: ItemNames,
     /// What was already failing before the revision.
     pub(super) earlier_failures: BTreeSet<String>,
+    /// The hash of the file from before the revision.
+    pub(super) earlier_file: Option<ShortHash>,
     /// How often the gateway has started during the trial.
     pub(super) starts: u32,
     /// Present while the site goes back.
@@ -117,6 +121,7 @@ impl RevisionState {
             rollout: self.current.offer.as_ref().map_or(0, |offer| offer.rollout),
             attempt: on_trial.or_else(|| self.pending.clone()).or_else(|| self.failure.clone()),
             warnings: active.warnings.clone(),
+            untried_plugins: active.untried_plugins.clone(),
             ..RevisionReport::default()
         };
         let Some(present) = present.filter(|_| !self.is_changing) else { return report };

@@ -68,6 +68,11 @@ pub(super) async fn record_file(app: &AdminState, file: ShortHash, has_other_ite
     Ok(())
 }
 
+/// The hash of the file that the default tenant has applied last.
+pub(crate) async fn file_hash(app: &AdminState) -> Result<Option<ShortHash>, ApiError> {
+    Ok(load(app).await?.map(|(file, _)| ShortHash(file)))
+}
+
 async fn load(app: &AdminState) -> Result<Option<(i64, i64)>, StoreError> {
     let sql = "SELECT a.v, b.v FROM meta a, meta b WHERE a.k = 'site_file_hash' AND b.k = 'site_export_hash'";
     Ok(sqlx::query_as(sql).fetch_optional(&app.store).await?)

@@ -67,7 +67,7 @@ pub use self::document::ItemKind;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{DocumentErrors, FieldError};
 pub use self::hash::ShortHash;
-pub(crate) use self::hash::setup_hash;
+pub(crate) use self::hash::{file_hash, setup_hash};
 pub use self::item_records::Leftovers;
 use self::item_records::Occasion;
 use self::journal::ApplyOptions;

@@ -11,6 +11,7 @@ const MAX_LINE_CHARS: usize = 400;
 /// How sites apply a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(inline)]
 pub struct RolloutOptions {
     /// For how long a site watches the revision, and goes back if something fails. 0 turns that off. Default: 300.
     #[schemars(range(max = 86_400))]
@@ -36,6 +37,9 @@ pub struct RevisionOffer {
     pub revision: u32,
     /// That of its [`Manifest`](super::Manifest).
     pub digest: String,
+    /// The size of the revision with its files.
+    #[serde(default)]
+    pub bytes: u64,
     /// The central user, for the site's audit log.
     pub by: String,
     /// How to apply it.
@@ -64,6 +68,9 @@ pub struct RevisionReport {
     /// The first ten warnings about the revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The new plugins of its revision that got no message during the trial.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub untried_plugins: Vec<String>,
 }
 
 /// A revision that a site has not finished.
@@ -100,7 +107,9 @@ pub enum AttemptState {
 impl RevisionReport {
     pub(crate) fn within_limits(mut self) -> Self {
         let reasons = self.attempt.iter_mut().map(|attempt| &mut attempt.reasons);
-        for lines in reasons.chain([&mut self.local_edits, &mut self.leftovers, &mut self.warnings]) {
+        for lines in
+            reasons.chain([&mut self.local_edits, &mut self.leftovers, &mut self.warnings, &mut self.untried_plugins])
+        {
             *lines = lines.iter().take(MAX_LINES).map(|line| shorten(line, MAX_LINE_CHARS).into_owned()).collect();
         }
         self

@@ -152,7 +152,8 @@ impl RolloutPlan {
             return Some(SiteRevision { running, wanted, state, reasons: attempt.reasons.clone() });
         }
         Some(if report.rollout == target_id {
-            progress(RevisionState::Current, Vec::new())
+            let is_first = target.is_some_and(|target| !target.is_promoted);
+            progress(RevisionState::Current, if is_first { doubts(site, report) } else { Vec::new() })
         } else if report.rollout > target_id {
             let reason = match self.get(report.rollout) {
                 Some(_) => "the roll-out of its revision has been stopped; promote a revision to replace it",
@@ -161,9 +162,21 @@ impl RolloutPlan {
             progress(RevisionState::Ahead, vec![reason.to_owned()])
         } else {
             let (state, reason) = explain_delay(site, report);
-            progress(state, Vec::from_iter(reason))
+            let trial = report.attempt.as_ref().filter(|attempt| attempt.state == AttemptState::Trial);
+            let running = trial.map(|trial| trial.revision).or(report.revision);
+            SiteRevision { running, ..progress(state, Vec::from_iter(reason)) }
         })
     }
+}
+
+/// What an operator should know about a passed trial before promoting its revision.
+fn doubts(site: &SiteStatus, report: &RevisionReport) -> Vec<String> {
+    let describe = |name: &String| format!("no message has reached the plugin {name}, so the trial has not tested it");
+    let mut doubts: Vec<_> = report.untried_plugins.iter().map(describe).collect();
+    if site.report.as_ref().is_some_and(|health| health.problem_count > 0) {
+        doubts.push(format!("it has problems; see `tidegate site show {}`", site.name));
+    }
+    doubts
 }
 
 fn explain_delay(site: &SiteStatus, report: &RevisionReport) -> (RevisionState, Option<String>) {
@@ -174,7 +187,7 @@ fn explain_delay(site: &SiteStatus, report: &RevisionReport) -> (RevisionState, 
         return (RevisionState::Away, Some(format!("it is {}, and catches up once it connects", site.state)));
     }
     let trial = report.attempt.as_ref().filter(|attempt| attempt.state == AttemptState::Trial);
-    (RevisionState::Waiting, trial.map(|trial| format!("it is still trying revision {}", trial.revision)))
+    (RevisionState::Waiting, trial.map(|trial| format!("it is ending the trial of revision {}", trial.revision)))
 }
 
 #[cfg(test)]

@@ -108,6 +108,11 @@ impl Rollouts {
         self.state.read().revisions.values().cloned().collect()
     }
 
+    /// The revisions from which a site has gone back.
+    pub fn failed_revisions(&self) -> BTreeSet<u32> {
+        self.state.read().plan.0.iter().filter(|rollout| rollout.has_failed).map(|rollout| rollout.revision).collect()
+    }
+
     /// Finds a revision by its number.
     pub fn require(&self, number: u32) -> Result<Revision, ApiError> {
         let unknown = || ApiError::not_found("revision", "There is no such revision. See `tidegate rollout list`.");
@@ -252,6 +257,7 @@ impl Rollouts {
             rollout: rollout.id,
             revision: revision.number,
             digest: revision.digest.clone(),
+            bytes: revision.bytes,
             by: rollout.by.clone(),
             options: rollout.options,
         }))

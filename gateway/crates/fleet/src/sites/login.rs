@@ -54,7 +54,8 @@ impl Sites {
         let Some(request) = self.verify(parts) else {
             self.app.refused_logins.count_and_delay(peer, "api_key").await;
             let message = "The central gateway has no site with this name and key. If it has lost its data, restore its \
-                           backup. Otherwise run `tidegate site create` there, and give this gateway the new key.";
+                           backup. Otherwise run `tidegate site create` there, with --replace if the site exists, and \
+                           give this gateway the new key.";
             let problem = Problem::new(ProblemKind::Unauthorized, message);
             return Err(problem.with_challenge("Basic realm=\"Tidegate sites\"").into());
         };

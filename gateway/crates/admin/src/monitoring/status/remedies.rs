@@ -3,6 +3,9 @@
 use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 
 pub(super) const APPROVAL_REMEDY: &str = "Look at what the devices have announced, and approve it if they are yours.";
+/// For a site that does not respond.
+pub const SILENT_SITE_REMEDY: &str = "Check the site's power, network and clock. If this gateway has lost its CA or has a \
+                                      new address, restore its complete backup or give the site the new ones.";
 
 pub(super) fn remedy(section: Component, subject: Option<&Subject>, condition: Condition) -> &'static str {
     // An output is a consumer of its queue, but has no client that a user could start.
@@ -45,10 +48,7 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
             "Check the address and the credentials. The gateway keeps the messages and retries."
         }
         (Endpoints, Condition::Paused) => "Resume the output, or delete it.",
-        (Sites, Condition::Silent) => {
-            "Check the site's power, network and clock. If this gateway has lost its CA or has a new address, restore its \
-             complete backup or give the site the new ones."
-        }
+        (Sites, Condition::Silent) => SILENT_SITE_REMEDY,
         (Sites, Condition::Unapplied) => {
             "Correct the site file and create another revision, or promote an earlier one."
         }

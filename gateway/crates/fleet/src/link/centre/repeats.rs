@@ -1,7 +1,7 @@
 //! Removes what the centre has, or has had, from items whose ids do not show that: those of a replay, and those of a
 //! site that was restored with a backlog.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::devices::site_deletions::{DeletedKind, DeletedPeriods};
@@ -14,12 +14,8 @@ use super::state::Centre;
 use crate::link::wire::{DataItem, Replay};
 use crate::sites::Site;
 
-/// A device, the name of its value, and the value as JSON.
-type StateKey = (u64, String, String);
-
-fn state_key(parsed: &ParsedItem<'_>, name: &str, value: &DiscreteValue) -> StateKey {
-    (parsed.device, name.to_owned(), serde_json::json!(value).to_string())
-}
+/// By device and name: the last state in a batch so far, and its time. The store does not have it yet.
+type BatchStates = HashMap<(u64, String), (DiscreteValue, i64)>;
 
 impl ParsedItem<'_> {
     /// Returns `None` for current values and open alarms, which the site still has whatever the centre has deleted.
@@ -81,8 +77,7 @@ impl Centre {
         }
         let mut is_stored = is_stored.into_iter();
         items.retain(|_| is_stored.next() == Some(false));
-        // The store does not have the earlier items of this batch yet.
-        let mut in_batch = HashSet::new();
+        let mut in_batch = BatchStates::new();
         for parsed in items {
             let may_repeat = may_repeat(parsed.item);
             let is_current = parsed.states.as_ref().is_some_and(|states| states.replay == Some(Replay::Reported));
@@ -90,7 +85,7 @@ impl Centre {
                 self.check_states(parsed, may_repeat, &in_batch).await?;
             }
             for (name, value) in parsed.states.iter().flat_map(|states| &states.values) {
-                in_batch.insert(state_key(parsed, name, value));
+                in_batch.insert((parsed.device, name.clone()), (value.clone(), parsed.time_ms));
             }
         }
         Ok(())
@@ -101,15 +96,16 @@ impl Centre {
         &self,
         parsed: &mut ParsedItem<'_>,
         may_repeat: bool,
-        in_batch: &HashSet<StateKey>,
+        in_batch: &BatchStates,
     ) -> sqlx::Result<()> {
         let Some(states) = &parsed.states else { return Ok(()) };
         let mut stored = Vec::new();
         for (name, value) in &states.values {
             let since_ms = state_since(&self.sites.app.store, parsed.device, name, value, parsed.time_ms).await?;
             // A current value is no change. A change can equal the last stored one, if a gap lies between them.
-            let is_stored = since_ms.is_some_and(|since_ms| since_ms == parsed.time_ms || states.replay.is_some());
-            if is_stored || (states.replay.is_some() && in_batch.contains(&state_key(parsed, name, value))) {
+            let pending = in_batch.get(&(parsed.device, name.clone())).filter(|(pending, _)| pending == value);
+            let mut times = since_ms.into_iter().chain(pending.map(|(_, time_ms)| *time_ms));
+            if times.any(|since_ms| since_ms == parsed.time_ms || states.replay.is_some()) {
                 stored.push(name.clone());
             }
         }

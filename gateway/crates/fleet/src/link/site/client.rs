@@ -93,7 +93,8 @@ impl LinkClient {
             body = compress(body).await;
             builder = builder.header(CONTENT_ENCODING, "gzip");
         }
-        let response = self.client.request(builder.body(body).map_err(|_| not_a_centre())?).await?;
+        let request = builder.body(body).map_err(|_| not_a_centre())?;
+        let response = self.client.request(request).await.map_err(with_certificate_remedy)?;
         let is_ignored = response.status() == StatusCode::PRECONDITION_FAILED;
         if !response.status().is_success() && !is_ignored {
             return Err(self.failure(response));
@@ -123,6 +124,14 @@ impl LinkClient {
 
 pub(super) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientFailure> {
     serde_json::from_slice(body).map_err(|_| not_a_centre())
+}
+
+fn with_certificate_remedy(mut failure: ClientFailure) -> ClientFailure {
+    if failure.kind == ClientFailureKind::Unreachable && failure.reason.contains("certificate") {
+        failure.reason += ". If the central gateway has lost its CA or has a new address, restore its complete backup, \
+                           or correct the variables central and central_ca of this site";
+    }
+    failure
 }
 
 fn not_a_centre() -> ClientFailure {

@@ -14,6 +14,7 @@ mod state;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -95,6 +96,10 @@ impl BatchTransport for LinkTransport {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let link = &self.link;
+            // An output's task starts just before the output is registered.
+            while link.receiver().is_none() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
             self.running.lock().insert(link.output, Arc::downgrade(link));
             let _guard = RunGuard(self);
             tokio::join!(
