@@ -100,7 +100,7 @@ struct OptionArgs {
     /// Replace what people have changed at the sites
     #[arg(long)]
     overwrite: bool,
-    /// After the trial, also delete dropped items that hold messages, dead letters or plugin state, and apply a shorter
+    /// After the trial, also delete removed items that hold messages, dead letters or plugin state, and apply a shorter
     /// retention
     #[arg(long)]
     prune: bool,
@@ -205,7 +205,7 @@ fn read_revision(file: &Path, first_sites: Vec<String>, options: RolloutOptions)
 
 /// The sites that a roll-out is for.
 fn addressed<'a>(rollout: &'a Rollout, status: &'a RolloutStatus) -> impl Iterator<Item = &'a SiteRevision> {
-    let sites = status.sites.iter().filter(|(name, _)| rollout.is_promoted || rollout.first_sites.contains(name));
+    let sites = status.sites.iter().filter(|(name, _)| rollout.includes(name));
     sites.map(|(_, site)| site)
 }
 

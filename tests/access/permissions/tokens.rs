@@ -49,6 +49,10 @@ async fn a_token_creates_no_user_guest_password_or_key_by_any_route() {
             gateway.post("/tidegate/v1/sessions", &json!({"name": "phone"})),
             gateway.post("/tidegate/v1/sites", &json!({"name": "north"})),
             gateway.post("/tidegate/v1/sites/north/key", &json!({})),
+            gateway
+                .post("/tidegate/v1/revisions", &json!({"name": "a.toml", "source": "outputs.a.format = 'tidegate'"})),
+            gateway.post("/tidegate/v1/rollout", &json!({"revision": 1, "firstSites": ["north"]})),
+            gateway.post("/tidegate/v1/rollout/promote", &json!({"force": true})),
         ]
     };
     let users = gateway.get(USERS).await.expect(200).json();

@@ -15,7 +15,7 @@ use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::health::{self, FaultCounts};
-use super::state::{Installation, RevisionState, Trial, describe_item, load_previous_setup};
+use super::state::{Installation, StoredRevisions, Trial, describe_item, load_previous_setup};
 use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
 use crate::site_file::revision_steps::{DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, outline, snapshot};
@@ -62,7 +62,7 @@ pub(super) fn link(app: &AdminState) -> Option<LinkHandle> {
     app.links.get(link_output(app)?)
 }
 
-pub(super) fn state(app: &AdminState) -> RevisionState {
+pub(super) fn state(app: &AdminState) -> StoredRevisions {
     app.revisions.state.lock().clone()
 }
 
@@ -84,7 +84,7 @@ async fn audited<T>(
 /// Stores a state together with an entry in the audit log.
 async fn save_audited(
     app: &AdminState,
-    state: RevisionState,
+    state: StoredRevisions,
     offer: &RevisionOffer,
     action: &'static str,
     previous: Option<&serde_json::Value>,
@@ -194,7 +194,7 @@ pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: V
         kept = check_local_edits(app, &rendered, &state.current, &next, &present).await?;
     }
     let mut earlier_failures = health::check(app, &outline, &FaultCounts::new()).await?;
-    // What a failed revision has left behind is no excuse for the next one.
+    // The leftovers of a failed revision would otherwise hide the same failure in the next one.
     earlier_failures.retain(|_, failure| !failure.concerns(&state.current.removed));
     let earlier_failures = earlier_failures.into_keys().collect();
     let earlier_items = present.names().cloned().collect();
@@ -227,7 +227,7 @@ async fn check_local_edits(
     let edits = current.edits(present).into_iter();
     let (kept, mut contested): (ItemNames, ItemNames) =
         edits.partition(|item| current.described.get(item) == next.described.get(item));
-    // Without a file before, nothing tells an addition from the rest of the set-up.
+    // Without an earlier file, local additions cannot be recognized.
     if !current.described.0.is_empty() {
         let is_added = |item: &&_| {
             present.get(item).is_some() && current.described.get(item).is_none() && !current.removed.contains(*item)
@@ -311,12 +311,17 @@ pub(super) async fn finish_change(app: &AdminState) -> Result<(), Refusal> {
     }
 }
 
+/// Ends the trial without a verdict. [`finish_change`] then goes back.
+pub(super) async fn abandon(app: &AdminState) -> Result<(), Refusal> {
+    fail(app, Vec::new()).await
+}
+
 /// Records that the trial has failed. [`finish_change`] then goes back.
 pub(super) async fn fail(app: &AdminState, reasons: Vec<String>) -> Result<(), Refusal> {
     let present = present_hashes(app).await?;
     let mut state = state(app);
     if let Some(trial) = &mut state.trial {
-        tracing::warn!(reason = reasons.first(), "a revision has failed its trial; going back");
+        tracing::warn!(reason = reasons.first(), "the trial of a revision has not passed; going back");
         // What a person has changed during the trial stays too.
         if trial.is_applied {
             trial.kept.extend(trial.next.edits(&present));
@@ -361,7 +366,7 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
     state.current.removed.extend(added);
     state.current.end_pruning();
     state.current.record(&present_hashes(app).await?, &trial.earlier_edits.union(&trial.kept).cloned().collect());
-    state.failure = trial.next.attempt(AttemptState::Failed, reasons);
+    state.failure = if reasons.is_empty() { None } else { trial.next.attempt(AttemptState::Failed, reasons) };
     state.trial = None;
     state.is_changing = false;
     save_audited(app, state, offer, "roll-back", None).await
@@ -384,16 +389,20 @@ pub(super) async fn accept(app: &AdminState) -> Result<(), Refusal> {
     save_audited(app, state, &offer, "accept", None).await
 }
 
-/// Applies the current revision with the present variables, and removes what it lacks. Local edits stay, unless
-/// `overwrites`.
-pub(super) async fn reapply(app: &AdminState, overwrites: bool) -> Result<(), Refusal> {
+/// Applies the current revision with the present variables, and removes what it lacks. Local edits stay.
+pub(super) async fn reapply(app: &AdminState) -> Result<(), Refusal> {
     let before = state(app);
     let Some(offer) = before.current.offer.clone() else { return Ok(()) };
     app.revisions.state.lock().is_changing = true;
     let applying = async {
         let rendered = Rendered::read(app, &offer).await?;
         let mut current = before.current.clone();
-        let kept = if overwrites { ItemNames::new() } else { current.edits(&present_hashes(app).await?) };
+        let present = present_hashes(app).await?;
+        let mut kept = current.edits(&present);
+        if !app.losses.list().is_empty() {
+            // After a recovery, a missing item may have been lost, and not deleted by a person.
+            kept.retain(|item| present.get(item).is_some());
+        }
         let described = ItemHashes::of_file(&rendered.file.site);
         // The name of an item can have a variable.
         let earlier = std::mem::replace(&mut current.described, described);
@@ -404,7 +413,7 @@ pub(super) async fn reapply(app: &AdminState, overwrites: bool) -> Result<(), Re
         current.warnings = rendered.file.warning_lines(report.warnings);
         current.record(&present_hashes(app).await?, &kept);
         if current != before.current {
-            RevisionState { current, ..state(app) }.save(app, None).await?;
+            StoredRevisions { current, ..state(app) }.save(app, None).await?;
         }
         Ok(())
     };

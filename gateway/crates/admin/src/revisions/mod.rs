@@ -20,7 +20,7 @@ use tidegate_core::error::ApiError;
 use tidegate_fleet::rollouts::RevisionReport;
 
 pub use self::runner::{record_startup_file, resume_at_startup, run};
-use self::state::RevisionState;
+use self::state::StoredRevisions;
 use crate::AdminState;
 use crate::site_file::revision_steps::{ItemHashes, outline};
 
@@ -28,7 +28,7 @@ use crate::site_file::revision_steps::{ItemHashes, outline};
 pub struct SiteRevisions {
     /// The file with this gateway's values for the variables.
     variables: Option<PathBuf>,
-    state: Mutex<RevisionState>,
+    state: Mutex<StoredRevisions>,
 }
 
 impl SiteRevisions {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::{self, Refusal, link, parse_manifest, state};
 use super::health::{self, FaultCounts, TrialWatch, Verdict};
-use super::state::{Installation, RevisionState, attempt};
+use super::state::{Installation, StoredRevisions, attempt};
 use crate::AdminState;
 use crate::monitoring::status::format_bytes;
 use crate::site_file::revision_steps::{ItemHashes, ItemNames, outline};
@@ -32,10 +32,10 @@ const MAX_STARTS_IN_TRIAL: u32 = 2;
 /// startup file.
 pub fn resume_at_startup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiError>> {
     Box::pin(async move {
-        let mut state = RevisionState::load(app).await?;
+        let mut state = StoredRevisions::load(app).await?;
         if app.config.rollouts.accept_from.is_none() {
-            if state != RevisionState::default() {
-                RevisionState::default().save(app, None).await?;
+            if state != StoredRevisions::default() {
+                StoredRevisions::default().save(app, None).await?;
             }
             return Ok(false);
         }
@@ -50,8 +50,7 @@ pub fn resume_at_startup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiErro
         *app.revisions.state.lock() = state.clone();
         let resuming = async {
             if !has_trial {
-                // After a recovery, what is missing has not been deleted by a person.
-                return attempt::reapply(app, app.data_loss.is_some()).await;
+                return attempt::reapply(app).await;
             }
             state.save(app, None).await?;
             if starts > MAX_STARTS_IN_TRIAL {
@@ -75,7 +74,7 @@ pub async fn record_startup_file(app: &AdminState, document: &Value) -> Result<(
     if current == before.current {
         return Ok(());
     }
-    RevisionState { current, ..before }.save(app, None).await
+    StoredRevisions { current, ..before }.save(app, None).await
 }
 
 fn report_unapplied(app: &AdminState, refusal: &Refusal) {
@@ -128,11 +127,11 @@ impl Runner {
         attempt::finish_change(&app).await?;
         let state = state(&app);
         if let Some(trial) = &state.trial {
-            // A revision that is wrong without failing must not have to last through its trial.
+            // A newer roll-out ends the trial, so that an operator can replace a bad revision at once.
             let tried_id = trial.next.offer.as_ref().map_or(0, |offer| offer.rollout);
             if link(&app).and_then(|link| link.offer()).is_some_and(|offer| offer.rollout > tried_id) {
                 self.watch = None;
-                return attempt::fail(&app, vec!["A newer roll-out has ended the trial".to_owned()]).await;
+                return attempt::abandon(&app).await;
             }
             return self.watch_trial().await;
         }
@@ -161,7 +160,7 @@ impl Runner {
 
     async fn reapply(&mut self) {
         self.reapplied = Instant::now();
-        if let Err(refusal) = attempt::reapply(&self.app, false).await {
+        if let Err(refusal) = attempt::reapply(&self.app).await {
             report_unapplied(&self.app, &refusal);
         }
     }
@@ -245,7 +244,7 @@ async fn discard_download(app: &AdminState) -> Result<(), ApiError> {
     if state.pending_files.is_empty() {
         return Ok(());
     }
-    RevisionState { pending_files: Vec::new(), ..state }.save(app, None).await
+    StoredRevisions { pending_files: Vec::new(), ..state }.save(app, None).await
 }
 
 /// A revision is stored twice: as files, and as plugins and tables. It must leave space for readings.
@@ -274,7 +273,7 @@ async fn download(app: &AdminState, link: &LinkHandle, offer: &RevisionOffer) ->
     drop(manifest);
     let digests: Vec<_> = files.values().chain([&offer.digest]).cloned().collect();
     // This deletes the files of the revisions that were refused.
-    let state = RevisionState { pending_files: digests.clone(), ..state(app) };
+    let state = StoredRevisions { pending_files: digests.clone(), ..state(app) };
     state.save(app, None).await.map_err(|error| unreadable(error.into()))?;
     let mut remaining_bytes = Manifest::MAX_REVISION_BYTES;
     for digest in files.values() {

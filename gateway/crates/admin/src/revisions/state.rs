@@ -20,7 +20,7 @@ const ACTIVE_KINDS: [ItemKind; 5] =
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct RevisionState {
+pub(super) struct StoredRevisions {
     /// The last revision that has passed its trial, or else the startup file.
     pub(super) current: Installation,
     pub(super) trial: Option<Trial>,
@@ -73,7 +73,7 @@ pub(super) struct Trial {
     pub(super) earlier_file: Option<ShortHash>,
     /// How often the gateway has started during the trial.
     pub(super) starts: u32,
-    /// Present while the site goes back.
+    /// Present while the site goes back. It is empty if a newer roll-out has ended the trial.
     pub(super) failure: Option<Vec<String>>,
 }
 
@@ -94,7 +94,7 @@ impl Installation {
         self.described.names().filter(|item| present.get(item) != self.applied.get(item)).cloned().collect()
     }
 
-    /// Takes the present set-up as what this installation has made of it, except for the items in `edits`.
+    /// Records the present set-up as the baseline for local edits, except for the items in `edits`.
     pub(super) fn record(&mut self, present: &ItemHashes, edits: &ItemNames) {
         let hash = |item: &ItemName| if edits.contains(item) { self.applied.get(item) } else { present.get(item) };
         let hashes = self.described.names().filter_map(|item| Some((item.clone(), hash(item)?)));
@@ -111,7 +111,7 @@ pub(super) fn attempt(offer: &RevisionOffer, state: AttemptState, reasons: Vec<S
     RevisionAttempt { rollout: offer.rollout, revision: offer.revision, state, reasons }
 }
 
-impl RevisionState {
+impl StoredRevisions {
     /// `present` is the set-up, if it belongs to this state.
     pub(super) fn report(&self, present: Option<&ItemHashes>) -> RevisionReport {
         let on_trial = self.trial.as_ref().and_then(|trial| trial.next.attempt(AttemptState::Trial, Vec::new()));

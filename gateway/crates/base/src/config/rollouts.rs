@@ -10,10 +10,9 @@ pub struct RolloutsConfig {
     /// The name of the output whose central gateway may send revisions. **Whoever controls that gateway then controls
     /// this one.** If unset, the gateway takes no revisions.
     pub accept_from: Option<String>,
-    /// The environment variables that a revision may read, in a list or separated by commas.
+    /// The environment variables that a revision may read.
     pub environment: Option<String>,
-    /// The files that a revision may read, such as a client's key, as absolute paths, in a list or separated by
-    /// commas.
+    /// The files that a revision may read, such as a client's key, as absolute paths.
     pub files: Option<String>,
 }
 

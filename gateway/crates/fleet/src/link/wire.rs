@@ -25,7 +25,7 @@ pub(super) const MAX_OPEN_ALARMS: usize = 10_000;
 /// The first version of the link with comparisons, replays and revisions. The one before has no number.
 pub(super) const COMPARING_VERSION: u32 = 2;
 
-/// The body of a 412 response. Each epoch of another process begins with one.
+/// The body of a 412 response. A site gets it on first contact, and after each restart of the centre.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Greeting {
     /// The centre's version of the link.
@@ -184,7 +184,7 @@ pub(super) struct StatesBody {
     pub(super) values: BTreeMap<String, DiscreteValue>,
     /// Present for current values, which trigger no rule.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) replay: Option<Replay>,
+    pub(super) replay: Option<CurrentValueSource>,
     /// A measurement with current numbers. It stays out of the history, which may have them already.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) numbers: Option<Box<RawValue>>,
@@ -193,7 +193,7 @@ pub(super) struct StatesBody {
 /// Where the site has a current value from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Replay {
+pub(super) enum CurrentValueSource {
     Reported,
     /// A retained state of unknown age, which has no history at the site either.
     Retained,

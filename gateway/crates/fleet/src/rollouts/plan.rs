@@ -33,7 +33,8 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    fn includes(&self, site: &str) -> bool {
+    /// Whether the roll-out is for this site.
+    pub fn includes(&self, site: &str) -> bool {
         self.is_promoted || self.first_sites.iter().any(|name| name == site)
     }
 }
@@ -146,14 +147,14 @@ impl RolloutPlan {
             let running = if state == RevisionState::Trial { Some(attempt.revision) } else { report.revision };
             let wanted = Some(attempt.revision);
             if matches!(state, RevisionState::Downloading | RevisionState::Trial) && !site.state.is_reachable() {
-                let reasons = vec![format!("it has become {} before it has finished", site.state)];
+                let reasons = vec![format!("it is {}, and was last seen during the download or the trial", site.state)];
                 return Some(SiteRevision { running, wanted, state: RevisionState::Away, reasons });
             }
             return Some(SiteRevision { running, wanted, state, reasons: attempt.reasons.clone() });
         }
         Some(if report.rollout == target_id {
             let is_first = target.is_some_and(|target| !target.is_promoted);
-            progress(RevisionState::Current, if is_first { doubts(site, report) } else { Vec::new() })
+            progress(RevisionState::Current, if is_first { promotion_warnings(site, report) } else { Vec::new() })
         } else if report.rollout > target_id {
             let reason = match self.get(report.rollout) {
                 Some(_) => "the roll-out of its revision has been stopped; promote a revision to replace it",
@@ -170,13 +171,13 @@ impl RolloutPlan {
 }
 
 /// What an operator should know about a passed trial before promoting its revision.
-fn doubts(site: &SiteStatus, report: &RevisionReport) -> Vec<String> {
+fn promotion_warnings(site: &SiteStatus, report: &RevisionReport) -> Vec<String> {
     let describe = |name: &String| format!("no message has reached the plugin {name}, so the trial has not tested it");
-    let mut doubts: Vec<_> = report.untried_plugins.iter().map(describe).collect();
+    let mut warnings: Vec<_> = report.untried_plugins.iter().map(describe).collect();
     if site.report.as_ref().is_some_and(|health| health.problem_count > 0) {
-        doubts.push(format!("it has problems; see `tidegate site show {}`", site.name));
+        warnings.push(format!("it has problems; see `tidegate site show {}`", site.name));
     }
-    doubts
+    warnings
 }
 
 fn explain_delay(site: &SiteStatus, report: &RevisionReport) -> (RevisionState, Option<String>) {

@@ -175,7 +175,7 @@ impl Rollouts {
         let revision = Revision { number, name, created, by: by.to_owned(), bytes: bytes as u64, digest, files };
         state.revisions.insert(number, revision);
         statements.push(state.put(rollout));
-        statements.extend(state.make_space(&reports)?);
+        statements.extend(state.delete_oldest(&reports)?);
         self.sites.app.writer.commit_rows(statements).await?;
         self.activate(state);
         Ok(number)
@@ -239,7 +239,11 @@ impl Rollouts {
     }
 
     /// Takes note of a site's report, and returns the revision that it is to run.
-    pub(crate) async fn answer(&self, site: &Site, report: &RevisionReport) -> Result<Option<RevisionOffer>, ApiError> {
+    pub(crate) async fn handle_report(
+        &self,
+        site: &Site,
+        report: &RevisionReport,
+    ) -> Result<Option<RevisionOffer>, ApiError> {
         if let Some(attempt) = report.attempt.as_ref().filter(|attempt| attempt.state == AttemptState::Failed) {
             let _guard = self.change_lock.lock().await;
             let target = self.state.read().plan.offer(&site.name, report).cloned();
@@ -331,7 +335,7 @@ impl Rollouts {
         let mut state = self.state.read().clone();
         audit::action(action, "revision", &rollout.revision.to_string(), || json!({"rollout": rollout}));
         let mut statements = vec![state.put(rollout)];
-        statements.extend(state.make_space(&self.reports())?);
+        statements.extend(state.delete_oldest(&self.reports())?);
         self.sites.app.writer.commit_bookkeeping(statements).await?;
         self.activate(state);
         Ok(())
@@ -361,7 +365,7 @@ impl RolloutState {
     }
 
     /// Deletes the oldest revisions and roll-outs that are beyond the limits.
-    fn make_space(&mut self, reports: &[RevisionReport]) -> Result<Vec<Statement>, ApiError> {
+    fn delete_oldest(&mut self, reports: &[RevisionReport]) -> Result<Vec<Statement>, ApiError> {
         let needed: BTreeSet<u64> = self.plan.in_use().map(|rollout| rollout.id).collect();
         let mut in_use: BTreeSet<u32> = self.plan.in_use().map(|rollout| rollout.revision).collect();
         in_use.extend(reports.iter().filter_map(|report| report.revision));

@@ -138,12 +138,7 @@ impl LiveRules {
     /// Lets the next step check what the end of the previous run calls into question.
     pub(super) fn review_start(&mut self, previous_run: PreviousRun) {
         let app = &self.context.app;
-        let doubt = match previous_run {
-            PreviousRun::Clean => Doubt::None,
-            PreviousRun::Unclean => Doubt::SafeValues,
-            PreviousRun::BeforeReboot => Doubt::UnrecordedRun,
-            PreviousRun::Copy | PreviousRun::Degraded => Doubt::AnyValue,
-        };
+        let doubt = Doubt::from(previous_run);
         self.events.push(Event::Started { doubt, is_clock_trusted: app.clock.is_trusted() });
     }
 

@@ -411,7 +411,11 @@ site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
         assert!(format!("{:#}", SiteFile::read(&large, None).err().unwrap()).ends_with("larger than 16 MiB"));
         let file = parse_in(directory.path(), "plugins.a.file = 'large'\noutputs.a.user.file = 'large'").unwrap();
         let lines = file.error_lines(Vec::new());
-        assert!(lines[0].ends_with("larger than 64 MiB in total") && lines[1].ends_with("than 1 MiB"), "{lines:?}");
+        assert!(lines[0].ends_with("larger than 64 MiB") && lines[1].ends_with("than 1 MiB"), "{lines:?}");
+        File::create(&large).unwrap().set_len(MAX_INCLUDED_BYTES as u64 / 2 + 1).unwrap();
+        let file = parse_in(directory.path(), "plugins.a.file = 'large'\nplugins.b.file = 'large'").unwrap();
+        let lines = file.error_lines(Vec::new());
+        assert!(matches!(&lines[..], [line] if line.ends_with("larger than 64 MiB in total")), "{lines:?}");
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl Centre {
                 self.sites.record_heartbeat(sender, check_heartbeat(heartbeat_seconds)?, Some(report));
                 if let Some(revisions) = revisions {
                     let is_shared = self.is_key_shared(sender, link, None).await;
-                    let offer = self.rollouts.answer(&sender.site, &revisions).await?;
+                    let offer = self.rollouts.handle_report(&sender.site, &revisions).await?;
                     return Ok(ok(&offer.filter(|_| !is_shared)));
                 }
             }

@@ -11,7 +11,7 @@ use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::reported::Arrival;
 
 use super::state::Centre;
-use crate::link::wire::{DataItem, Replay, StatesBody};
+use crate::link::wire::{CurrentValueSource, DataItem, StatesBody};
 use crate::sites::{DeviceRequest, Priority, SiteRequest};
 
 /// The contents of one message.
@@ -138,7 +138,7 @@ impl DataBatch {
                 self.sequence += 1;
                 arrival.sequence = self.sequence;
             }
-            arrival.skips_history = replay == Some(Replay::Retained);
+            arrival.skips_history = replay == Some(CurrentValueSource::Retained);
             let values = states.values.into_iter().collect();
             self.reports.push((device, DiscreteReport { time_ms, values, has_objects: continues_message, arrival }));
         }
@@ -146,7 +146,8 @@ impl DataBatch {
 
     /// Like [`DataBatch::push`], for a current value of a comparison. Its numbers are retained only if the site's are.
     pub(super) fn push_current(&mut self, mut parsed: ParsedItem<'_>, received_ms: i64) {
-        let skips_history = parsed.states.as_ref().is_some_and(|states| states.replay == Some(Replay::Retained));
+        let skips_history =
+            parsed.states.as_ref().is_some_and(|states| states.replay == Some(CurrentValueSource::Retained));
         let arrival = Arrival { received_ms, is_retained: true, is_current: true, skips_history, ..Arrival::default() };
         self.objects.extend(parsed.object.take().map(|numbers| (parsed.device, numbers.with_arrival(arrival))));
         self.push(parsed, arrival);

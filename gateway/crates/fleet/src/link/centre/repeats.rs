@@ -1,5 +1,5 @@
-//! Removes what the centre has, or has had, from items whose ids do not show that: those of a replay, and those of a
-//! site that was restored with a backlog.
+//! Drops the items that are already stored, or that a user has deleted. Message ids cannot show that for a replay, or
+//! for a site that was restored with a backlog.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use tidegate_core::mixed_batch::ParsedObject;
 
 use super::items::ParsedItem;
 use super::state::Centre;
-use crate::link::wire::{DataItem, Replay};
+use crate::link::wire::{CurrentValueSource, DataItem};
 use crate::sites::Site;
 
 /// By device and name: the last state in a batch so far, and its time. The store does not have it yet.
@@ -80,7 +80,8 @@ impl Centre {
         let mut in_batch = BatchStates::new();
         for parsed in items {
             let may_repeat = may_repeat(parsed.item);
-            let is_current = parsed.states.as_ref().is_some_and(|states| states.replay == Some(Replay::Reported));
+            let is_current =
+                parsed.states.as_ref().is_some_and(|states| states.replay == Some(CurrentValueSource::Reported));
             if may_repeat || parsed.item.id <= compared_id || (is_current && compared_id > 0) {
                 self.check_states(parsed, may_repeat, &in_batch).await?;
             }
@@ -102,7 +103,8 @@ impl Centre {
         let mut stored = Vec::new();
         for (name, value) in &states.values {
             let since_ms = state_since(&self.sites.app.store, parsed.device, name, value, parsed.time_ms).await?;
-            // A current value is no change. A change can equal the last stored one, if a gap lies between them.
+            // A current value is a duplicate if the stored state equals it. A change is one only if its time matches
+            // too, because a gap may lie between them.
             let pending = in_batch.get(&(parsed.device, name.clone())).filter(|(pending, _)| pending == value);
             let mut times = since_ms.into_iter().chain(pending.map(|(_, time_ms)| *time_ms));
             if times.any(|since_ms| since_ms == parsed.time_ms || states.replay.is_some()) {

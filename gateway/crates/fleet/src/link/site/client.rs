@@ -62,6 +62,11 @@ impl LinkClient {
         }
     }
 
+    /// Only logs in, and learns the centre's epoch and version.
+    pub(super) async fn ping(&self) -> Result<(), ClientFailure> {
+        self.send(&LinkRequest::Results(Vec::new())).await.map(drop)
+    }
+
     /// Sends a request whose content does not age, and returns the body of the response.
     pub(super) async fn send(&self, request: &LinkRequest) -> Result<Bytes, ClientFailure> {
         for _ in 0..MAX_ATTEMPTS {
@@ -144,7 +149,7 @@ pub(super) fn unstable_epoch() -> ClientFailure {
     ClientFailure::new(ClientFailureKind::Unavailable, reason)
 }
 
-/// For an error of the site's own store.
+/// For a cause at the site, such as its own store.
 pub(super) fn local_failure(error: impl std::fmt::Display) -> ClientFailure {
-    ClientFailure::new(ClientFailureKind::Unavailable, format!("cannot use the gateway's database: {error}"))
+    ClientFailure::new(ClientFailureKind::Unavailable, format!("cannot prepare the request: {error}"))
 }

@@ -31,7 +31,7 @@ impl SiteLink {
         // The failure concerns no message of the queue.
         let unspecific = |failure: ClientFailure| failure.with_message_specific(false).with_suspicion(Suspicion::None);
         if self.client.epoch().is_none() {
-            self.client.send(&LinkRequest::Results(Vec::new())).await.map_err(unspecific)?;
+            self.client.ping().await.map_err(unspecific)?;
         }
         if self.client.can_compare() {
             self.compare(&mut compared).await.map_err(unspecific)?;

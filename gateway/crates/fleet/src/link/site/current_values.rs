@@ -28,7 +28,7 @@ use super::client::local_failure;
 use super::data::with_units;
 use super::profiles::is_ready;
 use super::state::SiteLink;
-use crate::link::wire::{DataItem, LinkRequest, MAX_ITEMS, Replay, SPLIT_BYTES, StatesBody};
+use crate::link::wire::{CurrentValueSource, DataItem, LinkRequest, MAX_ITEMS, SPLIT_BYTES, StatesBody};
 
 /// Keeps a message about as small as other state messages.
 const VALUES_PER_MESSAGE: usize = 16;
@@ -158,7 +158,7 @@ impl SiteLink {
 fn to_bodies(values: &[CurrentValue], settings: &DeviceSettings) -> Vec<StatesBody> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for value in values {
-        let replay = if value.is_retained { Replay::Retained } else { Replay::Reported };
+        let replay = if value.is_retained { CurrentValueSource::Retained } else { CurrentValueSource::Reported };
         groups.entry((value.time_ms, replay)).or_default().push(value);
     }
     let mut bodies = Vec::new();
@@ -178,7 +178,7 @@ fn to_bodies(values: &[CurrentValue], settings: &DeviceSettings) -> Vec<StatesBo
             }
             bodies.push(body(replay, states, to_measurement(chunk, settings)));
             if !outages.is_empty() {
-                bodies.push(body(Replay::Reported, outages, None));
+                bodies.push(body(CurrentValueSource::Reported, outages, None));
             }
         }
     }

@@ -53,7 +53,7 @@ impl SiteLink {
     pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), ClientFailure> {
         if batch.iter().all(OutgoingMessage::is_test) {
             // A test only logs in.
-            return self.client.send(&LinkRequest::Results(Vec::new())).await.map(drop);
+            return self.client.ping().await;
         }
         let output = self.app.outputs.get(&self.tenant, self.output).ok_or_else(|| local_failure("no output"))?;
         let is_relaxed = output.can_wait_after(batch.len());

@@ -77,7 +77,8 @@ impl SiteLink {
         Ok(())
     }
 
-    /// Whether a centre without data has had some. A new output's position in its queue does not show that.
+    /// Whether this output has delivered data before, so that an empty centre has lost it. The position in the queue
+    /// is not enough, because a new output also has one.
     async fn has_lost_all(&self, receiver: &ReplayReceiver) -> Result<bool, ClientFailure> {
         let has_delivered = *self.delivered.borrow() > 0;
         Ok(has_delivered

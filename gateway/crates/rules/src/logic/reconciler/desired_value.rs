@@ -16,6 +16,7 @@
 use serde::{Deserialize, Serialize};
 use tidegate_input::command::lifecycle::is_within_step;
 use tidegate_plugin::DeviceValue;
+use tidegate_store::PreviousRun;
 
 use crate::logic::firing::{DeliveryOptions, Effect, is_default};
 use crate::logic::index::InstanceKey;
@@ -609,4 +610,15 @@ pub(crate) enum Doubt {
     UnrecordedRun,
     /// The database is a copy, and anything may have been sent since it was made.
     AnyValue,
+}
+
+impl From<PreviousRun> for Doubt {
+    fn from(previous_run: PreviousRun) -> Self {
+        match previous_run {
+            PreviousRun::Clean => Self::None,
+            PreviousRun::Unclean => Self::SafeValues,
+            PreviousRun::BeforeReboot => Self::UnrecordedRun,
+            PreviousRun::Copy | PreviousRun::Degraded => Self::AnyValue,
+        }
+    }
 }

@@ -119,12 +119,7 @@ impl SimulatedRules {
     }
 
     pub(super) fn review_start(&mut self, world: &World, previous_run: PreviousRun) {
-        let doubt = match previous_run {
-            PreviousRun::Clean => Doubt::None,
-            PreviousRun::Unclean => Doubt::SafeValues,
-            PreviousRun::BeforeReboot => Doubt::UnrecordedRun,
-            PreviousRun::Copy | PreviousRun::Degraded => Doubt::AnyValue,
-        };
+        let doubt = Doubt::from(previous_run);
         self.events.push(Event::Started { doubt, is_clock_trusted: world.clock.is_trusted });
     }
 
