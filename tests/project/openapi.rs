@@ -190,8 +190,8 @@ async fn documented_errors_can_be_provoked() {
             // Parameters are validated before the body.
             let query = if operation.has_parameter("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
-            // No setting lowers the limit of a table. Unit tests reach it.
-            if !operation.path.starts_with(TABLES) {
+            // No setting lowers the limit of a table or a revision. Other tests reach them.
+            if !operation.path.starts_with(TABLES) && !operation.path.ends_with("/revisions") {
                 provoke(operation, call).await.expect_error(413, "The body must have at most");
             }
             let takes_gzip = operation.path.starts_with("/influx/") && operation.path.ends_with("/write");

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::Context as _;
 pub(super) use tidegate_base::process::current_process::read_variable;
-use tidegate_base::text::text_encoding::{decode_with_lf, read_small_file};
+use tidegate_base::text::text_encoding::read_small_file;
+use tidegate_base::tls::pem::decode_with_lf;
 
 /// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
 /// it, because it may still be set from an earlier command.

@@ -133,7 +133,7 @@ async fn alarms_pass_the_limit_of_devices_and_a_backlog_that_is_held_up() {
 }
 
 #[tokio::test]
-async fn series_leave_room_for_equipment_and_can_stay_at_the_site() {
+async fn series_do_not_displace_equipment_and_can_stay_at_the_site() {
     let centre = Gateway::start().await;
     let mut site = Site::install(&centre, "north", Gateway::builder()).await;
     site.connect(&centre, "").await;

@@ -48,6 +48,7 @@ async fn a_bad_revision_is_not_stored_and_the_oldest_ones_give_way() {
         (revision("[plugins.a]\nfile = 'a.js'"), "a.js"),
         (revision(&"#".repeat((2 << 20) + 1)), "2 MiB"),
         (with_plugin(24 << 20), "24 MiB"),
+        (with_plugin(27 << 20), "The body must have at most"),
         (unknown_site, "nroth"),
     ] {
         let response = centre.post(REVISIONS, &request).await;

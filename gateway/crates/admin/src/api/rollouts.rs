@@ -19,12 +19,11 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
-use tidegate_server::http::request::{PathParams, read_with_reservation};
+use tidegate_server::http::request::{BodyLimit, PathParams, read_with_reservation};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::support::request_body::read_object;
-use crate::site_file::handlers::body_limit;
 use crate::site_file::source::{TomlFile, files_to_bundle};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -38,6 +37,9 @@ const NEEDS_PASSWORD: &str = "A request with a token gets 403.";
 const MAX_SHOWN_ERRORS: usize = 10;
 /// A site file that large is mistaken, and parsing it would take many times its size.
 const MAX_SOURCE_BYTES: usize = 2 << 20;
+/// The files are in Base64, and the source has escapes.
+const BODY_LIMIT: BodyLimit =
+    BodyLimit { bytes: Manifest::MAX_REVISION_BYTES / 3 * 4 + MAX_SOURCE_BYTES, setting: None };
 
 /// A site file to store as a revision.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -174,7 +176,7 @@ fn describe_create() -> Operation {
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.principal.require_password_login()?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let (body, _reservation) = read_with_reservation(&app, &headers, body, body_limit(&app, &caller)).await?;
+    let (body, _reservation) = read_with_reservation(&app, &headers, body, BODY_LIMIT).await?;
     let _tree_permit = app.json_trees.reserve(&body, 0).await?;
     let text = str::from_utf8(&body).map_err(|_| InvalidInput::unreadable("", "is not UTF-8"))?;
     let RevisionRequest { name, source, files, first_sites, options } = spec::parse(text)?;

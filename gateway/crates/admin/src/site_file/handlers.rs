@@ -198,7 +198,7 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
 }
 
 /// The limit of a bulk request, plus the size of all plugins in Base64. Lookup tables share that allowance.
-pub(crate) fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
+fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
     if !caller.principal.allows(Role::TidegatePluginAdmin) {
         return app.bulk_limit();
     }

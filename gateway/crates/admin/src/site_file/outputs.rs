@@ -235,7 +235,7 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         let waiting = waiting_messages(app, &output);
         let held = app.topics.held_statistics(&output.topic, output.id).messages;
         let dead_letters = output.dead_letters.totals().count;
-        // A working output usually has a few messages on their way, which it delivers before it is deleted.
+        // A working output usually has a few messages in flight, which it delivers before it is deleted.
         let is_stalled = output.settings().paused || output.status.failures().last_error.is_some();
         let must_stay = planner.keeps_data_of(output.id, held + dead_letters + if is_stalled { waiting } else { 0 })
             || gate::check_use(app, user, &active_powers(app, &output)).is_err();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RolloutsConfig {
-    /// The name of the output whose central gateway may send revisions. **Whoever controls that gateway then controls
+    /// The name of the output whose central gateway may send revisions. **Anyone who controls that gateway then controls
     /// this one.** If unset, the gateway takes no revisions.
     pub accept_from: Option<String>,
     /// The environment variables that a revision may read.

@@ -5,8 +5,6 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::string::FromUtf8Error;
 
-use crate::tls::pem;
-
 /// Maximum size of a file that [`read_small_file`] accepts.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -36,16 +34,6 @@ pub fn read_small_text(path: &Path) -> io::Result<String> {
 /// Like [`read_small_text`], with another limit.
 pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
-}
-
-/// The text of a file with keys, certificates or a password. Lines end in `\n`.
-pub fn decode_with_lf(bytes: Vec<u8>) -> io::Result<String> {
-    let text = decode(bytes).map_err(|error| {
-        let description =
-            pem::describe_binary(error.as_bytes()).map_or("the file is not UTF-8".to_owned(), String::from);
-        io::Error::new(io::ErrorKind::InvalidData, description)
-    })?;
-    Ok(text.replace("\r\n", "\n"))
 }
 
 /// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.

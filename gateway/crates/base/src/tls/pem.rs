@@ -188,6 +188,15 @@ fn normalize_section(label: &str, body: &str) -> String {
     format!("{BEGIN}{label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
+/// The text of a file with keys, certificates or a password. Lines end in `\n`.
+pub fn decode_with_lf(bytes: Vec<u8>) -> std::io::Result<String> {
+    let text = decode(bytes).map_err(|error| {
+        let description = describe_binary(error.as_bytes()).map_or("the file is not UTF-8".to_owned(), String::from);
+        std::io::Error::new(std::io::ErrorKind::InvalidData, description)
+    })?;
+    Ok(text.replace("\r\n", "\n"))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]

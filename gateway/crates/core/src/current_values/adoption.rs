@@ -1,7 +1,7 @@
 //! Takes over the current values of a site's devices, ahead of the readings that still wait there.
 //!
 //! The site is the authority, so its values win even over newer ones. Nothing enters the history, and neither rules
-//! nor subscribers are told: they get the readings themselves, when those arrive.
+//! nor subscribers are notified: they get the readings themselves, when those arrive.
 
 use std::sync::Arc;
 

@@ -228,7 +228,7 @@ mod tests {
     #[tokio::test]
     async fn full_store_defers_indexing_and_stays_within_its_limit() {
         // A commit may happen to use up the last pages with no move due, so try several sizes.
-        for extra in 0..32 {
+        for extra in 0..96 {
             if fill(PAGES + 5 * extra).await > 0 {
                 return;
             }

@@ -8,7 +8,8 @@ use crate::site_file::{FILE_SECTIONS, FieldError, PLUGIN_CONTENT, can_be_referen
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, decode_with_lf, spreadsheet_text};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, spreadsheet_text};
+use tidegate_base::tls::pem::decode_with_lf;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
