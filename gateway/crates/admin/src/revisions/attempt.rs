@@ -9,7 +9,6 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit::{self, Actor};
-use tidegate_fleet::link::LinkHandle;
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionFiles, RevisionOffer};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -49,17 +48,6 @@ impl From<sqlx::Error> for Refusal {
     fn from(error: sqlx::Error) -> Self {
         ApiError::from(error).into()
     }
-}
-
-/// The id of the output that the configuration accepts revisions from.
-pub(super) fn link_output(app: &AdminState) -> Option<u64> {
-    let name = app.config.rollouts.accept_from.as_deref()?;
-    let outputs = app.outputs.list(&DEFAULT_TENANT.into());
-    outputs.iter().find(|output| *output.consumer == *name && output.settings().target.is_site_link()).map(|it| it.id)
-}
-
-pub(super) fn link(app: &AdminState) -> Option<LinkHandle> {
-    app.links.get(link_output(app)?)
 }
 
 pub(super) fn state(app: &AdminState) -> StoredRevisions {

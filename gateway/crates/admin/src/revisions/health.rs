@@ -12,7 +12,7 @@ use tidegate_plugin::PluginUsage;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::problem::Problem;
 
-use super::attempt::link;
+use super::link::link;
 use super::state::Trial;
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;

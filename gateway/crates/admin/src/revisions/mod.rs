@@ -10,6 +10,7 @@
 
 mod attempt;
 mod health;
+mod link;
 mod runner;
 mod state;
 
@@ -40,7 +41,7 @@ impl SiteRevisions {
 
 /// What the site tells the centre of this output. Returns `None` unless it accepts revisions from there.
 pub(crate) async fn report(app: &AdminState, output: u64) -> Result<Option<RevisionReport>, ApiError> {
-    if attempt::link_output(app) != Some(output) {
+    if link::link_output(app) != Some(output) {
         return Ok(None);
     }
     // During a change of the set-up, the state says that its hashes are not known yet.

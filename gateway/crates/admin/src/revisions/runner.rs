@@ -12,8 +12,9 @@ use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionOffer};
 use tidegate_store::DatabaseSize;
 use tokio::time::{Instant, sleep};
 
-use super::attempt::{self, Refusal, link, parse_manifest, state};
+use super::attempt::{self, Refusal, parse_manifest, state};
 use super::health::{self, FaultCounts, TrialWatch, Verdict};
+use super::link::link;
 use super::state::{Installation, StoredRevisions, attempt};
 use crate::AdminState;
 use crate::monitoring::status::format_bytes;

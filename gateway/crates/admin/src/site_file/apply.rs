@@ -15,8 +15,8 @@ use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::record_file;
 use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
-use super::journal::{self, ApplyOptions, DataPolicy, JournalEntry, PlanSize};
-use super::plan::{AttachedFile, ChangeOrder, ItemNames, PlannedStep, Planner};
+use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
+use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
 use super::{
     bridges, charts, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,

@@ -23,7 +23,7 @@ use tidegate_store::{Statement, WriteEffect};
 use super::document::ItemKind;
 use super::hash::ShortHash;
 use super::item_records::Occasion;
-use super::plan::{AttachedFile, ItemNames};
+use super::plan::{AttachedFile, DataPolicy, ItemNames};
 use super::{FILE_SECTIONS, PLUGIN_CONTENT};
 use crate::AdminState;
 
@@ -43,19 +43,6 @@ pub(super) struct ApplyOptions {
     pub(super) occasion: Occasion,
     #[serde(default)]
     pub(super) data: DataPolicy,
-}
-
-/// What pruning does with an item that holds history, plugin state, dead letters or messages.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum DataPolicy {
-    /// It deletes them.
-    #[default]
-    Delete,
-    /// The item stays. A rule or an input is disabled.
-    Keep,
-    /// Like `Keep`, but an item may lose a processor with its state, because a failed revision has added that.
-    KeepExceptProcessors,
 }
 
 /// A request to apply a site file. Later releases must be able to read it.

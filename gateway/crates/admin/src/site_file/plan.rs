@@ -22,7 +22,6 @@ use tidegate_server::http::open_enum::OpenEnum;
 use super::control::ControlPlan;
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
-use super::journal::DataPolicy;
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
@@ -119,6 +118,19 @@ pub(super) struct PlannedStep<'a> {
     pub(super) changes: Vec<String>,
     /// Does nothing until it is awaited.
     pub(super) work: BoxFuture<'a, Result<(), ApiError>>,
+}
+
+/// What pruning does with an item that holds history, plugin state, dead letters or messages.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum DataPolicy {
+    /// It deletes them.
+    #[default]
+    Delete,
+    /// The item stays. A rule or an input is disabled.
+    Keep,
+    /// Like `Keep`, but an item may lose a processor with its state, because a failed revision has added that.
+    KeepExceptProcessors,
 }
 
 /// A plan under construction.

@@ -14,7 +14,7 @@ use super::export::describe;
 use super::field_errors::DocumentError;
 use super::item_records::Occasion;
 use super::journal::ApplyOptions;
-pub(crate) use super::journal::DataPolicy;
+pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
 use super::plugins::PluginForm;
 use super::secrets::SecretForm;

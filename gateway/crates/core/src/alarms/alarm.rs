@@ -14,7 +14,7 @@ use tidegate_base::time::timestamps;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
-use super::mirroring::AlarmOrigin;
+use super::origin::AlarmOrigin;
 use crate::App;
 use crate::api::Api;
 use crate::device_data::object;

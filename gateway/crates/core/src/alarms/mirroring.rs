@@ -12,66 +12,13 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
 use super::alarm::{self, ACKNOWLEDGED, ACTIVE, Alarm, CLEARED, NewAlarm};
+use super::origin::{AlarmDelivery, AlarmOrigin, MirroredAlarm};
 use super::transaction::AlarmTransaction;
 use crate::App;
 use crate::device_data::object::stored_text;
 use crate::device_data::object_kind::DeviceObject;
 use crate::device_data::table_mapping::StoredObject as _;
 use crate::error::ApiError;
-
-/// What a site has said about an alarm, besides the fields that any client can set.
-#[derive(Clone, Copy, Debug)]
-pub struct AlarmOrigin {
-    /// The id of the site.
-    pub site: u64,
-    /// Identifies the alarm at the site. `None` if the site is too old to say.
-    pub key: Option<u32>,
-    /// The number of occurrences. A transform may have removed it.
-    pub count: Option<i64>,
-    /// The time of the first occurrence.
-    pub first_ms: i64,
-    /// How it has arrived.
-    pub delivery: AlarmDelivery,
-}
-
-/// How a site's alarm has reached the centre.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlarmDelivery {
-    /// From the site's queue, and nothing newer is known.
-    Live,
-    /// From the site's queue, after a newer comparison.
-    Overtaken {
-        /// Whether the alarm was open in that comparison.
-        is_open: bool,
-    },
-    /// In a comparison.
-    Compared {
-        /// Whether the site will clear the alarm if a user has cleared the copy. Otherwise the copy is raised again.
-        accepts_commands: bool,
-    },
-    /// From the site's history.
-    Replayed,
-}
-
-/// A row of `site_alarm`.
-#[derive(Clone)]
-pub(super) struct MirroredAlarm {
-    alarm: i64,
-    key: u32,
-    first: i64,
-    count: i64,
-    status: String,
-}
-
-impl MirroredAlarm {
-    /// Whether both are about the same activation of the alarm.
-    fn matches(&self, origin: AlarmOrigin) -> bool {
-        match origin.key {
-            Some(key) if self.key != 0 => key == self.key,
-            _ => origin.count != Some(1) || origin.first_ms == self.first,
-        }
-    }
-}
 
 impl AlarmTransaction<'_> {
     /// Applies what a site has said about an alarm. `id` is for a new copy.

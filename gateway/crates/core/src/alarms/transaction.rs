@@ -20,8 +20,8 @@ use tokio::sync::broadcast;
 
 use super::alarm;
 use super::alarm::{Alarm, NewAlarm};
-use super::mirroring::MirroredAlarm;
 use super::open_counts::OpenAlarmCounts;
+use super::origin::MirroredAlarm;
 use crate::App;
 use crate::device_data::object_kind::DeviceObject;
 use crate::devices::availability::with_fragments;

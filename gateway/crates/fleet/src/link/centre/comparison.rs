@@ -7,7 +7,8 @@ use std::collections::HashSet;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_core::alarms::alarm::CLEARED;
-use tidegate_core::alarms::mirroring::{AlarmDelivery, AlarmOrigin, SiteAlarm};
+use tidegate_core::alarms::mirroring::SiteAlarm;
+use tidegate_core::alarms::origin::{AlarmDelivery, AlarmOrigin};
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
 use tidegate_core::error::ApiError;

@@ -8,7 +8,7 @@
 
 use serde_json::json;
 use tidegate_base::reading::StoredReadings;
-use tidegate_core::alarms::mirroring::AlarmDelivery;
+use tidegate_core::alarms::origin::AlarmDelivery;
 use tidegate_core::api::Api;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};

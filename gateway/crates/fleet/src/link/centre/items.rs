@@ -2,7 +2,7 @@
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
-use tidegate_core::alarms::mirroring::{AlarmDelivery, AlarmOrigin};
+use tidegate_core::alarms::origin::{AlarmDelivery, AlarmOrigin};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::raw_field;
 use tidegate_core::discrete::cache::DiscreteReport;

@@ -4,6 +4,7 @@ mod comparison;
 mod data;
 mod delivered;
 mod handler;
+mod held_polls;
 mod items;
 mod polls;
 mod profiles;

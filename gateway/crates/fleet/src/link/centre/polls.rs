@@ -4,7 +4,6 @@
 //! previous instance. If that is alive, the two then take turns, which `sites/presence.rs` recognizes within a few round
 //! trips. Meanwhile the new instance gets no command, and no comparison.
 
-use std::collections::HashMap;
 use std::future::pending;
 use std::time::Duration;
 
@@ -12,46 +11,10 @@ use hyper::StatusCode;
 use tidegate_core::error::ApiError;
 use tidegate_engine::writer::WriteError;
 use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::state::{Centre, LinkState};
 use crate::link::wire::{Poll, PollResponse};
 use crate::sites::SiteRequest;
-
-/// How long the previous instance gets to show that it is alive.
-const PROBE_TIME: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-pub(super) struct HeldPolls {
-    /// The token of a poll is cancelled when the poll must end, or has ended.
-    by_instance: HashMap<u32, CancellationToken>,
-    probe_end: Option<Instant>,
-}
-
-impl HeldPolls {
-    /// Ends the polls of the other instances.
-    fn probe_others(&mut self, instance: u32) {
-        self.by_instance.retain(|_, token| !token.is_cancelled());
-        for (_, token) in self.by_instance.extract_if(|other, _| *other != instance) {
-            token.cancel();
-            self.probe_end = Some(Instant::now() + PROBE_TIME);
-        }
-    }
-
-    /// Also ends an earlier poll of the same instance.
-    fn hold(&mut self, instance: u32) -> (CancellationToken, DropGuard) {
-        self.by_instance.retain(|_, token| !token.is_cancelled());
-        let token = CancellationToken::new();
-        if let Some(earlier) = self.by_instance.insert(instance, token.clone()) {
-            earlier.cancel();
-        }
-        (token.clone(), token.drop_guard())
-    }
-
-    fn has_poll(&self, instance: u32) -> bool {
-        self.by_instance.get(&instance).is_some_and(|token| !token.is_cancelled())
-    }
-}
 
 impl Centre {
     /// Waits until it is known whether several gateways use the key, and returns that.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::delivered::DeliveredBatches;
-use super::polls::HeldPolls;
+use super::held_polls::HeldPolls;
 use crate::link::wire::{Checkpoint, Stamp};
 use crate::rollouts::Rollouts;
 use crate::sites::{Site, Sites};

@@ -12,7 +12,7 @@ use tidegate_engine::writer::WriteError;
 use tidegate_store::{Statement, Value};
 use tokio::sync::MappedMutexGuard;
 
-use super::state::SiteLink;
+use super::state::{KnownAddresses, SiteLink};
 
 const MAX_DELETED_DEVICES: i64 = 10_000;
 const SAVE_SQL: &str = "INSERT INTO uplink_mapping(push, scope, kind, local, cloud, state)
@@ -20,14 +20,6 @@ const SAVE_SQL: &str = "INSERT INTO uplink_mapping(push, scope, kind, local, clo
     ON CONFLICT DO UPDATE SET cloud = excluded.cloud WHERE cloud != excluded.cloud";
 const TRIM_SQL: &str = "DELETE FROM uplink_mapping WHERE id IN (SELECT id FROM uplink_mapping
     WHERE push = ? AND scope = 0 AND local NOT IN (SELECT id FROM managed_object) ORDER BY id DESC LIMIT -1 OFFSET ?)";
-
-/// A copy of the table, and the retired devices.
-pub(super) struct KnownAddresses {
-    saved: HashMap<u64, String>,
-    pub(super) retired: HashSet<u64>,
-    /// The revision of the inventory when they were read.
-    revision: u64,
-}
 
 impl SiteLink {
     pub(super) async fn known_addresses(&self) -> sqlx::Result<MappedMutexGuard<'_, KnownAddresses>> {

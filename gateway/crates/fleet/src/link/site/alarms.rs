@@ -6,24 +6,22 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::value::RawValue;
 use tidegate_base::notification_frame::ParsedNotification;
-use tidegate_base::time::timestamps;
 use tidegate_client::failure::ClientFailure;
 use tidegate_core::alarms::alarm::Alarm;
 use tidegate_core::alarms::mirroring::{acknowledge, cleared_alarms, open_alarms, to_message};
 use tidegate_core::alarms::transaction::AlarmChange;
 use tidegate_core::api::Api;
-use tidegate_core::device_data::object::raw_field;
 use tidegate_core::replay::ReplaySubject;
 use tidegate_server::http::caller::Caller;
 use tokio::sync::broadcast::Receiver;
 use tokio::time::{sleep, timeout};
 
+use super::alarm_keys::key_of;
 use super::client::{local_failure, parse_response};
 use super::data::portable_body;
-use super::state::SiteLink;
+use super::state::{SentAlarms, SiteLink};
 use crate::link::wire::{AlarmComparison, DataItem, LinkRequest, MAX_OPEN_ALARMS, SPLIT_BYTES};
 
 /// How long the queue gets to deliver a change. It is more than the default delay of a batch.
@@ -31,31 +29,6 @@ const MAX_QUEUE_DELAY: Duration = Duration::from_secs(2);
 /// Limits the work for an alarm that repeats all the time.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const ALARMS_PER_READ: u32 = 100;
-
-/// What the centre has got in the comparisons of one epoch.
-#[derive(Default)]
-pub(super) struct SentAlarms {
-    epoch: Option<u64>,
-    /// The open alarms, by their keys.
-    open: HashMap<u32, Alarm>,
-}
-
-/// A replacement box repeats the ids of alarms, but not their creation times.
-fn key(id: u64, created_ms: i64) -> u32 {
-    let hash = digest(&SHA256, format!("{id} {created_ms}").as_bytes());
-    u32::from_be_bytes(*hash.as_ref().first_chunk().expect("invariant: a digest is longer")).max(1)
-}
-
-fn key_of(alarm: &Alarm) -> u32 {
-    key(alarm.id, alarm.created_ms)
-}
-
-/// Returns `None` if a transform has removed the fields.
-pub(super) fn key_of_message(body: &[u8]) -> Option<u32> {
-    let body = str::from_utf8(body).ok()?;
-    let field = |name| Some(raw_field(body, name)?.trim_matches('"'));
-    Some(key(field("id")?.parse().ok()?, timestamps::parse(field("creationTime")?).ok()?))
-}
 
 impl SiteLink {
     /// Compares whenever the queue cannot be relied on, until the future is dropped.

@@ -10,19 +10,8 @@ use tokio::sync::MutexGuard;
 
 use super::client::{local_failure, parse_response};
 use super::data::wire_id;
-use super::state::SiteLink;
+use super::state::{ComparedState, SiteLink};
 use crate::link::wire::{LinkRequest, Resumption};
-
-/// The situation at the last complete comparison.
-#[derive(Default)]
-pub(super) struct ComparedState {
-    /// `None` if another one is due.
-    epoch: Option<u64>,
-    /// How many messages the queue had dropped.
-    dropped: u64,
-    /// When it began, by the monotonic clock.
-    time: Option<tokio::time::Instant>,
-}
 
 impl SiteLink {
     /// While the returned guard lives, no comparison begins. So no message can overtake current values.

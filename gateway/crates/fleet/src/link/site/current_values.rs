@@ -26,7 +26,6 @@ use tidegate_server::http::json_response::to_json;
 
 use super::client::local_failure;
 use super::data::with_units;
-use super::profiles::is_ready;
 use super::state::SiteLink;
 use crate::link::wire::{CurrentValueSource, DataItem, LinkRequest, MAX_ITEMS, SPLIT_BYTES, StatesBody};
 
@@ -36,6 +35,11 @@ const VALUES_PER_MESSAGE: usize = 16;
 /// The availability of a device, unless it follows from the device's own value `online`.
 pub(super) fn derived_online(device: &DeviceStatus) -> Option<bool> {
     device.online.filter(|_| device.is_online_derived)
+}
+
+/// Many clients create a device and give it its external id in a second request, which changes its address.
+pub(super) fn is_ready(device: &DeviceStatus) -> bool {
+    device.values.iter().flatten().next().is_some() || device.address != format!("id:{}", device.id)
 }
 
 impl SiteLink {

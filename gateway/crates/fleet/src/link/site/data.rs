@@ -13,7 +13,7 @@ use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::transport::OutgoingMessage;
 
-use super::alarms::key_of_message;
+use super::alarm_keys::key_of_message;
 use super::client::{MAX_ATTEMPTS, local_failure, unstable_epoch};
 use super::state::SiteLink;
 use crate::link::wire::{DataItem, LinkRequest, SPLIT_BYTES};

@@ -1,6 +1,7 @@
 //! The site's end of the link: the transport of an output with the format `tidegate`.
 
 mod addresses;
+mod alarm_keys;
 mod alarms;
 mod client;
 mod commands;

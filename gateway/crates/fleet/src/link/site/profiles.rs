@@ -23,7 +23,7 @@ use tidegate_server::http::json_response::to_json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{local_failure, parse_response};
-use super::current_values::derived_online;
+use super::current_values::{derived_online, is_ready};
 use super::state::SiteLink;
 use crate::link::wire::{DeviceProfile, LinkRequest, Refusals};
 
@@ -216,11 +216,6 @@ impl SiteLink {
 
 fn values_of(device: &DeviceStatus) -> &[CurrentValue] {
     device.values.as_deref().unwrap_or_default()
-}
-
-/// Many clients create a device and give it its external id in a second request, which changes its address.
-pub(super) fn is_ready(device: &DeviceStatus) -> bool {
-    !values_of(device).is_empty() || device.address != format!("id:{}", device.id)
 }
 
 /// Makes up for the repetitions of states, which the centre does not get.

@@ -1,5 +1,6 @@
 //! What the tasks of one link share.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,16 +9,14 @@ use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_core::App;
+use tidegate_core::alarms::alarm::Alarm;
 use tidegate_engine::backlog::{ReplayReceiver, Topic};
 use tidegate_engine::output::formats::tidegate::{LinkOptions, LinkSpec};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
 use tokio::sync::{Notify, watch};
 
-use super::addresses::KnownAddresses;
-use super::alarms::SentAlarms;
 use super::client::LinkClient;
-use super::comparison::ComparedState;
 use crate::rollouts::RevisionOffer;
 use crate::sites::Sites;
 
@@ -52,6 +51,33 @@ pub(super) struct SiteLink {
     pub(super) has_had_outage: AtomicBool,
     pub(super) poll_error: Mutex<Option<String>>,
     pub(super) device_error: Mutex<Option<String>>,
+}
+
+/// The situation at the last complete comparison.
+#[derive(Default)]
+pub(super) struct ComparedState {
+    /// `None` if another one is due.
+    pub(super) epoch: Option<u64>,
+    /// How many messages the queue had dropped.
+    pub(super) dropped: u64,
+    /// When it began, by the monotonic clock.
+    pub(super) time: Option<tokio::time::Instant>,
+}
+
+/// What the centre has got in the comparisons of one epoch.
+#[derive(Default)]
+pub(super) struct SentAlarms {
+    pub(super) epoch: Option<u64>,
+    /// The open alarms, by their keys.
+    pub(super) open: HashMap<u32, Alarm>,
+}
+
+/// A copy of the table `uplink_mapping`, and the retired devices.
+pub(super) struct KnownAddresses {
+    pub(super) saved: HashMap<u64, String>,
+    pub(super) retired: HashSet<u64>,
+    /// The revision of the inventory when they were read.
+    pub(super) revision: u64,
 }
 
 impl SiteLink {
