@@ -58,6 +58,14 @@ async fn check_all(site: &Site, invariants: &mut Invariants) {
 
 /// The image has a backlog that the centre gets before the restore.
 async fn restore_site(site: &mut Site) {
+    // The restore would lose what these peers report after the copy.
+    let outages = [Outage::Programs, Outage::Plugs];
+    let pause = site.sensors.pause().await;
+    settle(site, "all peers have reported", async || values::violations(site).await).await;
+    for outage in outages {
+        outage.begin(site).await;
+    }
+    drop(pause);
     Outage::Link.begin(site).await;
     site.sensors.start_burst().await;
     let _pause = site.sensors.pause().await;
@@ -69,6 +77,9 @@ async fn restore_site(site: &mut Site) {
     log("restoring the site");
     image.write_to(&mut site.gateway);
     site.start_gateway().await;
+    for outage in outages {
+        outage.end(site).await;
+    }
 }
 
 async fn outlast_queue(site: &mut Site) {
