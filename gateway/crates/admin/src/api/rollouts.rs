@@ -174,7 +174,10 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    // A revision takes several times its size in memory until it is stored.
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     caller.principal.require_password_login()?;
+    let _turn = ONE_AT_A_TIME.lock().await;
     let (Parts { headers, .. }, body) = request.into_parts();
     let (body, _reservation) = read_with_reservation(&app, &headers, body, BODY_LIMIT).await?;
     let _tree_permit = app.json_trees.reserve(&body, 0).await?;
