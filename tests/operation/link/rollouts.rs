@@ -243,3 +243,13 @@ async fn a_revision_that_would_fill_the_store_is_not_downloaded() {
     assert_eq!(north.condition().await, "heat > 90");
     assert!(north.gateway.metric("tidegate_store_used_bytes").await < 3e6);
 }
+
+#[tokio::test]
+async fn a_small_site_refuses_a_revision_that_its_memory_cannot_hold() {
+    let centre = Gateway::start().await;
+    let _north = Site::managed(&centre, "north", Gateway::builder().config("[limits]\nprofile = 'small'")).await;
+    fs::write(centre.path("large.js"), vec![b' '; 8 << 20]).unwrap();
+    let source = format!("{SITE_FILE}[plugins.large]\nfile = 'large.js'");
+    let printed = failing_cli(&centre, &create(&centre, &source, "--wait")).await;
+    assert!(printed.contains("a revision may have 8"), "{printed}");
+}

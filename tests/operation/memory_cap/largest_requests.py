@@ -27,11 +27,12 @@ class Limits:
     table_bytes: int
     plugin_bytes: int
     site_file_bytes: int
+    revision_bytes: int
 
 
 PROFILES = {
-    "small": Limits(2 * MIB - 4096, 190_000, 1900, 16 * MIB, 4 * MIB, 24 * MIB),
-    "standard": Limits(16 * MIB - 4096, 1_450_000, 19_000, 32 * MIB, 32 * MIB, 60 * MIB),
+    "small": Limits(2 * MIB - 4096, 190_000, 1900, 16 * MIB, 4 * MIB, 24 * MIB, 9 * MIB),
+    "standard": Limits(16 * MIB - 4096, 1_450_000, 19_000, 32 * MIB, 32 * MIB, 60 * MIB, 23 * MIB),
 }
 
 
@@ -260,7 +261,7 @@ def table_upload(sender):
 
 
 def revision_with_a_large_plugin(sender):
-    content = base64.b64encode(script(sender, 23 * MIB).encode()).decode()
+    content = base64.b64encode(script(sender, sender.limits.revision_bytes).encode()).decode()
     source = "[plugins.a]\nfile = 'a.js'\n[outputs.central]\nformat = 'tidegate'"
     return post("/tidegate/v1/revisions", dump({"name": "site.toml", "source": source, "files": {"a.js": content}}))
 

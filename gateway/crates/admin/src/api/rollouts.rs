@@ -24,6 +24,7 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::support::request_body::read_object;
+use crate::revisions::max_revision_bytes;
 use crate::site_file::source::{TomlFile, files_to_bundle};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -37,9 +38,6 @@ const NEEDS_PASSWORD: &str = "A request with a token gets 403.";
 const MAX_SHOWN_ERRORS: usize = 10;
 /// A site file that large is mistaken, and parsing it would take many times its size.
 const MAX_SOURCE_BYTES: usize = 2 << 20;
-/// The files are in Base64, and the source has escapes.
-const BODY_LIMIT: BodyLimit =
-    BodyLimit { bytes: Manifest::MAX_REVISION_BYTES / 3 * 4 + MAX_SOURCE_BYTES, setting: None };
 
 /// A site file to store as a revision.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -179,7 +177,10 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     caller.principal.require_password_login()?;
     let _turn = ONE_AT_A_TIME.lock().await;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let (body, _reservation) = read_with_reservation(&app, &headers, body, BODY_LIMIT).await?;
+    // The files are in Base64, and the source has escapes.
+    let bytes = max_revision_bytes(&app) / 3 * 4 + MAX_SOURCE_BYTES;
+    let limit = BodyLimit { bytes, setting: Some("the limit of a revision with this limits.profile") };
+    let (body, _reservation) = read_with_reservation(&app, &headers, body, limit).await?;
     let _tree_permit = app.json_trees.reserve(&body, 0).await?;
     let text = str::from_utf8(&body).map_err(|_| InvalidInput::unreadable("", "is not UTF-8"))?;
     let RevisionRequest { name, source, files, first_sites, options } = spec::parse(text)?;

@@ -17,13 +17,20 @@ mod state;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
+use tidegate_base::config::Profile;
 use tidegate_core::error::ApiError;
-use tidegate_fleet::rollouts::RevisionReport;
+use tidegate_fleet::rollouts::{Manifest, RevisionReport};
 
 pub use self::runner::{record_startup_file, resume_at_startup, run};
 use self::state::StoredRevisions;
 use crate::AdminState;
 use crate::site_file::revision_steps::{ItemHashes, outline};
+
+/// The largest revision that this gateway stores or applies. Either takes several times that size in memory.
+pub(crate) fn max_revision_bytes(app: &AdminState) -> usize {
+    const SMALL_PROFILE_BYTES: usize = 8 << 20;
+    if app.config.limits.profile == Profile::Small { SMALL_PROFILE_BYTES } else { Manifest::MAX_REVISION_BYTES }
+}
 
 /// The revisions of this gateway as a site.
 pub struct SiteRevisions {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::attempt::{self, Refusal, parse_manifest, state};
 use super::health::{self, FaultCounts, TrialWatch, Verdict};
 use super::link::link;
+use super::max_revision_bytes;
 use super::state::{Installation, StoredRevisions, attempt};
 use crate::AdminState;
 use crate::monitoring::status::format_bytes;
@@ -250,6 +251,11 @@ async fn discard_download(app: &AdminState) -> Result<(), ApiError> {
 
 /// A revision is stored twice: as files, and as plugins and tables. It must leave space for readings.
 async fn check_space(app: &AdminState, offer: &RevisionOffer) -> Result<(), DownloadError> {
+    let max_bytes = max_revision_bytes(app) as u64;
+    if offer.bytes > max_bytes {
+        let limit = format_bytes(max_bytes);
+        return Err(DownloadError::Refused(format!("with this site's limits.profile, a revision may have {limit}")));
+    }
     let size = DatabaseSize::measure(&app.store).await.map_err(|error| DownloadError::Refused(error.to_string()))?;
     let free_bytes = size.capacity(&app.config.store).saturating_sub(size.used());
     let needed_bytes = offer.bytes.saturating_mul(4);
