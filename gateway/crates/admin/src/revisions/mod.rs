@@ -26,7 +26,7 @@ use self::state::StoredRevisions;
 use crate::AdminState;
 use crate::site_file::revision_steps::{ItemHashes, outline};
 
-/// The largest revision that this gateway stores or applies. Either takes several times that size in memory.
+/// The largest revision that this gateway stores or applies. Both steps need several times its size in memory.
 pub(crate) fn max_revision_bytes(app: &AdminState) -> usize {
     const SMALL_PROFILE_BYTES: usize = 8 << 20;
     if app.config.limits.profile == Profile::Small { SMALL_PROFILE_BYTES } else { Manifest::MAX_REVISION_BYTES }

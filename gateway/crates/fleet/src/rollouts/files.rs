@@ -27,7 +27,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The limit on the site file with all its files. A site with the small profile can apply that much.
+    /// The limit on the site file with all its files. A gateway with the small profile has a lower one.
     pub const MAX_REVISION_BYTES: usize = 24 << 20;
 }
 
