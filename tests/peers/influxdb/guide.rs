@@ -76,21 +76,12 @@ impl Terminal {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn first_five_minutes_show_a_temperature() {
-    let [create_input, publish, show] = blocks(section(README, "The first five minutes"), "sh");
-    let terminal = Terminal::open().await;
-    terminal.paste(create_input);
-    terminal.paste(publish);
-    terminal.paste_until(show, "21.5 °C").await;
-}
-
-#[tokio::test]
-#[ignore = "needs programs that .ci/run installs"]
 async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
-    let [create_input, publish_first, _] = blocks(section(README, "The first five minutes"), "sh");
-    let [subscribe, publish, receive, replay] = blocks(section(README, "Subscribe with a filter plugin"), "sh");
+    let [subscribe, create_consumer, publish, receive, replay] =
+        blocks(section(README, "Filter readings and consume them"), "sh");
+    let [show_device] = blocks(section(README, "Run a whole site"), "sh");
     let mut terminal = Terminal::open().await;
-    terminal.paste(&[create_input, publish_first, subscribe, publish].concat());
+    terminal.paste(&[subscribe, create_consumer, publish].concat());
 
     // The README says that the message waits on disk.
     terminal.gateway.kill9();
@@ -100,6 +91,7 @@ async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
     assert!(printed.contains(r#""value":28.5"#), "{printed}");
     assert_eq!(terminal.paste(replay), printed);
     assert_eq!(terminal.paste("tidegate consumers 2>&1"), "there are no consumers\n");
+    terminal.paste_until(show_device, "28.5 °C").await;
 }
 
 #[tokio::test]
