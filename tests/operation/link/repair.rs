@@ -107,7 +107,8 @@ async fn the_current_value_precedes_the_backlog_and_survives_a_corrected_clock()
     clock.advance(1000);
     site.report(json!({"Heat": -19})).await;
     site.wait_for(&centre, json!({"values": {"Heat": {"value": -19}}})).await;
-    clock.advance(-24 * 60 * MINUTE_MS);
+    // The site's readings are now older than the time that the centre has given to the last one.
+    clock.advance(-(24 * 60 + 1) * MINUTE_MS);
     site.report(json!({"Heat": 0})).await;
     site.wait_for(&centre, json!({"values": {"Heat": {"value": 0}}})).await;
 

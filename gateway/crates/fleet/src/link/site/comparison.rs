@@ -1,7 +1,7 @@
 //! Makes the centre agree with the site, before the site sends any backlog.
 //!
-//! A comparison is due in each new epoch, after an outage, and after the queue has dropped messages. It finds out what
-//! the centre has lost, and then sends the open alarms and the current values.
+//! A comparison is due in each new epoch, after an outage, after the queue has dropped messages, and after the site's
+//! clock was set back. It finds out what the centre has lost, and then sends the open alarms and the current values.
 
 use std::sync::atomic::Ordering;
 
@@ -12,6 +12,9 @@ use super::client::{local_failure, parse_response};
 use super::data::wire_id;
 use super::state::{ComparedState, SiteLink};
 use crate::link::wire::{LinkRequest, Resumption};
+
+/// A smaller step of the clock is not worth the traffic of a comparison.
+const MAX_CLOCK_STEP_MS: i64 = 100;
 
 impl SiteLink {
     /// While the returned guard lives, no comparison begins. So no message can overtake current values.
@@ -37,7 +40,11 @@ impl SiteLink {
         let has_had_outage = self.has_had_outage.swap(false, Ordering::Relaxed);
         let has_backlog = self.receiver().is_some_and(|receiver| receiver.next_waiting_id().is_some());
         let is_behind = has_had_outage && (has_backlog || dropped != compared.dropped);
-        if compared.epoch == epoch && !has_dropped && !is_behind {
+        // The centre would take the next readings for older ones than its current values.
+        let now_ms = self.app.clock.now_ms();
+        let is_clock_set_back = now_ms < compared.latest_clock_ms - MAX_CLOCK_STEP_MS;
+        if compared.epoch == epoch && !has_dropped && !is_behind && !is_clock_set_back {
+            compared.latest_clock_ms = now_ms.max(compared.latest_clock_ms);
             return Ok(());
         }
         compared.epoch = None;
@@ -48,7 +55,7 @@ impl SiteLink {
         self.find_loss(&resumption, output.created_ms).await?;
         self.compare_alarms().await?;
         self.compare_values().await?;
-        *compared = ComparedState { epoch, dropped, time: Some(tokio::time::Instant::now()) };
+        *compared = ComparedState { epoch, dropped, time: Some(tokio::time::Instant::now()), latest_clock_ms: now_ms };
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! A gap is the output's period of missed messages. The queue records that when it drops messages. A comparison adds to it
 //! when the centre lacks messages that it has confirmed, as after a restore.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidegate_client::failure::ClientFailure;
@@ -52,10 +53,7 @@ impl SiteLink {
     /// Records a gap if the centre lacks messages that have left the queue. The link began at `created_ms`.
     pub(super) async fn find_loss(&self, centre: &Resumption, created_ms: i64) -> Result<(), ClientFailure> {
         let Some(receiver) = self.receiver() else { return Ok(()) };
-        let confirmed_id = match *self.delivered.borrow() {
-            0 => receiver.last_acknowledged_id(),
-            id => id,
-        };
+        let confirmed_id = self.confirmed_id(&receiver).max(self.first_id_after_repair.load(Ordering::Relaxed));
         let from_ms = match centre.checkpoint {
             Some(Checkpoint { message, record: 0, time }) if message < confirmed_id => time,
             Some(Checkpoint { message, record, time }) if message < confirmed_id => {
@@ -77,6 +75,14 @@ impl SiteLink {
         Ok(())
     }
 
+    /// The highest id that the centre has confirmed. Before the first delivery of this process, it is an upper bound.
+    fn confirmed_id(&self, receiver: &ReplayReceiver) -> u64 {
+        match *self.delivered.borrow() {
+            0 => receiver.last_acknowledged_id(),
+            id => id,
+        }
+    }
+
     /// Whether this output has delivered data before, so that an empty centre has lost it. The position in the queue
     /// is not enough, because a new output also has one.
     async fn has_lost_all(&self, receiver: &ReplayReceiver) -> Result<bool, ClientFailure> {
@@ -96,6 +102,9 @@ impl SiteLink {
                     let _ = Replays::delete(&self.app, &receiver).await;
                 }
                 continue;
+            }
+            if receiver.missed_period(self.app.clock.now_ms()).is_some() {
+                self.first_id_after_repair.store(self.confirmed_id(&receiver) + 1, Ordering::Relaxed);
             }
             let heartbeats = if phase == Some(ReplayPhase::Failed) { HEARTBEATS_PER_ATTEMPT } else { 1 };
             let is_waiting = started.is_some_and(|started| started.elapsed() < self.heartbeat() * heartbeats);

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -37,6 +37,9 @@ pub(super) struct SiteLink {
     pub(super) epoch: watch::Sender<Option<u64>>,
     /// The highest id among the messages that the centre has confirmed. Each open command subscribes to it.
     pub(super) delivered: watch::Sender<u64>,
+    /// A centre has the last repair of a gap only if it has this message or a later one. Repairs need no message of the
+    /// queue, so its checkpoint does not show them otherwise.
+    pub(super) first_id_after_repair: AtomicU64,
     /// See [`crate::link::wire::Poll::updates`].
     pub(super) updates: watch::Sender<u32>,
     /// The revision that the centre has offered with its last answer to a report. `None` before the first answer.
@@ -62,6 +65,8 @@ pub(super) struct ComparedState {
     pub(super) dropped: u64,
     /// When it began, by the monotonic clock.
     pub(super) time: Option<tokio::time::Instant>,
+    /// The latest time that the site's clock has shown since, when the link was about to send.
+    pub(super) latest_clock_ms: i64,
 }
 
 /// What the centre has got in the comparisons of one epoch.
@@ -94,6 +99,7 @@ impl SiteLink {
             options: spec.options,
             epoch: watch::Sender::default(),
             delivered: watch::Sender::default(),
+            first_id_after_repair: AtomicU64::new(0),
             updates: watch::Sender::default(),
             offer: Mutex::default(),
             report_requested: Notify::new(),
