@@ -110,8 +110,8 @@ async fn deletes_work_on_a_full_disk() {
 #[tokio::test]
 async fn delete_oldest_evicts_the_oldest_history() {
     const ROUNDS: u64 = 400;
-    // The empty tables take more than a quarter of this, so each new table leaves space for fewer measurements.
-    let gateway = Gateway::with_config("[store]\nmax_bytes = 2293760\n[retention]\nwhen_full = 'delete-oldest'").await;
+    // The empty tables take about a quarter of this, so each new table leaves space for fewer measurements.
+    let gateway = Gateway::with_config("[store]\nmax_bytes = 2621440\n[retention]\nwhen_full = 'delete-oldest'").await;
     let device = gateway.device("pump").await;
     gateway.post("/alarm/alarms", &crate::harness::alarm(&device, "hot", "MAJOR")).await.expect(201);
     for number in 0..ROUNDS {
