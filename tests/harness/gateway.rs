@@ -33,6 +33,7 @@ pub(crate) struct GatewayBuilder {
     env: Vec<(String, String)>,
     cold_cache: bool,
     has_database: bool,
+    cgroup: Option<PathBuf>,
 }
 
 impl GatewayBuilder {
@@ -82,6 +83,12 @@ impl GatewayBuilder {
         self.without_database()
     }
 
+    /// Runs the process in this control group, from its first instruction on.
+    pub(crate) fn cgroup(mut self, path: PathBuf) -> Self {
+        self.cgroup = Some(path);
+        self
+    }
+
     pub(crate) async fn start(self) -> Gateway {
         static SCRIPT_RUNNER: tokio::sync::OnceCell<()> = tokio::sync::OnceCell::const_new();
         // This comes first, because the test that compiles must not wait for tests that wait for it.
@@ -100,8 +107,15 @@ impl GatewayBuilder {
         let configures_store = self.config.contains("store") || self.env.iter().any(|(name, _)| name.contains("STORE"));
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config.toml"), &self.config).unwrap();
-        let mut gateway =
-            Gateway { process: None, lease: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
+        let mut gateway = Gateway {
+            process: None,
+            lease: None,
+            dir,
+            cgroup: self.cgroup,
+            env: self.env,
+            addr: loopback(),
+            http: HttpClient::unpooled(),
+        };
         if !self.cold_cache {
             plugin_cache::restore(&gateway.data_dir());
         }
@@ -133,6 +147,7 @@ pub(crate) struct Gateway {
     /// Set in place of the process, if the gateway is the shared one.
     lease: Option<TenantLease>,
     dir: TempDir,
+    cgroup: Option<PathBuf>,
     env: Vec<(String, String)>,
     pub(crate) addr: SocketAddr,
     http: HttpClient,
@@ -140,9 +155,15 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn builder() -> GatewayBuilder {
-        let builder = GatewayBuilder { config: String::new(), env: Vec::new(), cold_cache: false, has_database: true }
-            .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD)
-            .env(CHEAP_HASHES, "1");
+        let builder = GatewayBuilder {
+            config: String::new(),
+            env: Vec::new(),
+            cold_cache: false,
+            has_database: true,
+            cgroup: None,
+        }
+        .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD)
+        .env(CHEAP_HASHES, "1");
         // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
         kinds.iter().fold(builder, |builder, kind| builder.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))
@@ -155,7 +176,15 @@ impl Gateway {
         let lease = shared_gateway::lease_tenant().await;
         let addr = lease.gateway.addr;
         let dir = tempfile::tempdir().unwrap();
-        Self { process: None, lease: Some(lease), dir, env: Vec::new(), addr, http: HttpClient::unpooled() }
+        Self {
+            process: None,
+            lease: Some(lease),
+            dir,
+            cgroup: None,
+            env: Vec::new(),
+            addr,
+            http: HttpClient::unpooled(),
+        }
     }
 
     pub(crate) async fn start() -> Self {
@@ -172,7 +201,13 @@ impl Gateway {
     pub(crate) async fn start_process(&mut self) {
         let ready = self.path("ready.json");
         let _ = fs::remove_file(&ready);
-        let mut process = ChildProcess::spawn(&self.serve_arguments(), &self.env, self.dir.path(), "serve");
+        let mut command = Command::new(super::binary());
+        if let Some(cgroup) = &self.cgroup {
+            command = Command::new("sh");
+            command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(super::binary());
+        }
+        command.args(self.serve_arguments());
+        let mut process = ChildProcess::spawn_command(command, &self.env, self.dir.path(), "serve");
         self.addr = eventually("the ready file", async || {
             if let Some(status) = process.exit_status() {
                 panic!("the gateway exited with {status} before it was ready:\n{}", process.stderr());

@@ -7,6 +7,14 @@
 //! The seed, which is random by default, chooses the events and the readings, but not their exact timing. The test runs
 //! for `WHOLE_SITE_SECONDS` (120), or until every kind of event has happened if that takes longer.
 //!
+//! Before a release, it runs for two hours on a [`small_box`]. The gateway is then restarted and killed only in the first
+//! third. Afterwards, its memory, files and threads must level off.
+//!
+//! ```sh
+//! TEST_BINARY=$PWD/target/release/tidegate WHOLE_SITE_SMALL_BOX=1 WHOLE_SITE_SECONDS=7200 \
+//!     cargo test --test e2e -- --ignored --nocapture whole_site::recipes_work
+//! ```
+//!
 //! Each round begins an outage, performs some actions, and ends the outage. The sensors then pause, and all invariants
 //! must come to hold.
 //!
@@ -32,6 +40,7 @@ mod outages;
 mod peers;
 mod recipes;
 mod site;
+mod small_box;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -70,11 +79,21 @@ async fn recipes_work_together_through_restarts_outages_and_edits() {
     invariants.check_all(&site).await;
     while STARTED.elapsed() < Duration::from_secs(seconds) || !outages.has_dealt_all || !actions.has_dealt_all {
         let outage = outages.deal(&mut rng);
-        let actions: Vec<_> = (0..ACTIONS_PER_ROUND).map(|_| actions.deal(&mut rng)).collect();
+        let mut actions: Vec<_> = (0..ACTIONS_PER_ROUND).map(|_| actions.deal(&mut rng)).collect();
+        let watches_resources = site.small_box.is_some() && STARTED.elapsed() > Duration::from_secs(seconds / 3);
+        if watches_resources {
+            actions.retain(|action| !matches!(action, Action::Restart | Action::Kill));
+        }
         run_round(&mut site, outage, &actions, &mut rng).await;
         invariants.check_all(&site).await;
+        if let Some(small_box) = site.small_box.as_mut().filter(|_| watches_resources) {
+            small_box.sample(&site.gateway);
+        }
     }
     invariants::check_all_readings(&site).await;
+    if let Some(small_box) = &site.small_box {
+        small_box.assert_resources_level_off();
+    }
     site.gateway.stop().await;
     site.centre.stop().await;
 }

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use super::guide::{Recipe, SECRET, SECRET_VARIABLES, shell};
 use super::ledger::Ledger;
 use super::peers::{Consumers, Destinations, Equipment, HomeAssistant, Lan, Plugs, Sensors};
+use super::small_box::SmallBox;
 use super::{deep_history, log, recipes};
 use crate::harness::{Gateway, SeededRng, loopback};
 use crate::storage::crash::switches::FaultSwitches;
@@ -31,6 +32,7 @@ pub(super) struct Site {
     /// Holds the site file, and the files to which recipes refer.
     pub(super) folder: TempDir,
     pub(super) switches: FaultSwitches,
+    pub(super) small_box: Option<SmallBox>,
 }
 
 impl Site {
@@ -50,7 +52,8 @@ impl Site {
         fs::write(folder.path().join("site.toml"), file.to_string()).unwrap();
         recipes::write_files(folder.path());
         let switches = FaultSwitches::new();
-        let gateway = start_gateway(&folder, &switches).await;
+        let small_box = SmallBox::from_env();
+        let gateway = start_gateway(&folder, &switches, small_box.as_ref()).await;
 
         log("running the guide's commands");
         for recipe in recipes::commands(&destinations) {
@@ -72,6 +75,7 @@ impl Site {
             file,
             folder,
             switches,
+            small_box,
         };
         log("importing the history");
         deep_history::import(&site, boiler_readings).await;
@@ -121,7 +125,7 @@ async fn start_centre() -> Gateway {
 
 /// The data directory has only compiled plugins. `TIDEGATE_SITE` and `TIDEGATE_VARIABLES` replace `--site` and
 /// `--variables`, as in the guide's `site.env`.
-async fn start_gateway(folder: &TempDir, switches: &FaultSwitches) -> Gateway {
+async fn start_gateway(folder: &TempDir, switches: &FaultSwitches, small_box: Option<&SmallBox>) -> Gateway {
     let mut builder = switches.gateway().without_database().default_retention().config("push.retry_seconds = 1");
     for name in ["TIDEGATE_SITE", "TIDEGATE_VARIABLES"] {
         let line = Recipe::line("site-file.md", name).replace("/etc/tidegate/site", folder.path().to_str().unwrap());
@@ -131,6 +135,9 @@ async fn start_gateway(folder: &TempDir, switches: &FaultSwitches) -> Gateway {
     builder = builder.config(&format!("rollouts = {{ accept_from = 'central', environment = {SECRET_VARIABLES:?} }}"));
     for name in SECRET_VARIABLES {
         builder = builder.env(name, SECRET);
+    }
+    if let Some(small_box) = small_box {
+        builder = small_box.attach(builder);
     }
     builder.start().await
 }
