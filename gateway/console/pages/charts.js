@@ -6,14 +6,16 @@ import { fill, h } from "../lib/dom.js";
 import { checkbox, select } from "../lib/form.js";
 import { count, shorten } from "../lib/format.js";
 import {
-  DEFAULT_RANGE, MAX_VALUES, PERIOD_STEPS, RANGES, chartAddress, joinKey, parseAddress, rangeText, zoomed,
+  DEFAULT_RANGE, MAX_VALUES, PERIOD_STEPS, RANGES, chartAddress, joinKey, parseAddress, rangeText, recordAddress,
+  zoomed,
 } from "../lib/history/spec.js";
 import { captionOf, historyView } from "../lib/history/view.js";
 import { PINNED_CHARTS, RULES, canChange, missingRoleError } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
-import { button, card, emptyState, infoDialog, notice, pageHeader, row } from "../lib/ui.js";
+import { button, card, emptyState, infoDialog, linkButton, notice, pageHeader, row } from "../lib/ui.js";
 import { deleteReadings } from "./charts/deletion.js";
 import { chooseDates, downloadCsv, pinChart } from "./charts/dialogs.js";
+import { renderRecord } from "./charts/record.js";
 import { findSources, toSource } from "./charts/sources.js";
 import { pickValue } from "./rules/picker.js";
 import { openSiteSettings } from "./rules/site.js";
@@ -125,8 +127,13 @@ async function pinnedLinks(signal) {
 }
 
 /** @param {import("../lib/page.js").Page} page */
-export async function render({ root, query, signal }) {
+export async function render(page) {
   if (!hasRole("INVENTORY_READ")) throw missingRoleError(["INVENTORY_READ"]);
+  return page.segments[1] === "record" ? renderRecord(page) : renderChart(page);
+}
+
+/** @param {import("../lib/page.js").Page} page */
+async function renderChart({ root, query, signal }) {
   const parsed = parseAddress(query);
   let { spec } = parsed;
   /** @type {Shown | undefined} */
@@ -144,8 +151,10 @@ export async function render({ root, query, signal }) {
   const explanation = card({}, emptyState("chart", "Compare any values of any devices",
     "Add a temperature, a switch or an energy meter. You can then bookmark the chart, pin it, or download its data."));
   const intro = h("div", { class: "stack" }, explanation, await pinnedLinks(signal));
+  const record = linkButton("Monthly record", recordAddress(spec), { icon: "calendar" });
   const actions = row(
     hasRole("INVENTORY_ADMIN") && button("Pin to Home", () => shown && pinChart(spec, shown.history), { icon: "pin" }),
+    record,
     button("Download CSV", () => shown && downloadCsv(spec, shown.history), { icon: "download" }),
     mayDelete && button("Delete readings", () => shown && deleteIn(shown.history.span, shown.history.tracks)));
   const warning = notice("warning", `A chart has up to ${MAX_VALUES} values, each as DEVICE/VALUE, and one range. `,
@@ -205,6 +214,7 @@ export async function render({ root, query, signal }) {
     intro.hidden = !body.hidden;
     add.classList.toggle("primary", body.hidden);
     bar.showSpec(spec);
+    record.href = recordAddress(spec);
     return view.show(wanted, (history) => findSources(wanted, history));
   }
 

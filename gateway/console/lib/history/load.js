@@ -26,13 +26,20 @@ export const QUERY_TIMEOUT_MS = 300_000;
 /** @type {Promise<unknown>} */
 let lastQuery = Promise.resolve();
 
+/** @param {Pick<Source, "device" | "reading">} source */
+function valueParameters({ device, reading: { name, fragment = "", series = name } }) {
+  return [["device", device.id], ["fragment", fragment], ["value", series]];
+}
+
+/** @param {Source} source */
+export const recordPath = (source) => `${HISTORY}/record?${new URLSearchParams(valueParameters(source))}`;
+
 /**
  * @param {Pick<Source, "device" | "reading">[]} sources
  * @param {string[]} [aggregates] One for each source.
  */
 export function historyPath(sources, aggregates = []) {
-  const parameters = sources.flatMap(({ device, reading: { name, fragment = "", series = name } }) =>
-    [["device", device.id], ["fragment", fragment], ["value", series]]);
+  const parameters = sources.flatMap(valueParameters);
   return `${HISTORY}?${new URLSearchParams([...parameters, ...aggregates.map((names) => ["aggregate", names])])}`;
 }
 

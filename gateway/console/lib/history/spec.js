@@ -12,6 +12,12 @@ import { DAY_MS, HOUR_MS, MINUTE_MS } from "../chart/time.js";
  * @property {string} [to]
  * @property {boolean} [marks]
  */
+/**
+ * @typedef {object} RecordSpec What a monthly record adds to a chart's values.
+ * @property {string} month Empty for the last month.
+ * @property {string[]} above One for each of `values` and then of `consumption`. An empty text is no limit.
+ * @property {string[]} below
+ */
 /** @typedef {{start: number, end: number}} Span */
 
 /** A chart has this many colours. */
@@ -52,11 +58,29 @@ export function splitKey(key) {
 }
 
 /** @param {ChartSpec} spec */
-export function chartAddress({ values = [], consumption = [], per, range, from, to, marks }) {
-  const query = new URLSearchParams([
+function valuesQuery({ values = [], consumption = [] }) {
+  return new URLSearchParams([
     ...values.map((key) => ["value", key]),
     ...consumption.map((key) => ["consumption", key]),
   ]);
+}
+
+/**
+ * @param {ChartSpec} spec
+ * @param {Partial<RecordSpec>} [record]
+ */
+export function recordAddress(spec, { month, above = [], below = [] } = {}) {
+  const query = valuesQuery(spec);
+  if (month) query.set("month", month);
+  for (const [name, limits] of Object.entries({ above, below })) {
+    if (limits.some(Boolean)) for (const limit of limits) query.append(name, limit);
+  }
+  return `#/charts/record?${query}`.replace(/%2F|%3A/g, decodeURIComponent);
+}
+
+/** @param {ChartSpec} spec */
+export function chartAddress({ values, consumption, per, range, from, to, marks }) {
+  const query = valuesQuery({ values, consumption });
   for (const [name, value] of Object.entries({ per, range, from, to, marks })) {
     if (value !== undefined) query.set(name, String(value));
   }

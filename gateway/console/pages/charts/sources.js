@@ -23,7 +23,7 @@ export function toSource(device, value) {
 /**
  * The colour of each source is its position in the chart's fields. A missing device becomes a problem of `history`.
  * @param {import("../../lib/history/spec.js").ChartSpec} spec
- * @param {ChartHistory} history
+ * @param {Pick<ChartHistory, "problems" | "signal">} history
  * @returns {Promise<Source[]>}
  */
 export async function findSources({ values = [], consumption = [] }, { problems, signal }) {

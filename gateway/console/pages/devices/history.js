@@ -2,7 +2,7 @@
 
 import { fill, h } from "../../lib/dom.js";
 import { select } from "../../lib/form.js";
-import { MAX_VALUES, RANGES, chartAddress, joinKey, lengthOf } from "../../lib/history/spec.js";
+import { MAX_VALUES, RANGES, chartAddress, joinKey, lengthOf, recordAddress } from "../../lib/history/spec.js";
 import { captionOf, historyView } from "../../lib/history/view.js";
 import { navigate, replaceQuery } from "../../lib/page.js";
 import { card, linkButton } from "../../lib/ui.js";
@@ -27,13 +27,14 @@ export function historyCard({ query, signal }) {
   };
   const choice = select("range", Object.entries(RANGES), query.get("range"), { "aria-label": "Time range", onchange });
   const open = linkButton("Open in Charts", "#/charts", { icon: "chart" });
+  const record = linkButton("Monthly record", recordAddress({}), { icon: "calendar" });
   const caption = h("small", { class: "muted" });
   const view = historyView(signal, {
     isOverview: true,
     onZoom: (dates, tracks) => navigate(chartAddress({ ...fieldsOf(tracks), ...dates })),
     onShown: ({ history }) => fill(caption, captionOf(history)),
   });
-  const element = card({ title: "History", actions: [choice, open] }, view.elements, caption);
+  const element = card({ title: "History", actions: [choice, open, record] }, view.elements, caption);
   /** @type {Source[]} */
   let sources = [];
   let isRangeChosen = query.has("range");
@@ -42,6 +43,7 @@ export function historyCard({ query, signal }) {
     const main = sources.filter(({ reading }) => !reading.isDiagnostic);
     const fields = fieldsOf((main.length > 0 ? main : sources).slice(0, MAX_VALUES));
     open.href = chartAddress({ ...fields, range: choice.value });
+    record.href = recordAddress(fields);
     void view.show({ range: choice.value, marks: false }, () => sources);
   }
 
