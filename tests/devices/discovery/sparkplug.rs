@@ -59,12 +59,14 @@ async fn send(node: &mut Mqtt5Client, kind: &str, seq: u64, metrics: &[Metric]) 
 
 async fn connect_node(gateway: &Gateway, user: &str) -> Mqtt5Client {
     let mut node = connect(gateway, user).await;
-    node.subscribe(COMMANDS, 0).await;
+    node.subscribe(COMMANDS, 1).await;
     node
 }
 
 async fn expect_rebirth_request(node: &mut Mqtt5Client) {
-    let request = Payload::decode(&*node.receive().await.payload).unwrap();
+    let message = node.receive().await;
+    assert_eq!(message.qos, 0);
+    let request = Payload::decode(&*message.payload).unwrap();
     assert_eq!(request.metrics[0].name, "Node Control/Rebirth");
     assert!(request.timestamp.is_some() && request.seq.is_none());
 }

@@ -294,7 +294,7 @@ fn a_puback_from_before_a_crash_is_ignored_if_a_qos_2_message_has_its_id() {
 
 fn push_own(queue: &mut SessionQueue, id: i64, seconds: u64, at_most_once: bool) -> Arc<Ticket> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(seconds);
-    let outbound = Outbound { topic: id.to_string(), payload: "".into(), deadline, at_most_once };
+    let outbound = Outbound { topic: id.to_string(), payload: "".into(), qos: 1, deadline, at_most_once };
     let ticket = Ticket::new(&outbound, &Clock::system());
     queue.push(&contents(id), None, DeliveryOptions { ticket: Some(ticket.clone()), ..options(1) }, true);
     ticket

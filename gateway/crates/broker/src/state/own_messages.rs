@@ -34,7 +34,7 @@ impl BrokerState {
         let message = Arc::new(ApplicationMessage {
             topic: outbound.topic.clone(),
             payload: outbound.payload.to_vec(),
-            qos: 1,
+            qos: outbound.qos.into(),
             time_ms: now_ms,
             retain,
             // Behind a bridge, the retained message would expire too.

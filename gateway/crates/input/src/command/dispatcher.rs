@@ -214,6 +214,7 @@ impl Dispatcher<'_> {
         let outbound = Outbound {
             topic: message.topic.clone(),
             payload: message.payload.clone(),
+            qos: 1,
             deadline: pending.lifecycle.deadline,
             at_most_once: policy.at_most_once,
         };

@@ -122,7 +122,7 @@ mod tests {
 
     fn push(outbox: &Arc<RemoteOutbox>, topic: &str, seconds: u64) -> Option<Transmission> {
         let deadline = Instant::now() + Duration::from_secs(seconds);
-        let message = Outbound { topic: topic.to_owned(), payload: "ON".into(), deadline, at_most_once: false };
+        let message = Outbound { topic: topic.to_owned(), payload: "ON".into(), qos: 0, deadline, at_most_once: false };
         outbox.push(message, vec![outbox.echoes.clone()], &Clock::system())
     }
 

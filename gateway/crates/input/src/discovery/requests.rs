@@ -68,7 +68,8 @@ pub(crate) async fn request_announcement(
     };
     let encoded = app.plugins.encode(&active.decoder, vec![request]).await.pop();
     let encoded = encoded.expect("invariant: each request has a result").map_err(|fault| fault.to_string())?;
-    let message = to_outbound(topic, encoded.payload);
+    // Sparkplug requires QoS 0 for commands.
+    let message = Outbound { qos: 0, ..to_outbound(topic, encoded.payload) };
     // A device that is not connected announces itself when it connects, and an input that connects asks again.
     let transmission = match active.spec.source.remote_broker() {
         Some(_) => outbox.push(message, vec![outbox.echoes.clone()], &app.clock),
@@ -131,7 +132,7 @@ pub(super) fn new_receivers<Id: Eq + Hash>(served: &HashSet<Id>, subscribers: Ve
 }
 
 fn to_outbound(topic: String, payload: impl Into<Bytes>) -> Outbound {
-    Outbound { topic, payload: payload.into(), deadline: Instant::now() + REQUEST_TIMEOUT, at_most_once: true }
+    Outbound { topic, payload: payload.into(), qos: 1, deadline: Instant::now() + REQUEST_TIMEOUT, at_most_once: true }
 }
 
 /// Dropping a transmission withdraws its message.

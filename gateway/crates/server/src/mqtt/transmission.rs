@@ -18,6 +18,8 @@ pub struct Outbound {
     pub topic: String,
     /// The bytes that subscribers receive.
     pub payload: Bytes,
+    /// The highest QoS with which subscribers of the gateway's broker receive it.
+    pub qos: u8,
     /// From this time on, it is no longer sent.
     pub deadline: Instant,
     /// Forbids sending it again after a lost connection.
