@@ -71,6 +71,13 @@ public class TahuNode implements MetricHandler, ClientCallback {
         Metric bad = pressure(0.0, "Quality", PropertyDataType.Int32, 0);
         client.publishDeviceData(DEVICE, payload(historical, bad, metric("Types/Int8", MetricDataType.Int8, null)));
       }
+      case "members" -> {
+        client.publishNodeData(payload(instance("Bearing1", "Bearing", metric("temp", MetricDataType.Int32, 48))));
+        Metric front = instance("Front", "Bearing",
+            metric("temp", MetricDataType.Int32, null), metric("speed", MetricDataType.Int32, 901));
+        client.publishDeviceData(DEVICE, payload(instance("Motor", "Drive", front)));
+      }
+      case "null instance" -> client.publishDeviceData(DEVICE, payload(metric("Motor", MetricDataType.Template, null)));
       case "gap" -> {
         client.getNextSeqNum();
         runStep("types");
@@ -80,6 +87,7 @@ public class TahuNode implements MetricHandler, ClientCallback {
         SparkplugBPayload birth = allTypes(false);
         birth.addMetric(metric("Births", MetricDataType.Int32, births));
         birth.addMetric(pressure(181.5, "engUnit", PropertyDataType.String, "bar"));
+        birth.addMetric(instance("Motor", "Drive", drive()));
         client.publishDeviceBirth(DEVICE, birth);
       }
       default -> throw new IllegalArgumentException(step);
@@ -91,10 +99,33 @@ public class TahuNode implements MetricHandler, ClientCallback {
   }
 
   static Metric pressure(double value, String key, PropertyDataType type, Object property) throws Exception {
-    Metric metric = metric("Pressure", MetricDataType.Double, value);
+    return withProperty(metric("Pressure", MetricDataType.Double, value), key, type, property);
+  }
+
+  static Metric withProperty(Metric metric, String key, PropertyDataType type, Object property) throws Exception {
     var properties = new PropertySet.PropertySetBuilder().addProperty(key, new PropertyValue<>(type, property));
     metric.setProperties(properties.createPropertySet());
     return metric;
+  }
+
+  static Metric instance(String name, String type, Metric... members) throws Exception {
+    var template = new Template.TemplateBuilder().templateRef(type).definition(false).addMetrics(List.of(members));
+    return metric(name, MetricDataType.Template, template.createTemplate());
+  }
+
+  static Metric definition(String type, Metric... members) throws Exception {
+    var template = new Template.TemplateBuilder().definition(true).addMetrics(List.of(members));
+    return metric(type, MetricDataType.Template, template.createTemplate());
+  }
+
+  static Metric[] bearing(int temp, int speed) throws Exception {
+    Metric temperature = metric("temp", MetricDataType.Int32, temp);
+    withProperty(temperature, "engUnit", PropertyDataType.String, "\u00b0C");
+    return new Metric[] {temperature, metric("speed", MetricDataType.Int32, speed)};
+  }
+
+  static Metric[] drive() throws Exception {
+    return new Metric[] {instance("Front", "Bearing", bearing(30, 900)), metric("on", MetricDataType.Boolean, true)};
   }
 
   static SparkplugBPayload payload(Metric... metrics) {
@@ -116,6 +147,11 @@ public class TahuNode implements MetricHandler, ClientCallback {
       var birth = new SparkplugBPayloadMap.SparkplugBPayloadMapBuilder().setTimestamp(new Date());
       birth.addMetric(metric("bdSeq", MetricDataType.Int64, BD_SEQ));
       birth.addMetric(metric("Births", MetricDataType.Int32, births));
+      birth.addMetric(definition("Bearing", bearing(0, 0)));
+      birth.addMetric(definition("Drive", drive()));
+      Metric bearing = instance("Bearing1", "Bearing", bearing(47, 1450));
+      ((Template) bearing.getValue()).addParameter(new Parameter("serial", ParameterDataType.String, "B-17"));
+      birth.addMetric(bearing);
       client.publishNodeBirth(birth.createPayload());
       runStep("plug");
     } catch (Exception error) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::devices::drivers::wait_for_device;
 use crate::devices::inputs::{connect, create_input, input_status, measurements_of};
-use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, eventually};
+use crate::harness::{ChildProcess, Gateway, Mqtt5Client, PASSWORD, USER, eventually};
 
 const NODE: &str = "plant%2Fline";
 const PRESS: &str = "plant%2Fline%2Fpress";
@@ -38,6 +38,29 @@ async fn wait_for_births(gateway: &Gateway, count: u32) {
     }
 }
 
+/// Tahu gives each instance an alias, and sends its data without the instance's name.
+async fn read_templates(gateway: &Gateway, operator: &mut Mqtt5Client) {
+    let good = |value: u32| json!({"value": value, "quality": null});
+    let values = json!({"Bearing1.temp": {"value": 47, "unit": "°C"}, "Bearing1.speed": good(1450)});
+    wait_for_device(gateway, NODE, &json!({"values": values})).await;
+    let values = json!({"Motor.Front_temp": good(30), "Motor.Front_speed": good(900), "Motor.on": {"value": true}});
+    wait_for_device(gateway, PRESS, &json!({"values": values})).await;
+
+    operator.publish(STEPS, 1, "members").await;
+    let values = json!({"Bearing1.temp": {"value": 48, "unit": "°C"}, "Bearing1.speed": good(1450)});
+    wait_for_device(gateway, NODE, &json!({"values": values})).await;
+    let unavailable = json!({"quality": "unavailable"});
+    let values =
+        json!({"Motor.Front_temp": unavailable, "Motor.Front_speed": good(901), "Motor.on": {"quality": null}});
+    wait_for_device(gateway, PRESS, &json!({"values": values})).await;
+    let node = gateway.get(&format!("/tidegate/v1/devices/{NODE}")).await.expect(200).text();
+    assert!(node.contains("Bearing1.temp") && !node.contains("Bearing.temp"), "the definition gives no value: {node}");
+
+    operator.publish(STEPS, 1, "null instance").await;
+    let values = json!({"Motor.Front_speed": unavailable, "Motor.on": unavailable, "Births": good(1)});
+    wait_for_device(gateway, PRESS, &json!({"values": values})).await;
+}
+
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn tahu_is_read_from_its_birth_to_its_death() {
@@ -48,9 +71,11 @@ async fn tahu_is_read_from_its_birth_to_its_death() {
     let tahu = start_tahu(&own);
     wait_for_births(&own, 1).await;
     let unusable = own.get("/tidegate/v1/inputs/plant/entities?state=unusable").await.json();
-    assert_eq!(unusable["entities"][0]["name"], "Curve");
+    let names: Vec<_> = unusable["entities"].as_array().unwrap().iter().map(|entity| &entity["name"]).collect();
+    assert_eq!(names, ["Curve", "(template parameters)"]);
 
     let mut operator = connect(&own, "operator").await;
+    read_templates(&own, &mut operator).await;
     operator.publish(STEPS, 1, "types").await;
     wait_for_device(&own, PRESS, &json!({"values": all_types()})).await;
     operator.publish(STEPS, 1, "faults").await;

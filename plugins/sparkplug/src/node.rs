@@ -9,7 +9,7 @@ use crate::outcome::{Outcome, RebirthRequest};
 use crate::protocol::payload::{MAX_METRICS, Metric, Payload};
 use crate::protocol::topic::{Address, MessageKind};
 use crate::session::{MAX_DEVICES, Session};
-use crate::table::{Definition, Lookup, MetricTable, hash, look_up};
+use crate::table::{Definition, Lookup, MetricTable, hash, look_up_all};
 use crate::values::MessageValues;
 use crate::wit::{AnnouncedDevice, AnnouncedValue, Announcement, Binding, StateRequest, TopicBinding};
 
@@ -182,10 +182,10 @@ impl NodeDecoder<'_> {
             self.outcome.set_online(device, true, time);
             let mut descriptions = Vec::new();
             let mut values = MessageValues::new(&mut self.outcome, device, birth.timestamp, self.message.arrival);
-            for metric in &birth.metrics {
-                let Lookup::Known(definition) = look_up(&table.text, metric) else { continue };
+            for (metric, lookup) in birth.metrics.iter().zip(look_up_all(&table.text, birth)) {
+                let Lookup::Known(definition) = lookup else { continue };
                 values.add(metric, &definition);
-                if descriptions.len() < MAX_DESCRIPTIONS {
+                if descriptions.len() < MAX_DESCRIPTIONS && !definition.is_instance() {
                     descriptions.push(describe(&definition));
                 }
             }
@@ -213,14 +213,14 @@ impl NodeDecoder<'_> {
             self.note_missing_birth();
             return self.request_rebirth(&format!("the birth of `{}` was refused or awaits approval", self.id));
         };
-        let metrics: Vec<_> = data.metrics.iter().map(|metric| (metric, look_up(table, metric))).collect();
+        let metrics: Vec<_> = data.metrics.iter().zip(look_up_all(table, data)).collect();
         let mut has_valid_aliases = birth.has_valid_aliases;
         for (unknown, _) in metrics.iter().filter(|(_, lookup)| matches!(lookup, Lookup::Unknown)) {
             if self.outcome.rebirth.is_none() {
                 self.request_rebirth(&format!("the last birth of `{}` does not match {}", self.id, identify(unknown)));
             }
             // The node uses other aliases than the table, so the known ones may be wrong too.
-            if unknown.name.is_empty() && has_valid_aliases {
+            if unknown.name.is_empty() && unknown.instance.is_none() && has_valid_aliases {
                 has_valid_aliases = false;
                 self.session.invalidate();
             }
@@ -229,9 +229,10 @@ impl NodeDecoder<'_> {
         let mut is_incomplete = false;
         let mut values = MessageValues::new(&mut self.outcome, device, data.timestamp, self.message.arrival);
         for (metric, lookup) in &metrics {
-            let describes_itself = !metric.name.is_empty() && metric.datatype.is_some();
             match lookup {
-                Lookup::Known(definition) if has_valid_aliases || describes_itself => values.add(metric, definition),
+                Lookup::Known(definition) if has_valid_aliases || describes_itself(metric, data) => {
+                    values.add(metric, definition);
+                }
                 Lookup::Known(_) | Lookup::Unknown => is_incomplete = true,
                 Lookup::Ignored => {}
             }
@@ -248,19 +249,27 @@ impl NodeDecoder<'_> {
     }
 }
 
+/// Whether the metric and all instances around it have both name and type, so that they need no alias.
+fn describes_itself(metric: &Metric<'_>, payload: &Payload<'_>) -> bool {
+    let mut levels = std::iter::successors(Some(metric), |member| payload.metrics.get(member.instance?));
+    levels.all(|level| !level.name.is_empty() && level.datatype.is_some())
+}
+
 fn identify(metric: &Metric<'_>) -> String {
     match metric.alias {
         Some(alias) if metric.name.is_empty() => format!("the alias {alias}"),
+        _ if metric.instance.is_some() => format!("the template member `{}`", metric.name),
         _ => format!("the metric `{}`", metric.name),
     }
 }
 
 fn describe(definition: &Definition<'_>) -> AnnouncedValue {
+    let label = definition.label();
     AnnouncedValue {
         name: definition.value_name(),
-        label: Some(definition.name.to_owned()),
         unit: definition.unit.map(str::to_owned),
-        is_diagnostic: ["Properties/", "Node Info/"].iter().any(|folder| definition.name.starts_with(folder)),
+        is_diagnostic: ["Properties/", "Node Info/"].iter().any(|folder| label.starts_with(folder)),
+        label: Some(label),
         decimals: None,
     }
 }

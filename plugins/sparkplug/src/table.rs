@@ -5,11 +5,16 @@
 //! Sorted lines, whose fields are separated by tabs:
 //!
 //! ```text
-//! nNAME   DATATYPE  SUFFIX  UNIT    a metric; an ignored one has only empty fields
-//! xALIAS  OFFSET                    where its metric's line starts; empty if that is ignored
-//! z                                 the birth has further metrics
+//! nPATH            DATATYPE  SUFFIX  UNIT    a metric; an ignored one has only empty fields
+//! xALIAS           OFFSET                    where its metric's line starts; empty if that is ignored
+//! xALIAS@INSTANCE  OFFSET                    the same for a member, with the offset of its instance's line
+//! z                                          the birth has further metrics
 //! ```
+//!
+//! The path of a top-level metric is its name. That of a template's member is the path of its instance,
+//! [`MEMBER_SEPARATOR`] and its name. A member's alias holds only within its instance, because nodes may repeat it.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 use std::hash::Hasher as _;
@@ -17,37 +22,65 @@ use std::hash::Hasher as _;
 use readings::measurement::{push_key, series_name};
 
 use crate::outcome::ONLINE;
-use crate::protocol::datatype;
-use crate::protocol::payload::{BD_SEQ, MAX_METRICS, Metric, Payload};
+use crate::protocol::datatype::{self, TEMPLATE};
+use crate::protocol::payload::{BD_SEQ, MAX_DEPTH, MAX_METRICS, Metric, Payload};
 use crate::wit::UnusableEntity;
 
-const MAX_NAME_BYTES: usize = 200;
+/// No name contains it, and it sorts before all their characters. So the lines of members follow that of their instance.
+const MEMBER_SEPARATOR: char = '\x1f';
+const MAX_PATH_BYTES: usize = 200;
 const MAX_UNIT_BYTES: usize = 64;
-/// For all names and units. The rest of a metric takes up to 45 bytes, and the gateway stores 512 KiB.
+/// For all names and units. The rest of a metric takes up to 52 bytes, and the gateway stores 512 KiB.
 const MAX_TEXT_BYTES: usize = 256 << 10;
 /// The gateway's limit for an announcement.
 const MAX_UNUSABLE: usize = 512;
 
 /// A metric that is read.
 pub(crate) struct Definition<'a> {
-    pub(crate) name: &'a str,
+    path: &'a str,
     pub(crate) datatype: u64,
     /// Tells apart the metrics whose values would have the same name.
     suffix: &'a str,
     pub(crate) unit: Option<&'a str>,
+    /// The table from its line on.
+    lines: &'a str,
 }
 
-impl Definition<'_> {
+impl<'a> Definition<'a> {
     pub(crate) fn value_name(&self) -> String {
-        value_name(self.name, self.suffix)
+        value_name(self.path, self.suffix)
+    }
+
+    pub(crate) fn label(&self) -> String {
+        label(self.path)
+    }
+
+    pub(crate) fn is_instance(&self) -> bool {
+        self.datatype == TEMPLATE
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        self.path.contains(MEMBER_SEPARATOR)
+    }
+
+    /// The members of an instance on all levels, with `None` for each that is ignored.
+    pub(crate) fn members(&self) -> impl Iterator<Item = Option<Definition<'a>>> + use<'a> {
+        let prefix = format!("n{}{MEMBER_SEPARATOR}", self.path);
+        let lines = self.lines.lines().skip(1);
+        lines.take_while(move |line| line.starts_with(&prefix)).map(parse_definition)
     }
 }
 
+/// Users see an instance as a folder.
+fn label(path: &str) -> String {
+    path.replace(MEMBER_SEPARATOR, "/")
+}
+
 /// Rules and history depend on these names, so this function must not change.
-fn value_name(metric: &str, suffix: &str) -> String {
-    let mut fragment = String::with_capacity(metric.len());
-    let mut series = String::with_capacity(metric.len());
-    for (index, level) in metric.split('/').enumerate() {
+fn value_name(path: &str, suffix: &str) -> String {
+    let mut fragment = String::with_capacity(path.len());
+    let mut series = String::with_capacity(path.len());
+    for (index, level) in path.split(['/', MEMBER_SEPARATOR]).enumerate() {
         push_key(level, if index == 0 { &mut fragment } else { &mut series });
     }
     if fragment == ONLINE {
@@ -78,12 +111,29 @@ pub(crate) enum Lookup<'a> {
     Unknown,
 }
 
+/// Looks up each metric of a payload. The members of an instance that is not known are ignored.
+pub(crate) fn look_up_all<'a>(table: &'a str, payload: &Payload<'_>) -> Vec<Lookup<'a>> {
+    let mut lookups = Vec::with_capacity(payload.metrics.len());
+    for metric in &payload.metrics {
+        let lookup = match metric.instance.map(|index| &lookups[index]) {
+            _ if metric.template.is_definition => Lookup::Ignored,
+            None => look_up(table, metric, None),
+            Some(Lookup::Known(instance)) if instance.is_instance() => look_up(table, metric, Some(instance)),
+            Some(_) => Lookup::Ignored,
+        };
+        lookups.push(lookup);
+    }
+    lookups
+}
+
 /// Finds a metric by its name, or without one by its alias.
-pub(crate) fn look_up<'a>(table: &'a str, metric: &Metric<'_>) -> Lookup<'a> {
+fn look_up<'a>(table: &'a str, metric: &Metric<'_>, instance: Option<&Definition<'_>>) -> Lookup<'a> {
+    let path = join_path(instance.map(|instance| instance.path), &metric.name);
     let line = match metric.alias {
-        _ if is_storable(&metric.name, MAX_NAME_BYTES) => find_line(table, &["n", &metric.name, "\t"].concat()),
+        _ if has_storable_path(metric, &path) => find_line(table, &["n", &path, "\t"].concat()),
         Some(alias) if metric.name.is_empty() => {
-            find_line(table, &format!("x{alias}\t")).map(|line| follow_alias(table, line).unwrap_or_default())
+            let key = alias_key(alias, instance.map(|instance| table.len() - instance.lines.len()));
+            find_line(table, &["x", &key, "\t"].concat()).map(|line| follow_alias(table, line).unwrap_or_default())
         }
         _ => return Lookup::Ignored,
     };
@@ -92,6 +142,18 @@ pub(crate) fn look_up<'a>(table: &'a str, metric: &Metric<'_>) -> Lookup<'a> {
         None if line.is_some() || find_line(table, "z").is_some() => Lookup::Ignored,
         _ => Lookup::Unknown,
     }
+}
+
+fn join_path<'a>(instance_path: Option<&str>, name: &'a str) -> Cow<'a, str> {
+    instance_path.map_or(name.into(), |instance| format!("{instance}{MEMBER_SEPARATOR}{name}").into())
+}
+
+fn has_storable_path(metric: &Metric<'_>, path: &str) -> bool {
+    is_storable(&metric.name, MAX_PATH_BYTES) && path.len() <= MAX_PATH_BYTES
+}
+
+fn alias_key(alias: u64, instance_offset: Option<usize>) -> String {
+    instance_offset.map_or_else(|| alias.to_string(), |offset| format!("{alias}@{offset}"))
 }
 
 /// Returns the rest of the table, from a line with this prefix.
@@ -115,14 +177,23 @@ fn follow_alias<'a>(table: &'a str, line: &str) -> Option<&'a str> {
     table.get(offset..)
 }
 
-fn parse_definition(line: &str) -> Option<Definition<'_>> {
-    let mut fields = line.strip_prefix('n')?.split(['\t', '\n']);
+fn parse_definition(lines: &str) -> Option<Definition<'_>> {
+    let mut fields = lines.strip_prefix('n')?.split(['\t', '\n']);
     Some(Definition {
-        name: fields.next()?,
+        path: fields.next()?,
         datatype: fields.next()?.parse().ok()?,
         suffix: fields.next()?,
         unit: fields.next().filter(|unit| !unit.is_empty()),
+        lines,
     })
+}
+
+/// A metric of a birth.
+struct Entry<'a> {
+    path: Cow<'a, str>,
+    /// In [`Payload::metrics`].
+    index: usize,
+    metric: &'a Metric<'a>,
 }
 
 /// The table of a birth, and what it leaves out.
@@ -136,22 +207,35 @@ impl MetricTable {
     /// The order of the metrics does not matter, so a rebirth gives the same table.
     pub(crate) fn from_birth(birth: &Payload<'_>) -> Self {
         let mut table = Self::default();
-        let mut metrics = within_limit(&birth.metrics);
-        let is_partial = birth.is_truncated || metrics.len() < birth.metrics.len();
+        let mut entries = within_limit(&birth.metrics);
+        let is_partial = birth.is_truncated || entries.len() < birth.metrics.len();
         if is_partial {
             let kib = MAX_TEXT_BYTES >> 10;
             let reason = format!("a birth can have {MAX_METRICS} metrics with {kib} KiB of names; use more devices");
             table.list_unusable("(further metrics)", &reason);
         }
-        metrics.sort_by(|left, right| left.name.cmp(&right.name));
+        if birth.metrics.iter().any(|metric| metric.template.has_parameters && !metric.template.is_definition) {
+            table.list_unusable("(template parameters)", "they are settings of an instance; only its members are read");
+        }
+        // An instance comes first, so that a definition of the same name does not hide it.
+        entries.sort_by(|left, right| {
+            (&left.path, left.metric.template.is_definition).cmp(&(&right.path, right.metric.template.is_definition))
+        });
         // A birth can repeat a metric, with historical values.
-        let by_name: Vec<_> = metrics.chunk_by(|left, right| left.name == right.name).collect();
-        let value_hashes: Vec<_> = by_name.iter().map(|same| hash(&value_name(&same[0].name, ""))).collect();
-        let shared = duplicates(value_hashes.clone());
+        let by_path: Vec<_> = entries.chunk_by(|left, right| left.path == right.path).collect();
+        let mut offsets = vec![None; entries.len()];
         let mut aliases = Vec::new();
-        for (same, value_hash) in by_name.into_iter().zip(value_hashes) {
-            let offset = table.add_metric(same, shared.binary_search(&value_hash).is_ok());
-            aliases.extend(same.iter().filter_map(|metric| Some((metric.alias?.to_string(), offset))));
+        for (same, needs_suffix) in by_path.iter().zip(find_collisions(&by_path)) {
+            let instance_offset = match same[0].metric.instance.map(|index| offsets[index]) {
+                // The instance is ignored.
+                Some(None) => continue,
+                offset => offset.flatten(),
+            };
+            let offset = table.add_metric(same, needs_suffix);
+            for Entry { index, metric, .. } in *same {
+                offsets[*index] = offset;
+                aliases.extend(metric.alias.map(|alias| (alias_key(alias, instance_offset), offset)));
+            }
         }
         table.add_aliases(aliases);
         if is_partial {
@@ -160,29 +244,35 @@ impl MetricTable {
         table
     }
 
-    /// Returns the offset of the metric's line, unless it is ignored. `same` has all metrics of one name.
-    fn add_metric(&mut self, same: &[&Metric<'_>], needs_suffix: bool) -> Option<usize> {
-        let Metric { name, unit, datatype, .. } = same[0];
-        if !is_storable(name, MAX_NAME_BYTES) {
-            let reason = format!("its name must have 1 to {MAX_NAME_BYTES} bytes, and no control characters");
-            self.list_unusable(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], &reason);
+    /// Returns the offset of the metric's line, unless it is ignored. `same` has all metrics of one path.
+    fn add_metric(&mut self, same: &[Entry<'_>], needs_suffix: bool) -> Option<usize> {
+        let Entry { path, metric, .. } = &same[0];
+        if !has_storable_path(metric, path) {
+            let reason = format!("its name must have 1 to {MAX_PATH_BYTES} bytes, and no control characters");
+            self.list_unusable(&label(&path[..path.floor_char_boundary(MAX_PATH_BYTES)]), &reason);
             return None;
         }
-        let datatype = datatype.unwrap_or_default();
-        let is_consistent = same.iter().filter_map(|other| other.datatype).all(|other| other == datatype);
-        let checked = if is_consistent { datatype::check(datatype) } else { Err("the birth gives it several types") };
-        if let Err(reason) = checked {
-            self.list_unusable(name, reason);
+        let datatype = metric.datatype.unwrap_or_default();
+        let mut readable = same.iter().map(|entry| entry.metric).filter(|other| !other.template.is_definition);
+        let checked = if readable.any(|other| other.datatype.is_some_and(|own| own != datatype)) {
+            Err("the birth gives it several types".to_owned())
+        } else if datatype == TEMPLATE && metric.depth == MAX_DEPTH {
+            Err(format!("templates can be nested {MAX_DEPTH} levels deep"))
+        } else {
+            datatype::check(datatype).map_err(str::to_owned)
+        };
+        if let Err(reason) = &checked {
+            self.list_unusable(&label(path), reason);
         }
-        if checked.is_err() || is_control(name) {
-            self.text.extend(["n", name, "\t\t\t\n"]);
+        if checked.is_err() || is_control(path) || metric.template.is_definition {
+            self.text.extend(["n", path, "\t\t\t\n"]);
             return None;
         }
         // A counter would give one metric the history of another when the birth changes.
-        let suffix = if needs_suffix { format!("_{:08x}", hash(name) as u32) } else { String::new() };
-        let unit = if is_storable(unit, MAX_UNIT_BYTES) { unit } else { "" };
+        let suffix = if needs_suffix { format!("_{:08x}", hash(path) as u32) } else { String::new() };
+        let unit = if is_storable(metric.unit, MAX_UNIT_BYTES) { metric.unit } else { "" };
         let offset = self.text.len();
-        let _ = writeln!(self.text, "n{name}\t{datatype}\t{suffix}\t{unit}");
+        let _ = writeln!(self.text, "n{path}\t{datatype}\t{suffix}\t{unit}");
         Some(offset)
     }
 
@@ -209,13 +299,34 @@ impl MetricTable {
 }
 
 /// The first metrics, up to [`MAX_TEXT_BYTES`].
-fn within_limit<'a, 'b>(metrics: &'a [Metric<'b>]) -> Vec<&'a Metric<'b>> {
+fn within_limit<'a>(metrics: &'a [Metric<'a>]) -> Vec<Entry<'a>> {
+    let mut entries: Vec<Entry<'_>> = Vec::with_capacity(metrics.len());
     let mut bytes = 0;
-    let fits = |metric: &&Metric<'_>| {
-        bytes += metric.name.len() + metric.unit.len();
-        bytes <= MAX_TEXT_BYTES
+    for (index, metric) in metrics.iter().enumerate() {
+        let path = join_path(metric.instance.map(|instance| &*entries[instance].path), &metric.name);
+        bytes += path.len() + metric.unit.len();
+        if bytes > MAX_TEXT_BYTES {
+            break;
+        }
+        entries.push(Entry { path, index, metric });
+    }
+    entries
+}
+
+/// Whether the value of each path needs a suffix. A member never gives a top-level metric one, because rules and
+/// history may have used that metric's name since before members were read.
+fn find_collisions(by_path: &[&[Entry<'_>]]) -> Vec<bool> {
+    let named: Vec<_> = by_path.iter().map(|same| (same[0].metric, hash(&value_name(&same[0].path, "")))).collect();
+    let shared_among = |is_counted: fn(&Metric<'_>) -> bool| {
+        duplicates(named.iter().filter(|(metric, _)| is_counted(metric)).map(|(_, hash)| *hash).collect())
     };
-    metrics.iter().take_while(fits).collect()
+    let of_top_level = shared_among(|metric| metric.instance.is_none());
+    let of_values = shared_among(|metric| metric.datatype != Some(TEMPLATE));
+    let collides = |(metric, hash): &(&Metric<'_>, u64)| {
+        let shared = if metric.instance.is_some() { &of_values } else { &of_top_level };
+        shared.binary_search(hash).is_ok()
+    };
+    named.iter().map(collides).collect()
 }
 
 /// The hashes that occur more than once, sorted.

@@ -22,9 +22,16 @@ const MAX_LEAD_MS: i64 = 1_000;
 
 struct Sample<'a> {
     time: i64,
+    is_member: bool,
     name: String,
     reading: Reading,
     unit: Option<&'a str>,
+}
+
+impl<'a> Sample<'a> {
+    fn new(definition: &Definition<'a>, time: i64, reading: Reading) -> Self {
+        Self { time, is_member: definition.is_member(), name: definition.value_name(), reading, unit: definition.unit }
+    }
 }
 
 /// The values of one message.
@@ -37,6 +44,8 @@ pub(crate) struct MessageValues<'a> {
     live: Vec<Sample<'a>>,
     historical: Vec<Sample<'a>>,
     budget: Budget,
+    /// How many more members null instances can make unavailable. A message could repeat a large one thousands of times.
+    remaining_members: usize,
 }
 
 pub(crate) fn limit_lead(time: i64, arrival: i64) -> i64 {
@@ -53,7 +62,16 @@ impl<'a> MessageValues<'a> {
             outcome.notice("time", device, "its time is over ten minutes from the gateway's; check both clocks");
         }
         let time = plausible(sent).unwrap_or(arrival);
-        Self { outcome, device, time, arrival, live: Vec::new(), historical: Vec::new(), budget: Budget::default() }
+        Self {
+            outcome,
+            device,
+            time,
+            arrival,
+            live: Vec::new(),
+            historical: Vec::new(),
+            budget: Budget::default(),
+            remaining_members: MAX_METRICS,
+        }
     }
 
     pub(crate) fn add(&mut self, metric: &Metric<'_>, definition: &Definition<'a>) {
@@ -66,15 +84,35 @@ impl<'a> MessageValues<'a> {
             );
         }
         let time = own_time.unwrap_or(self.time);
+        if definition.is_instance() {
+            if metric.is_unavailable && !metric.is_historical {
+                self.add_unavailable_members(definition, time);
+            }
+            return;
+        }
         let value = metric.value.filter(|_| !metric.is_unavailable);
         let reading = value.and_then(|value| datatype::read(definition.datatype, value));
         if value.is_some() && reading.is_none() {
-            let text = format!("the value of `{}` does not fit the type in its birth", definition.name);
+            let text = format!("the value of `{}` does not fit the type in its birth", definition.label());
             self.outcome.notice("dropped:type", self.device, &text);
         }
         let reading = reading.unwrap_or(Reading::Unavailable);
         let samples = if metric.is_historical { &mut self.historical } else { &mut self.live };
-        samples.push(Sample { time, name: definition.value_name(), reading, unit: definition.unit });
+        samples.push(Sample::new(definition, time, reading));
+    }
+
+    /// An instance that is null or has a bad quality need not list its members.
+    fn add_unavailable_members(&mut self, instance: &Definition<'a>, time: i64) {
+        for member in instance.members() {
+            let Some(remaining) = self.remaining_members.checked_sub(1) else {
+                let text = format!("a message can make only {MAX_METRICS} members unavailable; send smaller messages");
+                return self.outcome.notice("dropped:limit", self.device, &text);
+            };
+            self.remaining_members = remaining;
+            if let Some(member) = member.filter(|member| !member.is_instance()) {
+                self.live.push(Sample::new(&member, time, Reading::Unavailable));
+            }
+        }
     }
 
     /// Live values come first, so that a limit costs only history. They get at least `min_time`, and the result is the
@@ -187,9 +225,12 @@ fn fit_times(samples: &mut [Sample<'_>], min_time: i64, arrival: i64) {
     }
 }
 
-/// Sorts by time and name. Of several samples with both equal, the last one stays.
+/// Sorts by time and name, with the members of templates last, so that the gateway's limits cost those first. Of several
+/// samples with the same time and name, the last one stays.
 fn sort_and_dedup(samples: &mut Vec<Sample<'_>>) {
     samples.reverse();
-    samples.sort_by(|left, right| (left.time, &left.name).cmp(&(right.time, &right.name)));
+    samples.sort_by(|left, right| {
+        (left.time, left.is_member, &left.name).cmp(&(right.time, right.is_member, &right.name))
+    });
     samples.dedup_by(|left, right| left.time == right.time && left.name == right.name);
 }

@@ -22,7 +22,7 @@ const UUID: u64 = 15;
 const DATA_SET: u64 = 16;
 const BYTES: u64 = 17;
 const FILE: u64 = 18;
-const TEMPLATE: u64 = 19;
+pub(crate) const TEMPLATE: u64 = 19;
 const INT8_ARRAY: u64 = 22;
 const DATE_TIME_ARRAY: u64 = 34;
 
@@ -40,11 +40,10 @@ pub(crate) enum Reading {
 /// Returns why a metric of this type cannot be read.
 pub(crate) fn check(datatype: u64) -> Result<(), &'static str> {
     match datatype {
-        INT8..=UUID => Ok(()),
+        INT8..=UUID | TEMPLATE => Ok(()),
         DATA_SET => Err("the type DataSet is not supported"),
         BYTES => Err("the type Bytes is not supported"),
         FILE => Err("the type File is not supported"),
-        TEMPLATE => Err("the type Template is not supported; have the node publish its parts as metrics"),
         INT8_ARRAY..=DATE_TIME_ARRAY => Err("arrays are not supported"),
         _ => Err("its type is missing or unknown"),
     }

@@ -7,8 +7,10 @@ use super::datatype::BOOLEAN;
 use super::wire::Field::{self, Bytes, Varint};
 use super::wire::{encode, take_field};
 
-/// In one message. It bounds the time and memory of a call.
+/// In one message, including the members of templates. It bounds the time and memory of a call.
 pub(crate) const MAX_METRICS: usize = 5_000;
+/// How many templates can enclose a member.
+pub(crate) const MAX_DEPTH: u8 = 8;
 /// Numbers a node's MQTT connections, in its birth and in its last will.
 pub(crate) const BD_SEQ: &str = "bdSeq";
 /// Sparkplug's "good" is 192. Nodes that pass on OPC's codes add details in the lower six bits.
@@ -30,6 +32,11 @@ const PROPERTIES: u64 = 9;
 const INT_VALUE: u64 = 10;
 const BOOLEAN_VALUE: u64 = 14;
 const STRING_VALUE: u64 = 15;
+const TEMPLATE_VALUE: u64 = 18;
+// Of a template.
+const MEMBERS: u64 = 2;
+const PARAMETERS: u64 = 3;
+const IS_DEFINITION: u64 = 5;
 // Of a property set, and of its values.
 const KEYS: u64 = 1;
 const VALUES: u64 = 2;
@@ -42,6 +49,8 @@ pub(crate) struct Payload<'a> {
     pub(crate) timestamp: Option<u64>,
     /// Some encoders omit a zero.
     pub(crate) seq: u8,
+    /// The top-level metrics, followed by the members of template instances, level by level. So a limit costs members
+    /// first, and each member comes after its instance.
     pub(crate) metrics: Vec<Metric<'a>>,
     /// Whether it has more than [`MAX_METRICS`].
     pub(crate) is_truncated: bool,
@@ -61,6 +70,20 @@ pub(crate) struct Metric<'a> {
     pub(crate) unit: &'a str,
     /// `None` unless it is a scalar.
     pub(crate) value: Option<Field<'a>>,
+    /// For a member of a template: the index of its instance in [`Payload::metrics`].
+    pub(crate) instance: Option<usize>,
+    /// How many templates enclose it.
+    pub(crate) depth: u8,
+    pub(crate) template: Template<'a>,
+}
+
+/// The default stands for a metric that is not a template.
+#[derive(Default)]
+pub(crate) struct Template<'a> {
+    encoded: &'a [u8],
+    /// A definition describes a type. Its members have no readings.
+    pub(crate) is_definition: bool,
+    pub(crate) has_parameters: bool,
 }
 
 impl<'a> Payload<'a> {
@@ -78,11 +101,36 @@ impl<'a> Payload<'a> {
                 _ => {}
             }
         }
+        payload.add_members()?;
         Some(payload)
     }
 
+    /// A member has the time, the historical flag and the bad quality of its instance.
+    fn add_members(&mut self) -> Option<()> {
+        let mut index = 0;
+        while let Some(instance) = self.metrics.get(index) {
+            let Metric { timestamp, is_historical, is_unavailable, depth, .. } = *instance;
+            let is_read = !instance.template.is_definition && depth < MAX_DEPTH;
+            for encoded in repeated(if is_read { instance.template.encoded } else { &[] }, MEMBERS) {
+                if self.metrics.len() == MAX_METRICS {
+                    self.is_truncated = true;
+                    return Some(());
+                }
+                let mut member = Metric::parse(encoded)?;
+                member.instance = Some(index);
+                member.depth = depth + 1;
+                member.timestamp = member.timestamp.or(timestamp);
+                member.is_historical |= is_historical;
+                member.is_unavailable |= is_unavailable;
+                self.metrics.push(member);
+            }
+            index += 1;
+        }
+        Some(())
+    }
+
     pub(crate) fn bd_seq(&self) -> Option<u64> {
-        match self.metrics.iter().find(|metric| metric.name == BD_SEQ)?.value? {
+        match self.metrics.iter().find(|metric| metric.name == BD_SEQ && metric.instance.is_none())?.value? {
             Varint(number) => Some(number),
             _ => None,
         }
@@ -102,6 +150,7 @@ impl<'a> Metric<'a> {
                 (IS_NULL, Varint(flag)) => metric.is_unavailable |= flag != 0,
                 (PROPERTIES, Bytes(properties)) => metric.read_properties(properties),
                 (INT_VALUE..=STRING_VALUE, value) => metric.value = Some(value),
+                (TEMPLATE_VALUE, Bytes(template)) => metric.template = Template::parse(template)?,
                 _ => {}
             }
         }
@@ -122,6 +171,21 @@ impl<'a> Metric<'a> {
                 }
             }
         }
+    }
+}
+
+impl<'a> Template<'a> {
+    /// Leaves the members encoded, so that parsing does not recurse.
+    fn parse(mut bytes: &'a [u8]) -> Option<Self> {
+        let mut template = Self { encoded: bytes, ..Self::default() };
+        while !bytes.is_empty() {
+            match take_field(&mut bytes)? {
+                (PARAMETERS, Bytes(_)) => template.has_parameters = true,
+                (IS_DEFINITION, Varint(flag)) => template.is_definition = flag != 0,
+                _ => {}
+            }
+        }
+        Some(template)
     }
 }
 

@@ -5,6 +5,7 @@ mod limits;
 mod metrics;
 mod properties;
 mod sessions;
+mod templates;
 
 use serde_json::{Value, json};
 use sparkplug::protocol::wire::Field::{self, Bytes, Double, Float, Varint};
@@ -15,6 +16,7 @@ use sparkplug::{Outcome, Report};
 
 const INT32: u64 = 3;
 const STRING: u64 = 12;
+const TEMPLATE: u64 = 19;
 const HISTORICAL: (u64, Field<'_>) = (5, Varint(1));
 
 fn int(value: u64) -> (u64, Field<'static>) {
@@ -31,6 +33,21 @@ fn named(name: &str, alias: u64, datatype: u64, rest: &[(u64, Field<'_>)]) -> Ve
 
 fn aliased(alias: u64, rest: &[(u64, Field<'_>)]) -> Vec<u8> {
     [encode(&[(2, Varint(alias))]), encode(rest)].concat()
+}
+
+fn property(key: &str, value: (u64, Field<'_>)) -> Vec<u8> {
+    let other = encode(&[(3, Varint(7))]);
+    encode(&[(1, Bytes(b"engLow")), (1, Bytes(key.as_bytes())), (2, Bytes(&other)), (2, Bytes(&encode(&[value])))])
+}
+
+/// The value of a template, to append to a metric. `rest` has the template's other fields.
+fn template(members: &[Vec<u8>], rest: &[(u64, Field<'_>)]) -> Vec<u8> {
+    let fields: Vec<_> = members.iter().map(|member| (2, Bytes(member))).chain(rest.iter().copied()).collect();
+    encode(&[(18, Bytes(&encode(&fields)))])
+}
+
+fn instance(name: &str, alias: u64, members: &[Vec<u8>]) -> Vec<u8> {
+    [named(name, alias, TEMPLATE, &[]), template(members, &[(4, Bytes(b"Type")), (5, Varint(0))])].concat()
 }
 
 fn payload(seq: u64, metrics: &[Vec<u8>]) -> Vec<u8> {

@@ -2,11 +2,6 @@
 
 use super::*;
 
-fn property(key: &str, value: (u64, Field<'_>)) -> Vec<u8> {
-    let other = encode(&[(3, Varint(7))]);
-    encode(&[(1, Bytes(b"engLow")), (1, Bytes(key.as_bytes())), (2, Bytes(&other)), (2, Bytes(&encode(&[value])))])
-}
-
 #[test]
 fn data_gets_the_type_of_its_birth() {
     for (datatype, value, expected) in [
@@ -62,7 +57,7 @@ fn unusable_metrics_cost_only_themselves() {
     let metrics = [
         ("good", 1, INT32),
         ("table", 2, 16),
-        ("motor", 3, 19),
+        ("file", 3, 18),
         ("array", 4, 24),
         ("a\nb", 5, INT32),
         (&long, 6, INT32),
@@ -74,7 +69,7 @@ fn unusable_metrics_cost_only_themselves() {
     ];
     let metrics = metrics.map(|(name, alias, datatype)| named(name, alias, datatype, &[int(1)]));
     let birth = input.receive("NBIRTH/n", &payload(0, &metrics));
-    assert_eq!(unusable(&birth), ["a\nb", "array", "motor", "table", "twice", &long[..200], "(alias 7)"]);
+    assert_eq!(unusable(&birth), ["a\nb", "array", "file", "table", "twice", &long[..200], "(alias 7)"]);
     let by_name = input.receive("NDATA/n", &payload(1, &metrics));
     assert_eq!(values(&by_name), json!({"good": 1, "twin1": 1, "twin2": 1}));
     let metrics: Vec<_> = (1..=10).map(|alias| aliased(alias, &[int(2)])).collect();

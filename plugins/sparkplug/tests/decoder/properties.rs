@@ -81,8 +81,13 @@ fn every_metric_gets_a_value_of_its_own() {
 
 #[test]
 fn damaged_messages_give_valid_results() {
-    let birth = [named("a/b", 1, 10, &[(13, Double(1.5)), ago(1)]), named("c", 2, STRING, &[(15, Bytes(b"x"))])];
-    let data = [aliased(1, &[(13, Double(2.5))]), aliased(2, &[HISTORICAL, ago(9), (15, Bytes(b"y"))])];
+    let nested = instance("d", 3, &[instance("e", 1, &[named("f", 1, INT32, &[int(1)])])]);
+    let birth = [
+        named("a/b", 1, 10, &[(13, Double(1.5)), ago(1)]),
+        named("c", 2, STRING, &[(15, Bytes(b"x"))]),
+        nested.clone(),
+    ];
+    let data = [aliased(1, &[(13, Double(2.5))]), aliased(2, &[HISTORICAL, ago(9), (15, Bytes(b"y"))]), nested];
     let mut stream = Vec::new();
     for (seq, (topic, metrics)) in (0..).zip([(0, &birth), (3, &birth), (1, &data), (4, &data), (2, &birth)]) {
         let message = payload(seq, metrics);
