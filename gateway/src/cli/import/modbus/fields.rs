@@ -56,20 +56,31 @@ pub(super) fn flag(entry: &Value, name: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// Parses a decimal, hexadecimal or binary integer. Returns `None` for other text.
+/// Parses a decimal, hexadecimal, octal or binary integer. Returns `None` for other text.
 fn parse_integer(text: &str, name: &str) -> anyhow::Result<Option<i128>> {
-    let digits = text.replace('_', "").to_ascii_lowercase();
-    for (prefix, radix) in [("0x", 16), ("0b", 2)] {
-        if let Some(digits) = digits.strip_prefix(prefix) {
-            return Ok(u64::from_str_radix(digits, radix).ok().map(i128::from));
+    check_unambiguous(text, name)?;
+    let text = text.replace('_', "").to_ascii_lowercase();
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(&text);
+    for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2)] {
+        if let Some(digits) = unsigned.strip_prefix(prefix) {
+            return Ok(u64::from_str_radix(digits, radix).ok().map(|number| sign * i128::from(number)));
         }
     }
-    let number = digits.parse::<i128>().ok();
-    if digits.trim_start_matches(['-', '+']).starts_with('0') && number.is_some_and(|number| number.unsigned_abs() > 7)
+    Ok(text.parse().ok())
+}
+
+/// Refuses a number such as `070`, which Home Assistant's YAML reads as octal, although its author may mean 70. With an
+/// 8 or a 9 it can only be decimal, and below 8 both readings agree.
+pub(super) fn check_unambiguous(text: &str, name: &str) -> anyhow::Result<()> {
+    let digits = text.replace('_', "");
+    if digits.trim_start_matches(['-', '+']).starts_with('0')
+        && let (Ok(decimal), Ok(octal)) = (digits.parse::<i128>(), i128::from_str_radix(&digits, 8))
+        && decimal != octal
     {
-        bail!("`{name}: {text}` can be decimal or octal; write it without a leading zero");
+        bail!("`{name}: {text}` can be decimal or octal; write {decimal} or {octal}");
     }
-    Ok(number)
+    Ok(())
 }
 
 /// Converts the value of the field `name`, or an item of it.

@@ -65,6 +65,18 @@ fn home_assistant_entities_keep_their_meaning() {
 }
 
 #[test]
+fn number_with_only_one_reading_is_converted() {
+    for (address, expected) in [("079", 79), ("0080", 80), ("09", 9), ("007", 7), ("00", 0), ("0o17", 15)] {
+        assert_rows(&entity("sensors", &format!("address: {address}")), &format!("x,holding,{expected},i16,abcd"));
+    }
+    assert_rows(&entity("sensors", "scale: 08, offset: -0x10"), "x,holding,7,i16,abcd,8,-16");
+    assert_rows(&entity("sensors", "scale: 010.5, offset: -019"), "x,holding,7,i16,abcd,10.5,-19");
+    assert_rows(&item("rule: 3, registers: [079, 080]"), "x,holding,79,u32,cdab");
+    let one_unit = entity("sensors", "slave: 09") + "\n  - {name: Y, address: 8, slave: 9}";
+    assert_eq!(convert(&one_unit).unwrap().0.len(), 1);
+}
+
+#[test]
 fn includes_packages_and_anchors_give_a_map_for_each_unit() {
     let main = "automation: !include absent.yaml\nmodbus: !include hubs/all.yaml\n\
         homeassistant:\n  packages: !include_dir_named packages";
@@ -141,7 +153,9 @@ fn what_could_give_a_wrong_number_is_left_out_with_its_reason() {
         (entity("sensors", "min_value: 0"), "`min_value` is not supported"),
         (entity("sensors", "scale: !secret ratio"), "`scale: !secret ratio` is not a number"),
         (entity("sensors", "scale: '0,1'"), "is not a number"),
-        (entity("sensors", "address: 010"), "decimal or octal"),
+        (entity("sensors", "address: 070"), "`address: 070` can be decimal or octal; write 70 or 56"),
+        (entity("sensors", "offset: -010"), "write -10 or -8"),
+        (entity("sensors", "slave: 010"), "`slave: 010` can be decimal or octal"),
         (entity("sensors", "address: 65535, data_type: int32"), "ends beyond"),
         (entity("sensors", "data_type: float16"), "`data_type: float16`"),
         (entity("sensors", "data_type: custom, structure: '>2h'"), "`structure: >2h`"),

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::cli::import::modbus::conversion::{Conversion, UnitKey};
 use crate::cli::import::modbus::fields::{
-    check_known, first_of, integer, list, number, shorten, text, to_integer, unsupported, words,
+    check_known, check_unambiguous, first_of, integer, list, number, shorten, text, to_integer, unsupported, words,
 };
 use crate::cli::import::modbus::map::{Label, MAX_REGISTERS};
 use crate::cli::import::modbus::register::{Encoding, Register, Table, class_of, parse_type};
@@ -101,6 +101,7 @@ fn add_entity(conversion: &mut Conversion, unit: &UnitKey, platform: &str, entit
         "switches" | "lights" | "fans" => read_switch(entity),
         _ => Err(anyhow!("`{}` is not supported; add the registers by hand", shorten(platform))),
     };
+    let first = check_unambiguous(&unit.id, "slave").and(first);
     match first.and_then(|first| repeat(entity, &first)) {
         Err(reason) => conversion.add(unit, label(name), Err(reason)),
         Ok(registers) => registers.into_iter().enumerate().try_for_each(|(index, register)| {
