@@ -11,3 +11,4 @@ mod output;
 mod shell;
 mod standard_verbs;
 mod terminal_output;
+mod wrong_files;

@@ -185,7 +185,7 @@ async fn invalid_upload_is_rejected_with_a_reason() {
         ("mine", core, "core module"),
         ("mine", b"hello".to_vec(), "not a WebAssembly component"),
         ("mine", wasm[..wasm.len() / 2].to_vec(), "The plugin cannot be used: "),
-        ("mine", Vec::new(), "not a WebAssembly component"),
+        ("mine", Vec::new(), "the file is empty"),
         ("Mine", wasm.clone(), "name: must have 1 to 64 lowercase letters"),
         ("1st", wasm.clone(), "name: "),
         ("", wasm.clone(), "name: must name the plugin"),

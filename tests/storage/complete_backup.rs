@@ -101,7 +101,7 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
     let before = files_in(&gateway.data_dir());
     refuse(&gateway, &["restore", "plain.db", "--data", "data"], "--force");
     refuse(&gateway, &["restore", "short.db", "--data", "data", "--force"], "cut short");
-    refuse(&gateway, &["restore", "config.toml", "--data", "data", "--force"], "not a file that `tidegate backup`");
+    refuse(&gateway, &["restore", "config.toml", "--data", "data", "--force"], "a file that `tidegate backup`");
     assert_eq!(files_in(&gateway.data_dir()), before);
 
     for (file, count) in [("plain.db", 1), ("setup.tar", 0), ("stopped.tar", 2)] {

@@ -8,7 +8,7 @@ use clap::Args;
 use tidegate_backup::{RestoreOptions, StagedRestore};
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
-use tidegate_store::{FILE_NAME, RecoverError};
+use tidegate_store::{FILE_NAME, RecoverError, StoreError};
 
 use super::backup::GATEWAY_RUNNING;
 use super::terminal::{eprint, print, print_text};
@@ -42,6 +42,7 @@ pub(crate) struct RecoverArgs {
 /// Fails if there is a problem, or if the database is unreadable.
 pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     let mut findings = Vec::new();
+    let is_backup = args.file.is_some();
     let (file, _lock) = match (args.file, args.data) {
         (Some(file), _) => (file, None),
         (None, data) => {
@@ -66,10 +67,17 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         bail!("{} is empty: it contains no database", file.display());
     }
     let failure = || format!("{} failed the integrity check", file.display());
-    let unpacked = unpack_archive(&file, args.identity.as_deref()).await;
-    let unpacked = unpacked.with_context(|| format!("cannot unpack {}", file.display()))?;
+    // Whatever has overwritten the start of a gateway's own database is damage, not a wrong kind of file.
+    let unpacked = if is_backup { unpack_archive(&file, args.identity.as_deref()).await } else { Ok(None) };
+    let unpacked = unpacked.with_context(|| format!("cannot check {}", file.display()))?;
     let database = unpacked.as_ref().map_or_else(|| file.clone(), StagedRestore::database);
-    let report = tidegate_store::check(&database).await.with_context(failure)?;
+    let report = match tidegate_store::check(&database).await {
+        Err(StoreError::Foreign) if is_backup => bail!(
+            "{} is the SQLite database of another program; choose a file that `tidegate backup` has written",
+            file.display()
+        ),
+        result => result.with_context(failure)?,
+    };
     findings.extend(report.findings);
     if report.newer_chunks > 0 {
         eprint(&format!("chunks not verified because a newer version sealed them: {}", report.newer_chunks));
@@ -84,7 +92,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     )
 }
 
-/// Unpacks a complete backup into the temporary directory. Returns `None` for any other file.
+/// Unpacks a complete backup into the temporary directory. Returns `None` for a database.
 async fn unpack_archive(file: &Path, identity: Option<&Path>) -> anyhow::Result<Option<StagedRestore>> {
     if !tidegate_backup::is_archive(file)? {
         return Ok(None);

@@ -7,6 +7,8 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
+use tidegate_base::text::file_kind::ExpectedFile;
+use tidegate_base::text::text_encoding::{decode_expected, open_file};
 use tidegate_ngsi::tenants::TENANT_HEADER;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -102,9 +104,9 @@ fn read_document(file: &Path) -> anyhow::Result<String> {
     if file == Path::new("-") {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
-        bytes = std::fs::read(file)?;
+        open_file(file)?.read_to_end(&mut bytes)?;
     }
-    Ok(tidegate_base::text::text_encoding::decode(bytes)?)
+    Ok(decode_expected(bytes, &ExpectedFile::JSON)?)
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {

@@ -1,6 +1,5 @@
 //! `tidegate table`: the tables in which plugins look up rows.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::tables::{TABLES_PATH, TableList, TableSummary};
 use tidegate_base::config::Profile;
+use tidegate_base::text::text_encoding::open_file;
 use tidegate_engine::tables::{TableLimits, check_name};
 use tidegate_server::http::request::encode_path_segment;
 
@@ -106,7 +106,7 @@ pub(crate) async fn run(args: TableArgs) -> anyhow::Result<()> {
 fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let max_bytes = TableLimits::for_profile(Profile::Standard).table_bytes;
     let source: Box<dyn io::Read> =
-        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(open_file(path)?) };
     let mut content = Vec::new();
     source.take(max_bytes as u64 + 1).read_to_end(&mut content)?;
     ensure!(

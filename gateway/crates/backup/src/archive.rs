@@ -12,6 +12,7 @@ use std::path::{Component, Path};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use aws_lc_rs::digest::{Context, SHA256};
 use tar::{Archive, Builder, EntryType, Header};
+use tidegate_base::digest::hex;
 use tidegate_base::process::data_dir::{KEYS_DIR, create_private_dir};
 
 use crate::manifest::{CONFIG_PREFIX, DATA_PREFIX, FORMAT, MANIFEST_ENTRY, Manifest};
@@ -37,7 +38,7 @@ pub(crate) fn new_digest() -> RefCell<Context> {
 }
 
 pub(crate) fn to_hex(digest: &RefCell<Context>) -> String {
-    digest.borrow().clone().finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(digest.borrow().clone().finish().as_ref())
 }
 
 impl<T: Write> Write for Hashing<'_, T> {
@@ -100,11 +101,6 @@ pub(crate) fn write(
     builder.get_mut().write_all(last.as_bytes())?;
     builder.get_mut().write_all(&digest_block(&digest))?;
     Ok(builder.finish()?)
-}
-
-/// Whether a file with this start is an unencrypted archive.
-pub(crate) fn has_magic(bytes: &[u8]) -> bool {
-    bytes.starts_with(MANIFEST_ENTRY.as_bytes())
 }
 
 pub(crate) fn damaged(cause: impl std::fmt::Display) -> anyhow::Error {

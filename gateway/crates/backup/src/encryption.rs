@@ -9,9 +9,6 @@ use age::{DecryptError, Decryptor, Encryptor, IdentityFile, pq, x25519};
 use anyhow::{Context as _, anyhow, bail};
 use tidegate_base::text::text_encoding::read_small_text;
 
-/// The start of every encrypted file.
-pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
-
 /// A public key: X25519, or post-quantum.
 #[derive(Clone)]
 pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>);

@@ -16,6 +16,7 @@ use tidegate_base::process::data_dir::{
     DAMAGE_MARKER_FILE, KEYS_DIR, UNSEEN_LOSSES_FILE, create_private_dir, flush_file, write_private_file,
 };
 use tidegate_base::process::fault_points;
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind, SIGNATURE_BYTES};
 use tidegate_store::{FILE_NAME, StoreError};
 
 use crate::archive::{self, DATABASE_ENTRY, damaged};
@@ -23,9 +24,12 @@ use crate::contents::{ENVIRONMENT_FILE, normalize};
 use crate::manifest::{CONFIG_NAME, CONFIG_PREFIX, DATA_PREFIX, Manifest};
 use crate::{configuration, encryption};
 
-const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
-const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-const START_BYTES: u64 = 32;
+/// A binary file of no known kind may be a damaged backup.
+const BACKUP_FILE: ExpectedFile = ExpectedFile {
+    name: "a backup",
+    accepts: &[FileKind::Backup, FileKind::Encrypted, FileKind::Sqlite, FileKind::Binary],
+    advice: "choose a file that `tidegate backup` has written",
+};
 const STAGING_PREFIX: &str = "restore.tmp.";
 
 /// Where a backup goes.
@@ -59,15 +63,16 @@ impl Drop for CreatedDirs {
     }
 }
 
-/// Whether the file is a complete backup.
+/// Whether the file is a complete backup, as opposed to a database. Fails for a file of another kind.
 pub fn is_archive(file: &Path) -> io::Result<bool> {
     let start = read_start(&mut File::open(file)?)?;
-    Ok(archive::has_magic(&start) || start.starts_with(encryption::MAGIC))
+    BACKUP_FILE.check(&start)?;
+    Ok(matches!(FileKind::of(&start), Some(FileKind::Backup | FileKind::Encrypted)))
 }
 
 fn read_start(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
-    input.take(START_BYTES).read_to_end(&mut start)?;
+    input.take(SIGNATURE_BYTES as u64).read_to_end(&mut start)?;
     Ok(start)
 }
 
@@ -265,7 +270,7 @@ fn staging_dirs(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
 /// Returns `None` for a backup of only the database.
 fn unpack(mut input: impl Read, identity: Option<&Path>, target: &Path) -> anyhow::Result<Option<Manifest>> {
     let start = read_start(&mut input)?;
-    if !start.starts_with(encryption::MAGIC) {
+    if FileKind::of(&start) != Some(FileKind::Encrypted) {
         return unpack_plain(&start, input, target);
     }
     let mut decrypted = encryption::decrypt(BufReader::new(start.chain(input)), identity)?;
@@ -274,13 +279,14 @@ fn unpack(mut input: impl Read, identity: Option<&Path>, target: &Path) -> anyho
 
 fn unpack_plain(start: &[u8], rest: impl Read, target: &Path) -> anyhow::Result<Option<Manifest>> {
     let mut input = BufReader::new(start.chain(rest));
-    if start.starts_with(SQLITE_MAGIC) {
+    BACKUP_FILE.check(start)?;
+    let kind = FileKind::of(start);
+    if kind == Some(FileKind::Sqlite) {
         archive::copy_to_new_file(&mut input, &target.join(DATABASE_ENTRY))?;
         return Ok(None);
     }
-    ensure!(!start.starts_with(GZIP_MAGIC), "it is compressed: unpack it with gunzip first");
     ensure!(
-        archive::has_magic(start),
+        kind == Some(FileKind::Backup),
         "it is not a file that `tidegate backup` has written, or it is cut short or altered"
     );
     archive::unpack(input, target).map(Some)
@@ -290,7 +296,7 @@ fn unpack_plain(start: &[u8], rest: impl Read, target: &Path) -> anyhow::Result<
 async fn verify_database(file: &Path, has_checksum: bool) -> anyhow::Result<()> {
     let describe = |error| match error {
         StoreError::Newer => anyhow!("the backup was written by a newer version of Tidegate; restore it with that one"),
-        StoreError::Foreign => anyhow!("it is not a database of Tidegate"),
+        StoreError::Foreign => anyhow!("it is not a database of Tidegate; {}", BACKUP_FILE.advice),
         StoreError::Damaged(finding) => damaged(finding),
         error => error.into(),
     };

@@ -1,6 +1,5 @@
 //! Argument parsers and helpers shared by the plugin commands.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tidegate_admin::api::inputs::INPUTS_PATH;
 use tidegate_admin::api::plugins::PLUGINS_PATH;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
-use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, read_file};
 use tidegate_engine::plugin_registry::PluginLanguage;
 use tidegate_server::http::request::encode_path_segment;
 use tokio::time::timeout;
@@ -87,7 +86,14 @@ pub(super) fn read_plugin_file(file: &Path) -> anyhow::Result<Vec<u8>> {
          with `esbuild --bundle --format=esm`",
         file.display()
     );
-    fs::read(file).with_context(|| format!("cannot read {}", file.display()))
+    read_local_file(file)
+}
+
+/// Reads a plugin, or a file for trying one.
+pub(super) fn read_local_file(file: &Path) -> anyhow::Result<Vec<u8>> {
+    /// Only keeps a wrong path from filling the memory. The gateway's limits apply later.
+    const MAX_BYTES: u64 = 1 << 30;
+    read_file(file, MAX_BYTES).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Parses `NAME=FILE`.

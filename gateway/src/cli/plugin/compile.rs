@@ -1,13 +1,13 @@
 //! `tidegate plugin compile`: precompiles plugins for other gateways.
 
-use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use clap::Args;
 use tidegate_plugin::loading::compile_target::CompileTarget;
 use tidegate_plugin::loading::precompiled::{compile_to_dir, embedded_components};
 
+use super::arguments::read_plugin_file;
 use crate::cli::terminal::print;
 
 /// `tidegate plugin compile`
@@ -46,7 +46,7 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
             "{}: scripts are not compiled; use --built-in to compile the JavaScript engine",
             file.display()
         );
-        let wasm = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let wasm = read_plugin_file(file)?;
         compile_one(&file.display().to_string(), &wasm)
     })
 }

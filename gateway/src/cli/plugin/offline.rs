@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{env, fs, iter};
+use std::{env, iter};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
@@ -20,13 +20,14 @@ use tidegate_admin::api::plugins::samples;
 use tidegate_admin::api::plugins::trial_outcome::{BatchFault, TrialOutcome, VerdictCounts};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::{environment, executable_path};
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use tidegate_engine::tables::LocalTables;
 use tidegate_plugin::loading::compiler::Compiler;
-use tidegate_plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins, digest};
+use tidegate_plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::request::json_limits;
 
@@ -39,7 +40,8 @@ use super::sample_input::{self, InputSample};
 use super::simulated_input::SimulatedInput;
 use crate::cli::client::ClientArgs;
 use crate::cli::plugin::arguments::{
-    detect_language, parse_raw_json, parse_table_file, parse_version, read_plugin_file, wait_until_loaded,
+    detect_language, parse_raw_json, parse_table_file, parse_version, read_local_file, read_plugin_file,
+    wait_until_loaded,
 };
 use crate::cli::terminal::{eprint, print};
 
@@ -258,7 +260,7 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
         "world": sandbox.plugin.world().name(),
         "language": detect_language(file).name(),
         "size": sandbox.body.len(),
-        "digest": digest(&sandbox.body),
+        "digest": sha256_hex(&sandbox.body),
         "imports": sandbox.plugin.imports(),
     });
     match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
@@ -321,7 +323,7 @@ impl LocalSandbox {
             let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
             let load_result = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
             // Do not keep the compiled code: the author's next build will have a different digest.
-            plugins.remove_compiled(&digest(&body)).await;
+            plugins.remove_compiled(&sha256_hex(&body)).await;
             load_result
         };
         let plugin = load_result.map_err(to_rejection)?;
@@ -415,7 +417,7 @@ fn unlocated(sample: Result<Sample, InvalidInput>) -> anyhow::Result<LocatedSamp
 fn read_tables(files: &[(String, PathBuf)]) -> anyhow::Result<LocalTables> {
     let mut tables = LocalTables::default();
     for (name, file) in files {
-        let contents = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let contents = read_local_file(file)?;
         tables.insert(name, &contents).map_err(|reason| anyhow!("--table {name}={}: {reason}", file.display()))?;
     }
     Ok(tables)

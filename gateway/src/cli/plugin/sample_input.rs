@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidegate_base::json;
 use tidegate_base::json::{JsonFields, JsonLimits};
-use tidegate_base::text::text_encoding::decode;
+use tidegate_base::text::text_encoding::{decode, has_utf16_mark};
 use tidegate_core::api::Api;
 
 /// Size limit for one JSON text.
@@ -162,7 +162,7 @@ impl<R: BufRead> JsonSplitter<R> {
         if self.line_number > 1 {
             return String::from_utf8(line).with_context(|| format!("line {} is not UTF-8", self.line_number));
         }
-        if !matches!(line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        if !has_utf16_mark(&line) {
             return decode(line).context("line 1 is not UTF-8");
         }
         // UTF-16, as PowerShell writes it.

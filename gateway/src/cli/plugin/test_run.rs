@@ -1,7 +1,6 @@
 //! `tidegate plugin test`: runs the lines of a test file through a plugin in this process, and reports each result that
 //! differs from the line's `expect`.
 
-use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -12,10 +11,12 @@ use serde_json::{Value, json};
 use tidegate_admin::api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
 use tidegate_admin::api::plugins::trial_outcome::BatchFault;
 use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_engine::plugin_registry::EMPTY_SETTINGS;
 use tidegate_plugin::{World, built_ins};
 use tidegate_server::http::request::json_limits;
 
+use super::arguments::read_local_file;
 use super::expectation::{Expectation, comparable_result};
 use super::offline::{LocalSandbox, PluginFileArgs};
 use super::plain_values::{EXPECT_FIELD, SampleConverter, is_timers_line};
@@ -64,7 +65,7 @@ struct TestFailure {
 pub(super) async fn run(args: TestArgs, json: bool) -> anyhow::Result<()> {
     let TestArgs { plugin_file, tests, filter } = args;
     let file_name = tests.display().to_string();
-    let contents = fs::read(&tests).with_context(|| format!("cannot read {file_name}"))?;
+    let contents = read_local_file(&tests)?;
     let is_built_in = |name: &&str| !plugin_file.file.is_file() && built_ins().any(|(built_in, _)| built_in == *name);
     let sandbox = LocalSandbox::open(&plugin_file, plugin_file.file.to_str().filter(is_built_in)).await?;
     let world = sandbox.plugin.world();
@@ -95,6 +96,8 @@ fn read_cases(
     sandbox: &LocalSandbox,
     decoder: &DecoderOptions,
 ) -> anyhow::Result<Vec<TestCase>> {
+    let tests_file = ExpectedFile { accepts: &[FileKind::Json, FileKind::Empty], ..ExpectedFile::JSON };
+    tests_file.check(contents).with_context(|| format!("cannot read {file_name}"))?;
     let mut converter = sandbox.converter();
     let mut cases = Vec::new();
     for line in sample_input::from_bytes(contents) {

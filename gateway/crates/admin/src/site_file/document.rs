@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_base::config::Config;
 use tidegate_base::json::{MAX_NAME_CHARS, is_too_long};
 use tidegate_server::access::Role;
 
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
+
+const BELONGS_IN_CONFIGURATION: &str = "belongs in the configuration file, which `tidegate serve --config` takes";
 
 /// The name of the one item that `[site]` or `[retention]` describes.
 pub(super) const SETTINGS_NAME: &str = "settings";
@@ -142,16 +145,25 @@ fn split_section(
             continue;
         }
         let path = path.join(&name);
+        let inner = [section, &[name.as_str()]].concat();
+        let is_setting = Config::has_name(&inner.join("."));
         let Some(kind) = kind else {
-            let inner = [section, &[name.as_str()]].concat();
             if ItemKind::ALL.iter().any(|kind| kind.section().starts_with(&inner)) {
                 split_section(value, &inner, &path, errors, items);
+            } else if is_setting {
+                errors.add(&path, BELONGS_IN_CONFIGURATION);
+            } else if section.is_empty() && !value.is_object() && !value.is_array() {
+                errors.add(&path, "is not a section of a site file; give a file of variables with --variables");
             } else {
                 let known = ItemKind::ALL.map(|kind| kind.section().join(".")).join(", ");
                 errors.add(&path, format!("is not a section of a site file; the sections are {known}"));
             }
             continue;
         };
+        if is_setting && !value.is_object() && !value.is_array() {
+            errors.add(&path, BELONGS_IN_CONFIGURATION);
+            continue;
+        }
         let tables: Vec<_> = match value {
             Value::Array(tables) if kind.allows_arrays() => {
                 tables.into_iter().enumerate().map(|(index, table)| (path.join(&index.to_string()), table)).collect()

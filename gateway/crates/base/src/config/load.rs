@@ -7,7 +7,8 @@ use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Ma
 
 use super::Config;
 use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
-use crate::text::text_encoding::read_small_text;
+use crate::text::file_kind::ExpectedFile;
+use crate::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
 const PREFIX: &str = "TIDEGATE_";
 const SEPARATOR: &str = "__";
@@ -82,6 +83,12 @@ impl Config {
         errors.into_iter().next().map_or(Ok(config), Err)
     }
 
+    /// Whether `name` is a section, or a key with its section.
+    #[must_use]
+    pub fn has_name(name: &str) -> bool {
+        is_section(name) || rule_for(name).is_some()
+    }
+
     /// Like [`Config::load`], but skips invalid keys and returns their errors, so that the caller can look for more.
     pub fn load_valid_keys(
         file: Option<&Path>,
@@ -115,7 +122,8 @@ impl Config {
 /// Returns the valid values of a file. A later value replaces an earlier one with the same key.
 fn read_file(path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, Value)>, ConfigError> {
     let origin = path.display().to_string();
-    let text = read_small_text(path).map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
+    let text = read_text(path, MAX_FILE_BYTES, &ExpectedFile::TOML);
+    let text = text.map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
     let table = FileSource::from_str(&text, FileFormat::Toml).collect().map_err(|error| ConfigError::Syntax {
         origin: origin.clone(),
         reason: without_source_excerpt(&error.to_string()),
@@ -269,6 +277,9 @@ fn misplaced_key_hint(key: &str) -> Option<&'static str> {
     if key.split_once('.').is_some_and(|(section, rest)| is_section(section) && rule_for(rest).is_some()) {
         return Some("a line belongs to the [section] above it, so write SECTION.KEY as KEY below [SECTION]");
     }
+    if is_of_site_file(key) {
+        return Some("it belongs in a site file, which `tidegate apply` and `serve --site` take");
+    }
     let name = key.rsplit('.').next().unwrap_or(key).to_lowercase().replace(['-', '_'], "");
     match name.as_str() {
         "data" | "datadir" | "datadirectory" | "datapath" => Some("the data directory is set by the option --data"),
@@ -277,6 +288,18 @@ fn misplaced_key_hint(key: &str) -> Option<&'static str> {
             Some("TIDEGATE_ADMIN_PASSWORD sets the first password, and 'tidegate user password' changes it")
         }
         _ => None,
+    }
+}
+
+/// Whether an unknown key is from a site file. In the sections that both files have, a site file has a further level.
+fn is_of_site_file(key: &str) -> bool {
+    const SECTIONS: &str = "bridges charts destinations devices inputs outputs site streams subscriptions tables topics \
+                            variables";
+    let levels: Vec<_> = key.split('.').collect();
+    match levels[..] {
+        ["rules" | "plugins" | "retention", _, _, ..] | ["mqtt", "permissions", ..] => true,
+        [section, _, ..] => SECTIONS.split(' ').any(|known| known == section),
+        _ => false,
     }
 }
 
@@ -318,7 +341,6 @@ mod tests {
 
     use super::*;
     use crate::config::{LogFormat, Profile};
-    use crate::text::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(text: &str) -> Result<Config, ConfigError> {
         from_both(text, &[])

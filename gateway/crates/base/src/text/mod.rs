@@ -1,9 +1,11 @@
 //! Formats text for messages, logs and the status.
 
 pub mod csv;
+pub mod file_kind;
 pub mod text_encoding;
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 /// Returns the first `max_chars` characters of `text`, followed by `…` if there are more.
 pub fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
@@ -14,6 +16,13 @@ pub fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
         Some((end, _)) => Cow::Owned(format!("{}…", &text[..end])),
         None => Cow::Borrowed(text),
     }
+}
+
+/// Writes a count with its noun, as in `1 day` and `2 days`.
+pub fn pluralize(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
 }
 
 /// Lists the alternatives for an error message, as in `a, b or c`.

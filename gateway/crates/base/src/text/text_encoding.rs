@@ -5,6 +5,9 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::string::FromUtf8Error;
 
+pub use super::file_kind::has_utf16_mark;
+use super::file_kind::{ExpectedFile, FileKind};
+
 /// Maximum size of a file that [`read_small_file`] accepts.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -13,36 +16,53 @@ pub fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
 
+/// Opens a file for reading, and refuses a directory.
+pub fn open_file(path: &Path) -> io::Result<File> {
+    if path.is_dir() {
+        return Err(io::Error::new(io::ErrorKind::IsADirectory, "it is a directory; name a file in it"));
+    }
+    File::open(path)
+}
+
 /// Reads a file of at most `max_bytes`.
 pub fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    open_file(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes {
-        return Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            format!("the file is larger than {} MiB", max_bytes >> 20),
-        ));
+        let kind = FileKind::of(&bytes).filter(|kind| !ExpectedFile::TEXT.accepts.contains(kind));
+        let kind = kind.map(|kind| format!(", and is {}", kind.description())).unwrap_or_default();
+        let message = format!("the file is larger than {} MiB{kind}", max_bytes >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
 }
 
 /// Like [`read_small_file`], followed by [`decode`].
 pub fn read_small_text(path: &Path) -> io::Result<String> {
-    read_text(path, MAX_FILE_BYTES)
+    read_text(path, MAX_FILE_BYTES, &ExpectedFile::TEXT)
 }
 
-/// Like [`read_small_text`], with another limit.
-pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
-    decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
+/// Like [`read_small_text`], with another limit and for one kind of file.
+pub fn read_text(path: &Path, max_bytes: u64, expected: &ExpectedFile) -> io::Result<String> {
+    decode_expected(read_file(path, max_bytes)?, expected)
 }
 
-/// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
+/// What [`read_text`] returns for a file with these bytes.
+pub fn decode_expected(bytes: Vec<u8>, expected: &ExpectedFile) -> io::Result<String> {
+    expected.check(&bytes)?;
+    decode(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8; save it in UTF-8"))
+}
+
+/// Reads a CSV file with [`spreadsheet_text`].
 pub fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
-    spreadsheet_text(read_file(path, max_bytes)?)
+    let bytes = read_file(path, max_bytes)?;
+    ExpectedFile::CSV.check(&bytes)?;
+    spreadsheet_text(bytes)
 }
 
-/// What [`read_spreadsheet_text`] returns for a file with these bytes.
+/// Decodes a text of any format, which may be in Windows-1252, as Excel saves CSV files. Lines end in `\n`.
 pub fn spreadsheet_text(bytes: Vec<u8>) -> io::Result<String> {
+    ExpectedFile { advice: "save it as CSV", ..ExpectedFile::TEXT }.check(&bytes)?;
     let text = decode_spreadsheet(bytes);
     if text.contains('\0') {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));
@@ -112,7 +132,7 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(read_spreadsheet_text(file.path(), MAX_FILE_BYTES).unwrap(), "°C;€;Ÿ\n");
         }
-        std::fs::write(&file, b"PK\x03\x04\x14\0").unwrap();
-        assert!(read_spreadsheet_text(file.path(), MAX_FILE_BYTES).unwrap_err().to_string().contains("save it as CSV"));
+        std::fs::write(&file, b"\x03\x04\x14\0").unwrap();
+        assert!(read_spreadsheet_text(file.path(), MAX_FILE_BYTES).unwrap_err().to_string().contains("as CSV"));
     }
 }

@@ -10,12 +10,19 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::text::text_encoding::{BYTE_ORDER_MARK, decode, read_small_file};
+use crate::text::file_kind::{ExpectedFile, FileKind};
+use crate::text::text_encoding::{BYTE_ORDER_MARK, decode, decode_expected, read_small_file};
 
 /// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
 const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
 const PKCS7_COMMAND: &str = "'openssl pkcs7 -print_certs -in FILE -out NEW'";
+
+const PEM_FILE: ExpectedFile = ExpectedFile {
+    name: "PEM",
+    accepts: &[FileKind::Pem, FileKind::Empty, FileKind::Binary],
+    advice: "choose the file that has a line -----BEGIN",
+};
 
 /// A certificate and the line on which it begins.
 pub struct PemCertificate {
@@ -108,8 +115,13 @@ pub fn read_text(file: &Path) -> anyhow::Result<String> {
     if let Some(description) = describe_binary(&bytes) {
         bail!(description);
     }
+    // Certificates are also found inside a text of another kind.
+    let kind_check = PEM_FILE.check(&bytes);
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+    if !text.contains(BEGIN) {
+        kind_check?;
+    }
     // Concatenated files can have a byte order mark in the middle.
     Ok(if text.contains(BYTE_ORDER_MARK) { text.replace(BYTE_ORDER_MARK, "") } else { text })
 }
@@ -190,10 +202,10 @@ fn normalize_section(label: &str, body: &str) -> String {
 
 /// The text of a file with keys, certificates or a password. Lines end in `\n`.
 pub fn decode_with_lf(bytes: Vec<u8>) -> std::io::Result<String> {
-    let text = decode(bytes).map_err(|error| {
-        let description = describe_binary(error.as_bytes()).map_or("the file is not UTF-8".to_owned(), String::from);
-        std::io::Error::new(std::io::ErrorKind::InvalidData, description)
-    })?;
+    if let Some(description) = describe_binary(&bytes).filter(|_| str::from_utf8(&bytes).is_err()) {
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, description));
+    }
+    let text = decode_expected(bytes, &ExpectedFile::TEXT)?;
     Ok(text.replace("\r\n", "\n"))
 }
 

@@ -5,7 +5,15 @@ use std::collections::HashSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_plugin::{PluginSource, ScriptModule, World};
+
+/// Minified code can contain a zero byte, and plain statements can look like TOML or CSV.
+const SCRIPT_FILE: ExpectedFile = ExpectedFile {
+    name: "JavaScript",
+    accepts: &[FileKind::Script, FileKind::Empty, FileKind::Binary, FileKind::Toml, FileKind::Csv],
+    advice: "choose another file",
+};
 
 /// The format of an uploaded plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -55,10 +63,14 @@ pub fn plugin_source(
     if language == PluginLanguage::Wasm {
         return Ok(PluginSource::Component(body));
     }
-    let world = script_world(world, body)?;
+    SCRIPT_FILE.check(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
     let text = std::str::from_utf8(body).map_err(|error| {
-        InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to()))
+        InvalidInput::new(
+            "",
+            format!("the script is not valid UTF-8 after byte {}; save it in UTF-8", error.valid_up_to()),
+        )
     })?;
+    let world = script_world(world, body)?;
     Ok(PluginSource::Script { world, text })
 }
 

@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use serde::de::IgnoredAny;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_base::text::suggestion;
-use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet};
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet, has_utf16_mark};
 use tidegate_csv::{PlainNumbers, PlainRows};
 
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
@@ -30,7 +31,11 @@ pub(super) fn read_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Re
 
 /// Does not copy a file in UTF-8.
 fn decode(file: &[u8]) -> Result<Cow<'_, str>, String> {
-    if matches!(file, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) && !file.len().is_multiple_of(2) {
+    let accepts = &[FileKind::Csv, FileKind::Json, FileKind::Empty];
+    ExpectedFile { name: "CSV or JSON", accepts, ..ExpectedFile::CSV }
+        .check(file)
+        .map_err(|error| error.to_string())?;
+    if has_utf16_mark(file) && !file.len().is_multiple_of(2) {
         return Err("the file is in UTF-16, and ends in the middle of a character; export it again".to_owned());
     }
     let text = match std::str::from_utf8(file) {

@@ -138,7 +138,7 @@ fn errors_name_their_line() {
         ("id,v\na,\"1\nb,2\n", "line 2: has a quotation mark that is never closed"),
         ("id,,v\n", "line 1: column 2 has no name"),
         ("id,v,v\n", "line 1: the header has the column 'v' twice"),
-        ("PK\u{3}\u{4}\0\0", "the file is not text"),
+        ("PK\u{3}\u{4}\0\0", "the file is a ZIP archive"),
         ("[{\"id\": 1},\n{\"id\": \"1\"}]", "line 2: the key '1' is already in line 1"),
         ("{\"a\": {},\n\"a\": {}}", "line 2: the key 'a' is already in line 1"),
         ("[{\"id\": 1},\n\n{\"v\": 2}]", "line 3: the row lacks its key, the field 'id'"),

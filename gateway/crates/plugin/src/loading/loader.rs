@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tokio::sync::OnceCell;
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -20,10 +21,12 @@ use crate::host::wasi;
 use crate::workers::fair_lock::TenantFairLock;
 use crate::{PluginError, PluginFault, PluginLimits};
 
-/// The first bytes of a component and of a core module: magic number, version and layer (component model, "Component
-/// Definitions"; core specification, "Modules").
-const COMPONENT_PREAMBLE: &[u8] = b"\0asm\x0d\0\x01\0";
-const MODULE_PREAMBLE: &[u8] = b"\0asm\x01\0\0\0";
+const COMPONENT_FILE: ExpectedFile = ExpectedFile {
+    name: "a WebAssembly component",
+    accepts: &[FileKind::Component],
+    advice: "to upload a script, build it if it is TypeScript, and use a file name that ends in .js, or the type \
+             text/javascript over HTTP",
+};
 
 /// Imported by Rust crates that assume that this target is a browser.
 const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
@@ -86,7 +89,7 @@ impl PluginLoader {
         priority: CompilePriority,
     ) -> Result<Plugin, PluginError> {
         if let WasmSource::External(bytes) = &wasm {
-            check_preamble(bytes).map_err(|reason| component_error(&id, reason.to_owned()))?;
+            check_preamble(bytes).map_err(|reason| component_error(&id, reason))?;
         }
         let wasm = Arc::new(wasm);
         let component = self.find_or_compile(&id, &wasm, priority).await?;
@@ -240,19 +243,19 @@ fn component_error(plugin: &PluginId, reason: String) -> PluginError {
     PluginError::Component { plugin: plugin.clone(), reason }
 }
 
-pub(crate) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
-    if wasm.starts_with(COMPONENT_PREAMBLE) {
-        Ok(())
-    } else if wasm.starts_with(MODULE_PREAMBLE) && memchr::memmem::find(wasm, BROWSER_IMPORT.as_bytes()).is_some() {
-        Err("it imports __wbindgen_placeholder__, which only browsers have. One of its crates was built for \
+pub(crate) fn check_preamble(wasm: &[u8]) -> Result<(), String> {
+    let reason = match FileKind::of(wasm) {
+        Some(FileKind::CoreModule) if memchr::memmem::find(wasm, BROWSER_IMPORT.as_bytes()).is_some() => {
+            "it imports __wbindgen_placeholder__, which only browsers have. One of its crates was built for \
              JavaScript, as chrono is with its default features: give that crate 'default-features = false' in \
-             Cargo.toml")
-    } else if wasm.starts_with(MODULE_PREAMBLE) {
-        Err("it is a core module; convert it to a component with 'wasm-tools component new'")
-    } else {
-        Err("it is not a WebAssembly component; to upload a script, use a file name that ends in .js, or the type \
-             text/javascript over HTTP")
-    }
+             Cargo.toml"
+        }
+        Some(FileKind::CoreModule) => "it is a core module; convert it to a component with 'wasm-tools component new'",
+        Some(FileKind::Empty) => "the file is empty; build or copy it again",
+        Some(_) => return COMPONENT_FILE.check(wasm).map_err(|error| error.to_string()),
+        None => &format!("it is not a WebAssembly component; {}", COMPONENT_FILE.advice),
+    };
+    Err(reason.to_owned())
 }
 
 /// Returns the world that a component implements. The error says what its author has to change.

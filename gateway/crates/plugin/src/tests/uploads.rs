@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use tidegate_base::digest::sha256_hex;
+
 use super::*;
 
 /// A component that only imports an interface with a function `f`, in the binary format.
@@ -53,7 +55,7 @@ async fn errors_say_what_to_change() {
     let for_browsers = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x1d\x01\x18__wbindgen_placeholder__\x01f\0\0";
     let cases: [(&[u8], &str); 9] = [
         (b"not wasm", "it is not a WebAssembly component"),
-        (b"", "it is not a WebAssembly component"),
+        (b"", "the file is empty"),
         (b"\0asm\x01\0\0\0", "it is a core module; convert it to a component with 'wasm-tools component new'"),
         (for_browsers, "give that crate 'default-features = false' in Cargo.toml"),
         (&filter[..filter.len() / 2], "compilation failed: failed to parse"),
@@ -148,11 +150,11 @@ async fn unused_compiled_code_is_deleted() {
     let loaded = load(&plugins, &two).await.unwrap();
     fs::write(dir.path().join("left.tmp"), "").unwrap();
     assert_eq!(count(), 5);
-    plugins.prune_compiled(HashSet::from([digest(&one), digest(&two)])).await;
+    plugins.prune_compiled(HashSet::from([sha256_hex(&one), sha256_hex(&two)])).await;
     assert_eq!(count(), 4);
-    plugins.prune_compiled(HashSet::from([digest(&two)])).await;
+    plugins.prune_compiled(HashSet::from([sha256_hex(&two)])).await;
     assert_eq!(count(), 3);
-    plugins.remove_compiled(&digest(&two)).await;
+    plugins.remove_compiled(&sha256_hex(&two)).await;
     assert_eq!(count(), 2);
     // A plugin that is already loaded keeps working.
     let filter = plugins.configure(&"t1".into(), &loaded, "", 1).await.unwrap();

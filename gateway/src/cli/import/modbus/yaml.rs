@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 use serde_json::{Map, Value, json};
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_text};
+use tidegate_base::text::text_encoding::read_small_text;
 
 use super::fields::text;
 
@@ -97,7 +97,7 @@ impl YamlLoader {
     fn load(&mut self, path: &Path) -> anyhow::Result<Value> {
         // Reading a pipe or a device might never end.
         ensure!(fs::metadata(path)?.is_file(), "this is not a regular file");
-        self.parse(&read_text(path, MAX_FILE_BYTES)?, path)
+        self.parse(&read_small_text(path)?, path)
     }
 
     fn find_files(&mut self, folder: &Path) -> anyhow::Result<Vec<PathBuf>> {

@@ -7,6 +7,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tidegate_admin::api::import::document::ImportedBridge;
+use tidegate_base::text::file_kind::ExpectedFile;
 use tidegate_broker::bridge::check_notification_topic;
 use tidegate_broker::is_reserved;
 use tidegate_server::mqtt::topics::check_filter;
@@ -153,7 +154,7 @@ impl BridgeConverter<'_> {
         let (name, value) = split_word(&line.text);
         let read_pem = || {
             let path = self.paths.resolve(value);
-            read_text(&path).map_err(|error| describe_failure(&path, &error))
+            read_text(&path, &ExpectedFile::TEXT).map_err(|error| describe_failure(&path, &error))
         };
         match name {
             "bridge_cafile" | "bridge_capath" if SYSTEM_TRUST_STORES.contains(&value.trim_end_matches('/')) => {

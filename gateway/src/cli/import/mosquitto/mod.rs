@@ -21,10 +21,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use tidegate_admin::api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 
 use self::config::MosquittoConfig;
 pub(super) use self::source::Findings;
-use self::source::{PathResolver, read_lines};
+use self::source::{PathResolver, read_lines_of_kind};
+
+const CONFIGURATION_FILE: ExpectedFile = ExpectedFile {
+    name: "Mosquitto's configuration",
+    accepts: &[FileKind::Empty],
+    advice: "choose mosquitto.conf, which names the other files",
+};
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct ReadOptions {
@@ -56,7 +63,8 @@ pub(super) struct BrokerContents {
 
 /// Reads a configuration file, and the files that it names.
 pub(super) fn read(file: &Path, options: &ReadOptions) -> anyhow::Result<BrokerContents> {
-    let lines = read_lines(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let lines =
+        read_lines_of_kind(file, &CONFIGURATION_FILE).with_context(|| format!("cannot read {}", file.display()))?;
     let paths = PathResolver { config_file: file, mappings: &options.map_path };
     let mut findings = Findings::default();
     let mut config = MosquittoConfig::parse(&lines, &paths, &mut findings);

@@ -6,7 +6,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
-use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode};
+use tidegate_base::text::file_kind::ExpectedFile;
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode, open_file};
 
 const MAX_TEXT_BYTES: u64 = 8 << 20;
 
@@ -76,10 +77,11 @@ pub(super) fn parse_bool(value: &str) -> Result<bool, String> {
 
 /// Opens a regular file. Opening a pipe could wait forever.
 pub(super) fn open(path: &Path) -> io::Result<File> {
-    if !fs::metadata(path).map_err(suggest_sudo)?.is_file() {
+    let metadata = fs::metadata(path).map_err(suggest_sudo)?;
+    if !metadata.is_file() && !metadata.is_dir() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    File::open(path).map_err(suggest_sudo)
+    open_file(path).map_err(suggest_sudo)
 }
 
 fn suggest_sudo(error: io::Error) -> io::Error {
@@ -98,9 +100,10 @@ pub(super) fn describe_failure(path: &Path, error: &io::Error) -> String {
 }
 
 /// Reads a text file. Bytes of a legacy code page spoil only their line, which is usually a comment.
-pub(super) fn read_text(path: &Path) -> io::Result<String> {
+pub(super) fn read_text(path: &Path, expected: &ExpectedFile) -> io::Result<String> {
     let mut bytes = Vec::new();
     open(path)?.take(MAX_TEXT_BYTES + 1).read_to_end(&mut bytes)?;
+    expected.check(&bytes)?;
     if bytes.len() as u64 > MAX_TEXT_BYTES {
         return Err(io::Error::other(format!("it is larger than {} MiB", MAX_TEXT_BYTES >> 20)));
     }
@@ -110,8 +113,12 @@ pub(super) fn read_text(path: &Path) -> io::Result<String> {
 }
 
 pub(super) fn read_lines(path: &Path) -> io::Result<Vec<SourceLine>> {
+    read_lines_of_kind(path, &ExpectedFile::TEXT)
+}
+
+pub(super) fn read_lines_of_kind(path: &Path, expected: &ExpectedFile) -> io::Result<Vec<SourceLine>> {
     let mut lines = Vec::new();
-    for (index, line) in read_text(path)?.lines().enumerate() {
+    for (index, line) in read_text(path, expected)?.lines().enumerate() {
         // Files that were joined have byte order marks in the middle.
         let text = line.trim_start_matches(BYTE_ORDER_MARK).trim_start().trim_ascii_end();
         if !text.is_empty() && !text.starts_with('#') {

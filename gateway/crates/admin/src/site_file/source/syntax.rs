@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use serde_json::{Number, Value};
+use tidegate_base::text::file_kind::ExpectedFile;
 use tidegate_base::text::text_encoding::read_text;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -29,7 +30,7 @@ impl TomlFile {
 
     pub(super) fn read(path: &Path, max_bytes: u64) -> anyhow::Result<Self> {
         let name = path.display().to_string();
-        let text = read_text(path, max_bytes).with_context(|| format!("cannot read {name}"))?;
+        let text = read_text(path, max_bytes, &ExpectedFile::TOML).with_context(|| format!("cannot read {name}"))?;
         Ok(Self { name, text: text.replace("\r\n", "\n") })
     }
 

@@ -33,7 +33,7 @@ pub(super) fn is_configuration(text: &str) -> bool {
 pub(super) fn convert(source: &str) -> anyhow::Result<Conversion> {
     let root = parse(source)?;
     let inputs = list(&root["inputs"]["modbus"]);
-    ensure!(!inputs.is_empty(), "the file has no [[inputs.modbus]]");
+    ensure!(!inputs.is_empty(), "the file has no [[inputs.modbus]]; choose the file of Telegraf that has this section");
     let mut conversion = Conversion::default();
     for (connection, input) in inputs.iter().enumerate() {
         add_input(&mut conversion, connection, input)?;
