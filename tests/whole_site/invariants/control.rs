@@ -6,7 +6,7 @@ use crate::whole_site::site::Site;
 /// The margin of the guide's export limit.
 pub(crate) const MAX_GRID_WATTS: i32 = 200;
 
-pub(super) fn violations(site: &Site) -> Vec<String> {
+pub(super) async fn violations(site: &Site) -> Vec<String> {
     let number = |address| site.ledger.number(address);
     // `lights` and `porch` follow the time of day, and `desk` is checked at each press of its button.
     let expected_states = [
@@ -23,7 +23,9 @@ pub(super) fn violations(site: &Site) -> Vec<String> {
     for (rule, plug, should_be_on) in expected_states {
         if site.plugs.is_on(plug) != should_be_on {
             let expected = if should_be_on { "on" } else { "off" };
-            violations.push(format!("the rule `{rule}` has not switched `{plug}` {expected}"));
+            let state = site.gateway.get(&format!("/tidegate/v1/rules/{rule}")).await.text();
+            let commands = site.gateway.get(&format!("/tidegate/v1/devices/{plug}/commands")).await.text();
+            violations.push(format!("the rule `{rule}` has not switched `{plug}` {expected}: {state}\n  {commands}"));
         }
     }
     let grid = site.equipment.grid_watts();

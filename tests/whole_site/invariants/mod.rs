@@ -49,7 +49,7 @@ impl Invariants {
             .await;
         // These are checked together, because a late command changes both.
         settle(site, "all agree on the current values, and equipment is where its rules want it", async || {
-            [values::violations(site).await, control::violations(site)].concat()
+            [values::violations(site).await, control::violations(site).await].concat()
         })
         .await;
         settle(site, "the centre has the open alarms", async || alarms::violations(site).await).await;

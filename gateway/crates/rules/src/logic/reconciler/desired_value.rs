@@ -160,6 +160,9 @@ pub(super) struct Progress {
     pub(super) has_restarted_device: bool,
     /// Whether the device has come back while the command was pending, perhaps too late for it.
     pub(super) has_returned: bool,
+    /// Whether the gateway or the device has restarted since a value was last settled. A report may then show a command
+    /// or a change of which the gateway has lost track.
+    pub(super) is_interrupted: bool,
     pub(super) failures: u32,
     pub(super) was_received: bool,
     /// Whether the failed request became a command, so that its result has said whether it is repeatable.
@@ -279,7 +282,12 @@ impl DesiredValue {
 
     /// Whether a report of another value follows from what the gateway knows, and so is no manual change.
     pub(in crate::logic) fn explains_difference(&self, now_ms: i64) -> bool {
-        !matches!(self.phase, Phase::Sent | Phase::Settled | Phase::Ended) || self.may_have_lost_value(now_ms)
+        let is_expected = match self.phase {
+            Phase::Sent => self.progress.is_interrupted,
+            Phase::Settled | Phase::Ended => false,
+            Phase::Failed | Phase::Due | Phase::AwaitsReading => true,
+        };
+        is_expected || self.may_have_lost_value(now_ms)
     }
 
     /// Takes over what is known about the target from the value that this one replaces.
@@ -289,6 +297,7 @@ impl DesiredValue {
         self.progress.reported.clone_from(&previous.progress.reported);
         self.progress.heard_ms = previous.progress.heard_ms;
         self.progress.is_offline = previous.progress.is_offline;
+        self.progress.is_interrupted = previous.progress.is_interrupted;
         // Asking again must not postpone the problem of an overdue value.
         if previous.is_unsettled() && self.command.has_same_value(&previous.command) {
             self.progress.differs_ms = previous.differs_since_ms();
@@ -348,6 +357,7 @@ impl DesiredValue {
         self.progress.resend_ms = None;
         self.progress.failures = 0;
         self.progress.has_restarted_device = false;
+        self.progress.is_interrupted = false;
         self.is_failing &= self.is_refused();
     }
 
@@ -425,6 +435,7 @@ impl DesiredValue {
 
     /// Continues from the stored part.
     pub(super) fn resume(&mut self, now_ms: i64) {
+        self.progress.is_interrupted = self.is_unsettled();
         match self.phase {
             Phase::Sent if self.is_unstored => self.distrust(now_ms),
             Phase::Due => self.distrust(now_ms),

@@ -78,6 +78,7 @@ impl DesiredValue {
         if !has_changed {
             return false;
         }
+        self.progress.is_interrupted |= self.is_unsettled();
         // A device can get a command before it says that it is online.
         let is_unproven = self.progress.reported.take().is_none() && self.progress.sent_ms.is_some() && !was_offline;
         if self.phase == Phase::Sent && !was_offline && now_ms < self.after_sending(RESTART_WINDOW_MS) {

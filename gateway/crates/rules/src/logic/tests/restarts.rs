@@ -211,3 +211,28 @@ fn the_last_commands_of_the_released_format_switch_nothing_and_their_offs_still_
     site.expect(9, &["1 lamp off", "1 porch off", "3 clear rule-command:hall"]);
     assert_eq!(site.desired.len(), 3);
 }
+
+#[test]
+fn a_command_from_before_a_restart_is_no_manual_change() {
+    let mut site = Site::from_guide(&["humid"]);
+    site.read("bath/humidity", &[(0, 80)]);
+    site.read("extractor/POWER", &[(0, 1)]);
+    site.read("bath/humidity", &[(1, 60)]);
+    site.restart(1);
+    site.read("bath/humidity", &[(1, 80)]);
+    // The plug obeys the "off" that was pending, and then the "on".
+    site.read("extractor/POWER", &[(1, 0), (1, 1)]);
+    assert_eq!(site.status(2, "humid")["state"], "active");
+    site.read("extractor/POWER", &[(3, 0)]);
+    assert_eq!(site.status(3, "humid")["state"], "overridden");
+}
+
+#[test]
+fn the_state_in_which_a_plug_returns_during_a_command_is_no_manual_change() {
+    let mut site = Site::from_guide(&["humid"]);
+    site.read("extractor/POWER", &[(0, 1)]);
+    site.read("bath/humidity", &[(0, 80)]);
+    site.read("extractor/online", &[(0, false), (0, true)]);
+    site.read("extractor/POWER", &[(0, 0)]);
+    assert_eq!(site.status(0, "humid")["state"], "active");
+}
