@@ -122,7 +122,7 @@ enum Command {
     Device(DeviceArgs),
     /// List, raise, acknowledge and clear alarms
     Alarm(AlarmArgs),
-    /// Print the history of values as CSV or JSON, as readings or by hour, day or month
+    /// Print the history of values as CSV or JSON, or as a month's record
     History(HistoryArgs),
     /// Pin charts to the console's first page
     Chart(ChartArgs),

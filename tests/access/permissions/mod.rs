@@ -180,6 +180,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices/{id}", Roles("INVENTORY_READ")),
     ("PUT DELETE", "/tidegate/v1/devices/{id}", Roles("INVENTORY_ADMIN")),
     ("GET", "/tidegate/v1/history", Roles("MEASUREMENT_READ")),
+    ("GET", "/tidegate/v1/history/record", Roles("MEASUREMENT_READ")),
     ("GET", "/tidegate/v1/devices/{id}/changes", Roles("MEASUREMENT_READ")),
     ("GET", "/tidegate/v1/devices/{id}/commands", COMMAND_READERS),
     ("GET", "/tidegate/v1/devices/{id}/commands/{commandId}", COMMAND_READERS),

@@ -143,3 +143,17 @@ async fn a_site_offers_to_wait_only_without_a_backlog() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_centre_cuts_the_days_of_a_record_where_the_site_does() {
+    let centre = Gateway::start().await;
+    let site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.apply(&super::SITE_FILE.replace("[site]\n", "[site]\ntimeZone = 'Asia/Kolkata'\n"), "").await;
+    site.wait_for(&centre, json!({"values": {"Heat": {"value": 20}}})).await;
+    let record = "/tidegate/v1/history/record?value=north:device:fan/Heat";
+    crate::rules::wait_for_json(&centre, record, "", &json!({"timeZone": "Asia/Kolkata"})).await;
+    let own = centre.device("own").await;
+    centre.measure(&own, "t", 1).await;
+    let mixed = centre.get(&format!("{record}&value=id:{own}/c8y_Reading.R")).await;
+    mixed.expect_error(422, "the devices are in Asia/Kolkata and in UTC");
+}

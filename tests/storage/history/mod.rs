@@ -8,6 +8,7 @@ mod mending;
 pub(crate) mod query;
 mod random_requests;
 mod reads;
+mod record;
 mod retention;
 pub(crate) mod sample;
 mod sealing;

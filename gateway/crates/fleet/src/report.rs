@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
+use tidegate_base::time::time_zones;
 
 use crate::rollouts::RevisionReport;
 
@@ -23,6 +24,9 @@ pub struct SiteHealth {
     /// Equal for equal set-ups. Absent if the site could not read its set-up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub setup_hash: Option<String>,
+    /// The IANA name of the site's time zone. Older sites do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// The number of problems in the site's status.
     pub problem_count: u32,
     /// The first ten of them, each as a sentence.
@@ -66,6 +70,7 @@ impl SiteHealth {
         Self {
             version: shorten(&self.version, MAX_VERSION_CHARS).into_owned(),
             setup_hash: self.setup_hash.map(|hash| shorten(&hash, MAX_VERSION_CHARS).into_owned()),
+            time_zone: self.time_zone.filter(|name| time_zones::find(name).is_ok()),
             problems: problems.map(|problem| shorten(problem, MAX_PROBLEM_CHARS).into_owned()).collect(),
             disk_percent: self.disk_percent.map(|percent| percent.min(100)),
             details: self.details.iter().take(MAX_DETAILS).map(ProblemDetails::within_limits).collect(),

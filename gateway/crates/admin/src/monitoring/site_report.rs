@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::{DAY_MS, format_duration};
+use tidegate_core::site;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_fleet::report::{ProblemDetails, SiteHealth, SiteReporter};
 use tidegate_server::access::DEFAULT_TENANT;
@@ -45,9 +46,10 @@ impl SiteReporter for StatusReporter {
             let shared =
                 if is_default { Some(SharedChecks { usage: StoreUsage::read_size(&app).await }) } else { None };
             let revisions = revisions::report(&app, output).await.ok()?;
+            let time_zone = site::time_zone(&app, tenant).await.ok()?.iana_name().map(str::to_owned);
             let tenant = tenant.clone();
             let report = tokio::task::spawn_blocking(move || check(&app, &tenant, shared, output)).await.ok()?;
-            Some(SiteHealth { setup_hash, revisions, ..report }.within_limits())
+            Some(SiteHealth { setup_hash, time_zone, revisions, ..report }.within_limits())
         })
     }
 }
@@ -73,6 +75,7 @@ fn check(app: &AdminState, tenant: &Tenant, shared: Option<SharedChecks>, output
     SiteHealth {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         setup_hash: None,
+        time_zone: None,
         problem_count: u32::try_from(problems.len()).unwrap_or(u32::MAX),
         problems,
         disk_percent: usage.map(|usage| (100.0 * usage.used as f64 / usage.capacity as f64) as u8),

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use jiff::tz::TimeZone;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
+use tidegate_base::time::time_zones;
 use tidegate_core::App;
 use tidegate_server::access::DEFAULT_TENANT;
 use tokio::sync::Semaphore;
@@ -96,6 +98,11 @@ impl Site {
         self.record.lock().state() == SiteState::Revoked
     }
 
+    /// The zone of its last report.
+    pub fn time_zone(&self) -> Option<TimeZone> {
+        time_zones::find(self.record.lock().snapshot.report.as_ref()?.time_zone.as_ref()?).ok()
+    }
+
     /// The central name of one of its devices. The prefix keeps it from looking like another site's.
     pub fn device_name(&self, local_name: &str) -> String {
         format!("{}: {}", self.name, shorten(local_name, MAX_DEVICE_NAME_CHARS))
@@ -131,8 +138,8 @@ impl SiteRecord {
     /// A site whose store is failing makes its values stale too.
     pub(super) fn set_report(&mut self, report: SiteHealth, app: &App) {
         let has_changed = report.is_store_failing != self.is_store_failing();
-        self.needs_save |=
-            has_changed || self.snapshot.report.as_ref().is_none_or(|known| known.revisions != report.revisions);
+        let differs = |known: &SiteHealth| known.revisions != report.revisions || known.time_zone != report.time_zone;
+        self.needs_save |= has_changed || self.snapshot.report.as_ref().is_none_or(differs);
         self.snapshot.report = Some(report);
         if has_changed {
             app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());

@@ -26,17 +26,15 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
-use tidegate_server::http::route_access::Access;
-use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 use tidegate_store::Snapshot;
 
 use super::format::TableWriter;
-use super::parameters::{HistoryRequest, MAX_VALUES};
+use super::parameters::{HistoryRequest, MAX_VALUES, describe_per_value};
 use super::values::{self, ResolvedValue};
-use super::{FAILURE_PREFIX, HISTORY_PATH, HistoryResponse};
+use super::{FAILURE_PREFIX, HistoryResponse};
 use crate::api::devices::TAG;
-use crate::{AdminRoute, AdminState, AdminStateExtractor};
+use crate::{AdminState, AdminStateExtractor};
 
 /// Deletions of readings count as queries too.
 pub(crate) const QUERY_LIMITS: StreamLimits = StreamLimits {
@@ -50,17 +48,10 @@ const PART_BYTES: usize = 128 << 10;
 /// A smaller part is sent after this time, so that clients and proxies see progress.
 const PART_TIME: Duration = Duration::from_secs(2);
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(HISTORY_PATH).get(Access::RoleOrOwner(Role::MeasurementRead), get, describe_get).stateless()]
-}
-
-fn describe_get() -> Operation {
+pub(super) fn describe() -> Operation {
     let values = json!({"type": "array", "items": {"type": "string"}, "minItems": 1, "maxItems": MAX_VALUES});
     let formats = json!({"type": "string", "enum": ["json", "csv"]});
-    let per_value = |name: &str, description: &str| {
-        let description = format!("{description} Give it once, or once for each value.");
-        Parameter::query(name, &description).schema(schema::<Vec<String>>())
-    };
+    let per_value = describe_per_value;
     Operation::new(TAG, "Read the history of values")
         .parameter(Parameter::query("value", "`DEVICE/VALUE`, split at the last slash.").schema(values).required())
         .parameter(Parameter::query(
@@ -90,7 +81,7 @@ fn describe_get() -> Operation {
         .errors(&[404, 409, 422, 429])
 }
 
-async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     // Without a device, ownership cannot stand in for the role.
     if parameter(&query, "value").is_none() {

@@ -1,14 +1,21 @@
-//! `/tidegate/v1/history`: the history of chosen values, as a table in JSON or CSV.
+//! `/tidegate/v1/history`: the history of chosen values, as a table in JSON or CSV, or as a month's record.
 
 mod export;
 mod format;
 mod notices;
 mod parameters;
+mod record;
 mod response;
 mod values;
 
-pub(crate) use self::export::{QUERY_LIMITS, routes};
+use tidegate_server::access::Role;
+use tidegate_server::http::route_access::Access;
+use tidegate_server::http::routes::HttpRoute;
+
+pub(crate) use self::export::QUERY_LIMITS;
+pub use self::record::{MonthlyRecord, RECORD_PATH, ValueRecord};
 pub use self::response::{HistoryResponse, ValueKind};
+use crate::AdminRoute;
 
 /// The path of history queries.
 pub const HISTORY_PATH: &str = "/tidegate/v1/history";
@@ -16,3 +23,11 @@ pub const HISTORY_PATH: &str = "/tidegate/v1/history";
 pub const FAILURE_PREFIX: &str = "ERROR: the history is incomplete: ";
 /// With `notices=true`, each notice is a line after the rows of a CSV response, and starts with this.
 pub const NOTICE_PREFIX: &str = "NOTICE: ";
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    const ACCESS: Access = Access::RoleOrOwner(Role::MeasurementRead);
+    vec![
+        HttpRoute::new(HISTORY_PATH).get(ACCESS, export::get, export::describe).stateless(),
+        HttpRoute::new(RECORD_PATH).get(ACCESS, record::get, record::describe).stateless(),
+    ]
+}

@@ -12,6 +12,7 @@ use tidegate_core::devices::address::split_value_address;
 use tidegate_core::history_query::aggregate::Aggregate;
 use tidegate_core::history_query::steps::Steps;
 use tidegate_core::parameters::{QueryParameters, parse_flag, reject_unknown_parameters};
+use tidegate_server::http::openapi::{Parameter, schema};
 use tidegate_server::http::request::parameter;
 
 pub(super) const MAX_VALUES: usize = 200;
@@ -47,10 +48,7 @@ pub(super) struct HistoryRequest {
 
 impl HistoryRequest {
     pub(super) fn parse(query: &QueryParameters<'_>, site_zone: &TimeZone, now_ms: i64) -> Result<Self, InvalidInput> {
-        reject_unknown_parameters(query, &[&PER_VALUE[..], &PER_QUERY].concat())?;
-        if let Some(name) = PER_QUERY.iter().find(|name| all(query, name).len() > 1) {
-            return Err(InvalidInput::new(name, "is given more than once"));
-        }
+        check_parameter_names(query, &[], &PER_QUERY)?;
         let text = |name| parameter(query, name).map(str::trim);
         let invalid = |name: &'static str| move |reason: String| InvalidInput::new(name, reason);
 
@@ -81,7 +79,7 @@ impl HistoryRequest {
             return Err(InvalidInput::new("aggregate", "needs a step, such as 1h or 1d"));
         }
         Ok(Self {
-            values: parse_values(query)?,
+            values: parse_values(query, MAX_VALUES)?,
             from_ms,
             to_ms,
             step_text: text("step").map(str::to_owned),
@@ -99,12 +97,34 @@ impl HistoryRequest {
     }
 }
 
+/// Refuses unknown parameters, and repetitions of those in `per_query`.
+pub(super) fn check_parameter_names(
+    query: &QueryParameters<'_>,
+    more_per_value: &[&str],
+    per_query: &[&str],
+) -> Result<(), InvalidInput> {
+    reject_unknown_parameters(query, &[&PER_VALUE[..], more_per_value, per_query].concat())?;
+    match per_query.iter().find(|name| all(query, name).len() > 1) {
+        Some(name) => Err(InvalidInput::new(name, "is given more than once")),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn describe_per_value(name: &str, description: &str) -> Parameter {
+    let description = format!("{description} Give it once, or once for each value.");
+    Parameter::query(name, &description).schema(schema::<Vec<String>>())
+}
+
 fn all<'q>(query: &'q QueryParameters<'_>, name: &str) -> Vec<&'q str> {
     query.iter().filter(|(other, _)| other == name).map(|(_, text)| &**text).collect()
 }
 
 /// Pairs by index rather than by adjacency, because some clients sort parameters by name.
-fn per_value<'q>(query: &'q QueryParameters<'_>, name: &str, count: usize) -> Result<Vec<&'q str>, InvalidInput> {
+pub(super) fn per_value<'q>(
+    query: &'q QueryParameters<'_>,
+    name: &str,
+    count: usize,
+) -> Result<Vec<&'q str>, InvalidInput> {
     let texts = all(query, name);
     match texts[..] {
         [] => Ok(vec![""; count]),
@@ -114,12 +134,15 @@ fn per_value<'q>(query: &'q QueryParameters<'_>, name: &str, count: usize) -> Re
     }
 }
 
-fn parse_values(query: &QueryParameters<'_>) -> Result<Vec<RequestedValue>, InvalidInput> {
+pub(super) fn parse_values(
+    query: &QueryParameters<'_>,
+    max_values: usize,
+) -> Result<Vec<RequestedValue>, InvalidInput> {
     let invalid = |reason: String| InvalidInput::new("value", reason);
     let texts = all(query, "value");
-    if !(1..=MAX_VALUES).contains(&texts.len()) {
+    if !(1..=max_values).contains(&texts.len()) {
         return Err(invalid(format!(
-            "name 1 to {MAX_VALUES} values, as in value=inside/temperature&value=inside/humidity"
+            "name 1 to {max_values} values, as in value=inside/temperature&value=inside/humidity"
         )));
     }
     let devices = per_value(query, "device", texts.len())?;

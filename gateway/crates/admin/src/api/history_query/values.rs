@@ -10,6 +10,7 @@ use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::value_address;
+use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::{descriptions, listing};
 use tidegate_core::discrete::history_sql;
 use tidegate_core::error::ApiError;
@@ -35,6 +36,8 @@ pub(super) struct ResolvedValue {
     pub(super) stored: StoredValue,
     pub(super) kind: ValueKind,
     pub(super) unit: String,
+    /// Empty unless the request has the average of this value.
+    pub(super) description: ValueDescription,
     /// The name and the aggregate of each column.
     pub(super) columns: Vec<(String, Option<Aggregate>)>,
 }
@@ -66,7 +69,8 @@ pub(super) async fn resolve(
     for (requested, candidates) in request.values.iter().zip(all_candidates) {
         let address = value_address(&requested.device, &candidates.name);
         let description = described.get(&candidates.device).and_then(|device| device.values.get(&candidates.name));
-        let max_age_ms = description.and_then(|value| value.max_age_seconds).map(|seconds| i64::from(seconds) * 1000);
+        let description = description.cloned().unwrap_or_default();
+        let max_age_ms = description.max_age_seconds.map(|seconds| i64::from(seconds) * 1000);
         let holding = requested.aggregates.contains(&Average).then_some(Holding { max_age_ms, now_ms });
         let settings = app.device_settings.of_device(tenant, candidates.device);
         let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
@@ -83,7 +87,7 @@ pub(super) async fn resolve(
                 )));
             }
         }
-        values.push(ResolvedValue { address, stored, kind, unit, columns });
+        values.push(ResolvedValue { address, stored, kind, unit, description, columns });
     }
     add_units(app, &mut values, request.period().end).await?;
     Ok(values)
@@ -189,15 +193,11 @@ fn check_filled_steps(request: &HistoryRequest, address: &str, first_ms: i64, no
     Ok(())
 }
 
-fn aggregate_columns(
-    address: &str,
-    kind: ValueKind,
-    chosen: &[Aggregate],
-) -> Result<Vec<(String, Option<Aggregate>)>, ApiError> {
-    let (default, supported): (&[Aggregate], &[Aggregate]) = match kind {
-        ValueKind::Number => (&[Mean, Min, Max], &Aggregate::ALL),
-        ValueKind::OnOff => (&[Mean], &[Mean, Min, Max, Count, First, Last, Average]),
-        ValueKind::Text => (&[Last], &[Count, First, Last, Average]),
+pub(super) fn check_aggregates(address: &str, kind: ValueKind, chosen: &[Aggregate]) -> Result<(), ApiError> {
+    let supported: &[Aggregate] = match kind {
+        ValueKind::Number => &Aggregate::ALL,
+        ValueKind::OnOff => &[Mean, Min, Max, Count, First, Last, Average],
+        ValueKind::Text => &[Count, First, Last, Average],
     };
     if let Some(other) = chosen.iter().find(|aggregate| !supported.contains(aggregate)) {
         return Err(ApiError::unprocessable(format!(
@@ -206,6 +206,20 @@ fn aggregate_columns(
             join_with_or(supported.iter().map(|aggregate| aggregate.name()))
         )));
     }
+    Ok(())
+}
+
+fn aggregate_columns(
+    address: &str,
+    kind: ValueKind,
+    chosen: &[Aggregate],
+) -> Result<Vec<(String, Option<Aggregate>)>, ApiError> {
+    check_aggregates(address, kind, chosen)?;
+    let default: &[Aggregate] = match kind {
+        ValueKind::Number => &[Mean, Min, Max],
+        ValueKind::OnOff => &[Mean],
+        ValueKind::Text => &[Last],
+    };
     Ok(match if chosen.is_empty() { default } else { chosen } {
         [only] => vec![(address.to_owned(), Some(*only))],
         several => {

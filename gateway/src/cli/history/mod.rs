@@ -1,5 +1,7 @@
 //! `tidegate history`: prints the history of values, or writes it to a file.
 
+mod record;
+
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use http_body_util::BodyExt as _;
 use hyper::Method;
-use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH, NOTICE_PREFIX};
+use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH, NOTICE_PREFIX, RECORD_PATH};
 
 use super::client::ClientArgs;
 use super::serve::ShutdownSignals;
-use super::terminal::{eprint, print, show_progress};
+use super::terminal::{eprint, print, print_response, show_progress};
 
 /// One row can take long, if its step covers months of unsealed measurements.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -23,6 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// `tidegate history`
 #[derive(Args, Debug)]
+#[command(group(ArgGroup::new("summary").args(["step", "month"])))]
 pub(crate) struct HistoryArgs {
     /// Values to read, such as inside/temperature
     #[arg(required = true, value_name = "DEVICE/VALUE")]
@@ -36,8 +39,17 @@ pub(crate) struct HistoryArgs {
     /// Summarize the readings of each step, such as 15m, 1h, 1d or 1mo
     #[arg(long)]
     step: Option<String>,
+    /// Print a month's record with one row for each day: last, this, or a month such as 2026-12
+    #[arg(long, conflicts_with_all = ["from", "to", "limit", "skip_damaged", "format", "output"])]
+    month: Option<String>,
+    /// Add the time above this limit to the record; give it once, or for each value
+    #[arg(long, value_name = "NUMBER", requires = "month", conflicts_with = "step", allow_negative_numbers = true)]
+    above: Vec<String>,
+    /// Add the time below this limit to the record; give it once, or for each value
+    #[arg(long, value_name = "NUMBER", requires = "month", conflicts_with = "step", allow_negative_numbers = true)]
+    below: Vec<String>,
     /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value
-    #[arg(long, value_name = "LIST", requires = "step")]
+    #[arg(long, value_name = "LIST", requires = "summary")]
     aggregate: Vec<String>,
     /// Device of the values, which are then only names; give it once, or once for each value
     #[arg(long)]
@@ -78,12 +90,18 @@ impl HistoryArgs {
             ("from", self.from.as_slice()),
             ("to", self.to.as_slice()),
             ("step", self.step.as_slice()),
+            ("month", self.month.as_slice()),
+            ("above", self.above.as_slice()),
+            ("below", self.below.as_slice()),
             ("timeZone", self.time_zone.as_slice()),
             ("limit", self.limit.as_slice()),
         ] {
             for text in texts {
                 query.append_pair(name, text);
             }
+        }
+        if self.month.is_some() {
+            return format!("{RECORD_PATH}?{}", query.finish());
         }
         query.append_pair("format", if self.json { "json" } else { &self.format });
         query.append_pair("skipDamaged", &self.skip_damaged.to_string());
@@ -97,6 +115,12 @@ impl HistoryArgs {
 /// # Errors
 /// Fails unless the whole table has been written.
 pub(crate) async fn run(args: HistoryArgs) -> anyhow::Result<()> {
+    if args.month.is_some() {
+        show_progress("reading the month");
+        let response = args.gateway.client()?.send_unlimited(Method::GET, &args.path(), Bytes::new()).await;
+        show_progress("");
+        return print_response(args.json, &response?, record::to_lines);
+    }
     let result = match &args.output {
         Some(path) => save(&args, path).await,
         None => download(&args, None).await.map(drop),

@@ -1,0 +1,221 @@
+//! Reads the history of a month by day, as a whole, and for limits by minute, and builds the tables of a record.
+
+use std::time::Instant;
+
+use tidegate_base::text::pluralize;
+use tidegate_core::error::ApiError;
+use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
+use tidegate_core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::steps::Steps;
+use tidegate_core::history_query::table::{HistoryTable, TableEvent};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
+use tidegate_store::Snapshot;
+
+use super::columns::{Cell, Column, Limit, default_aggregates, format_columns, format_minutes, heading};
+use super::request::RecordRequest;
+use super::{RecordDay, ValueRecord};
+use crate::AdminState;
+use crate::api::history_query::notices::Notices;
+use crate::api::history_query::response::{ValueKind, local_text};
+use crate::api::history_query::values::{self, ResolvedValue, check_aggregates};
+
+/// What has been read of one value. Each list has an entry for each day, and then one for the month.
+struct MonthOfValue {
+    day_starts: Vec<i64>,
+    is_number: bool,
+    has_readings: Vec<bool>,
+    columns: Vec<Column>,
+    /// The minutes beyond each limit.
+    excursions: Vec<(Limit, Vec<u32>)>,
+    notices: Notices,
+    /// From the first to the last measurement in damaged chunks.
+    damage: Option<(i64, i64)>,
+}
+
+/// One reading of the month.
+#[derive(Clone, Copy, PartialEq)]
+enum Pass {
+    Days,
+    Month,
+    Minutes,
+}
+
+pub(super) async fn read_values(
+    app: &AdminState,
+    caller: &Caller,
+    request: &RecordRequest,
+) -> Result<Vec<ValueRecord>, ApiError> {
+    let mut records = Vec::new();
+    for (index, mut value) in
+        values::resolve(app, caller, &request.history, request.now_ms).await?.into_iter().enumerate()
+    {
+        let aggregates = match &request.aggregates[index][..] {
+            [] => default_aggregates(&value),
+            chosen => chosen,
+        };
+        check_aggregates(&value.address, value.kind, aggregates)?;
+        let limits = &request.limits[index];
+        match &mut value.stored {
+            StoredValue::Number { needs, .. } => needs.increase = aggregates.contains(&Aggregate::Increase),
+            StoredValue::Discrete { .. } if limits.is_empty() => {}
+            StoredValue::Discrete { .. } => {
+                let message = format!("{} is not a number; give it an empty `above` and `below`", value.address);
+                return Err(ApiError::unprocessable(message));
+            }
+        }
+        let mut month = MonthOfValue::new(request, value.kind, aggregates, limits);
+        for (pass, step) in [(Pass::Days, "1d"), (Pass::Month, "1mo"), (Pass::Minutes, "1m")] {
+            if pass != Pass::Minutes || !limits.is_empty() {
+                let steps = Steps::parse(step, &request.history.zone).ok();
+                let period = request.history.period();
+                let table = HistoryTable::new(vec![value.stored.clone()], &period, steps, request.now_ms);
+                month = month.read(app, table, pass).await?;
+            }
+        }
+        records.push(month.into_record(request, value));
+    }
+    Ok(records)
+}
+
+impl MonthOfValue {
+    fn new(request: &RecordRequest, kind: ValueKind, aggregates: &[Aggregate], limits: &[Limit]) -> Self {
+        let rows = request.days.len() + 1;
+        Self {
+            day_starts: request.days.iter().map(|(_, start_ms)| *start_ms).collect(),
+            is_number: kind == ValueKind::Number,
+            has_readings: vec![false; rows],
+            columns: aggregates.iter().map(|aggregate| (*aggregate, vec![None; rows])).collect(),
+            excursions: limits.iter().map(|limit| (*limit, vec![0; rows])).collect(),
+            notices: Notices::default(),
+            damage: None,
+        }
+    }
+
+    async fn read(mut self, app: &AdminState, mut table: HistoryTable, pass: Pass) -> Result<Self, ApiError> {
+        let mut is_finished = false;
+        while !is_finished {
+            if app.stopping.is_cancelled() {
+                return Err(Problem::unavailable("The gateway is stopping.").into());
+            }
+            let advance = move |snapshot: &Snapshot| {
+                let deadline = Instant::now() + SNAPSHOT_TIME;
+                // Rows that only hold a reading need no read, so the table does not pause for them.
+                while Instant::now() < deadline {
+                    match table.advance(snapshot, deadline)? {
+                        TableEvent::End => return Ok((true, table, self)),
+                        event => self.add(event, &table, pass),
+                    }
+                }
+                Ok((false, table, self))
+            };
+            (is_finished, table, self) = app.long_reads.read_step(advance).await?;
+        }
+        Ok(self)
+    }
+
+    fn add(&mut self, event: TableEvent, table: &HistoryTable, pass: Pass) {
+        let month_row = self.day_starts.len();
+        match event {
+            TableEvent::Row(times) => {
+                let day = self.day_starts.partition_point(|start_ms| *start_ms <= times.start).saturating_sub(1);
+                match pass {
+                    Pass::Days => self.add_cells(day, table),
+                    Pass::Month => self.add_cells(month_row, table),
+                    Pass::Minutes => self.add_minute([day, month_row], table),
+                }
+            }
+            TableEvent::Damaged { first_ms, last_ms, .. } => {
+                let (from_ms, to_ms) = self.damage.unwrap_or((first_ms, last_ms));
+                self.damage = Some((from_ms.min(first_ms), to_ms.max(last_ms)));
+            }
+            TableEvent::Notice(value, notice) if pass == Pass::Days => self.notices.add(value, *notice),
+            TableEvent::Notice(..) | TableEvent::Paused | TableEvent::End => {}
+        }
+    }
+
+    fn add_cells(&mut self, row: usize, table: &HistoryTable) {
+        let sign_of_life = if self.is_number { Aggregate::Count } else { Aggregate::Average };
+        self.has_readings[row] = table.cell(0, Some(sign_of_life)).is_some();
+        if !self.has_readings[row] {
+            return;
+        }
+        for (aggregate, cells) in &mut self.columns {
+            cells[row] = match table.cell(0, Some(*aggregate)) {
+                Some(TableCell::Number(number)) => Some(Cell::Number(number)),
+                Some(TableCell::State(state)) => Some(Cell::State(state.clone())),
+                Some(TableCell::Digits(_)) | None => None,
+            };
+        }
+    }
+
+    /// The average is the reading that still holds in a minute without one.
+    fn add_minute(&mut self, rows: [usize; 2], table: &HistoryTable) {
+        let cells = [Aggregate::Min, Aggregate::Max, Aggregate::Average].map(|it| table.cell(0, Some(it)));
+        for (limit, minutes) in &mut self.excursions {
+            if cells.iter().any(|cell| matches!(cell, Some(TableCell::Number(number)) if limit.is_exceeded_by(*number)))
+            {
+                for row in rows {
+                    minutes[row] += 1;
+                }
+            }
+        }
+    }
+
+    fn into_record(self, request: &RecordRequest, value: ResolvedValue) -> ValueRecord {
+        let mut headings = Vec::from_iter(self.columns.iter().map(|(it, _)| heading(*it, value.kind, &value.unit)));
+        let mut columns = format_columns(&self.columns, value.kind, &value.description);
+        for (limit, minutes) in &self.excursions {
+            // Without readings, nobody knows that the value has kept the limit.
+            let format = |(minutes, has_readings): (&u32, &bool)| {
+                if *minutes > 0 || *has_readings { format_minutes(*minutes) } else { String::new() }
+            };
+            headings.push(limit.heading(&value.unit));
+            columns.push(minutes.iter().zip(&self.has_readings).map(format).collect());
+        }
+        let cells_of = |row: usize| columns.iter().map(|column| column[row].clone()).collect();
+        let days = request.days.iter().enumerate().map(|(row, (date, _))| RecordDay {
+            date: date.to_string(),
+            cells: cells_of(row),
+            has_readings: self.has_readings[row],
+            exceeds_limit: self.excursions.iter().any(|(_, minutes)| minutes[row] > 0),
+        });
+        ValueRecord {
+            days: days.collect(),
+            total: cells_of(request.days.len()),
+            notes: self.notes(request, &value),
+            columns: headings,
+            name: value.address,
+            label: value.description.label,
+        }
+    }
+
+    fn notes(&self, request: &RecordRequest, value: &ResolvedValue) -> Vec<String> {
+        let zone = &request.history.zone;
+        let date_of = |local_time: &str| local_time.split('T').next().unwrap_or_default().to_owned();
+        let mut notes = Vec::new();
+        let empty_days = self.has_readings[..request.days.len()].iter().filter(|has_readings| !**has_readings).count();
+        if empty_days > 0 {
+            notes.push(format!("There are no readings on {}.", pluralize(empty_days, "day")));
+            if self.columns.iter().any(|(aggregate, _)| *aggregate == Aggregate::Increase) {
+                notes.push("The consumption of such days counts on the day of the next reading.".to_owned());
+            }
+        }
+        let is_assumed = |(minutes, has_readings): (&u32, &bool)| *minutes > 0 && !has_readings;
+        if self.excursions.iter().any(|(_, minutes)| minutes.iter().zip(&self.has_readings).any(is_assumed)) {
+            notes.push("The time beyond a limit on such days assumes that the last reading still held.".to_owned());
+        }
+        if request.now_ms < request.history.period().end {
+            notes.push("The last day has not ended yet.".to_owned());
+        }
+        if let Some((from_ms, to_ms)) = self.damage {
+            let [from, to] = [from_ms, to_ms].map(|time_ms| date_of(&local_text(time_ms, zone)));
+            notes.push(format!("Readings from {from} to {to} are missing, because stored history is damaged."));
+        }
+        for notice in self.notices.describe(std::slice::from_ref(value), zone) {
+            let prefix = notice.time.map_or("Note".to_owned(), |time| date_of(&time));
+            notes.push(format!("{prefix}: {}.", notice.text));
+        }
+        notes
+    }
+}
