@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
+use tidegate_base::text::pluralize;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{GatewayClient, decode, decode_all};
@@ -254,7 +255,7 @@ fn state_cell(consumer: &TopicConsumer) -> String {
         states.push(format!("refuses {bytes} bytes"));
     }
     if let Some(count) = consumer.dead_letters {
-        states.push(format!("{count} dead letter{}", if count == 1 { "" } else { "s" }));
+        states.push(pluralize(count, "dead letter"));
     }
     if states.is_empty() { "-".to_owned() } else { states.join(",") }
 }

@@ -13,6 +13,7 @@ use std::io::Write;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use tidegate_base::config::list_items;
 use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_store::Installation;
 
@@ -137,7 +138,7 @@ impl Contents {
     fn add_revision_sources(&mut self, installation: &Installation) -> anyhow::Result<()> {
         let list = |key: &str| -> Vec<String> {
             let text = installation.settings.get(key).and_then(|json| serde_json::from_str::<String>(json).ok());
-            text.iter().flat_map(|text| text.split(',')).map(|item| item.trim().to_owned()).collect()
+            list_items(&text.unwrap_or_default()).map(str::to_owned).collect()
         };
         for name in list("rollouts.environment") {
             if let Ok(value) = std::env::var(&name) {

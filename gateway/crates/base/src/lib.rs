@@ -12,6 +12,7 @@
 pub mod clock;
 pub mod config;
 pub mod counter;
+pub mod digest;
 pub mod fast_hash;
 pub mod generated_docs;
 pub mod json;

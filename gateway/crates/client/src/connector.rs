@@ -143,10 +143,12 @@ impl ClientConnector {
             return ClientFailure::new(ClientFailureKind::Forbidden, self.forbidden_reason(forbidden, endpoint));
         }
         let cause = root_cause(error);
-        match self.tls_advice(error) {
-            Some(advice) => ClientFailure::new(ClientFailureKind::Unreachable, format!("{cause}; {advice}")),
-            None => ClientFailure::new(ClientFailureKind::Unreachable, cause),
-        }
+        let reason = match self.tls_advice(error) {
+            Some(advice) => format!("{cause}; {advice}"),
+            None => cause,
+        };
+        let is_certificate_invalid = matches!(find_cause(error), Some(rustls::Error::InvalidCertificate(_)));
+        ClientFailure { is_certificate_invalid, ..ClientFailure::new(ClientFailureKind::Unreachable, reason) }
     }
 
     /// Most inputs and all NGSI-LD subscriptions have no field `tls`, so the advice says where it belongs.

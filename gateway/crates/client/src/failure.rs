@@ -33,6 +33,8 @@ pub struct ClientFailure {
     pub is_message_specific: bool,
     /// Whether a message may be the cause although the endpoint does not say so.
     pub suspicion: Suspicion,
+    /// Whether the server's certificate has failed the checks.
+    pub is_certificate_invalid: bool,
 }
 
 /// How likely it is that a message has caused a failure that could also be an outage.
@@ -49,7 +51,14 @@ pub enum Suspicion {
 impl ClientFailure {
     /// Creates a failure without a requested delay.
     pub fn new(kind: ClientFailureKind, reason: impl Into<String>) -> Self {
-        Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false, suspicion: Suspicion::None }
+        Self {
+            kind,
+            reason: reason.into(),
+            retry_after: None,
+            is_message_specific: false,
+            suspicion: Suspicion::None,
+            is_certificate_invalid: false,
+        }
     }
 
     /// Sets how likely it is that a message has caused the failure.

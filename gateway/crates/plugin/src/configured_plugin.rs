@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::{SourceId, Tenant};
 
 use super::calls::outcome::{BatchResults, PluginFault, Verdict};
@@ -13,7 +14,7 @@ use super::faults::usage_and_failures::TenantUsage;
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
 use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
-use super::{Plugin, PluginUsage, StateStore, digest};
+use super::{Plugin, PluginUsage, StateStore};
 
 /// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
 /// instance. A plugin that may keep state in its instance gets one per subscription, and holds a permit from the limit on stateful
@@ -295,7 +296,7 @@ impl InstanceKey {
     ) -> Self {
         let id = plugin.id();
         let version = id.tenant.as_ref().map_or(0, |_| id.version);
-        let identity = digest(format!("{}\n{version}\n{settings}", id.name).as_bytes());
+        let identity = sha256_hex(format!("{}\n{version}\n{settings}", id.name).as_bytes());
         Self {
             configured_for: None,
             fingerprint: u32::from_str_radix(&identity[..8], 16).expect("invariant: a digest is hexadecimal"),

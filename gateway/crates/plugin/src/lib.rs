@@ -64,7 +64,6 @@ pub use self::host::driver::state::DriverHost;
 pub use self::host::guest_log::LogLine;
 pub use self::host::notices::{DecoderNotices, Notice};
 pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};
-pub use self::loading::code_cache::digest;
 pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 use self::manager::configure_error;
 pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};

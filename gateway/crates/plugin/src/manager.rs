@@ -209,14 +209,14 @@ impl Plugins {
     }
 
     /// Deletes the compiled code of a deleted plugin, unless a built-in plugin uses it too. `component` is its
-    /// [`digest`](crate::digest).
+    /// [digest](tidegate_base::digest::sha256_hex).
     pub async fn remove_compiled(&self, component: &str) {
         if !self.0.built_in_digests().any(|digest| digest == component) {
             self.0.loader.remove_cached(component.to_owned()).await;
         }
     }
 
-    /// Deletes all compiled code except for built-in components and components whose [`digest`](crate::digest) is in
+    /// Deletes all compiled code except for built-in components and components whose [digest](tidegate_base::digest::sha256_hex) is in
     /// `registered`.
     pub async fn prune_compiled(&self, mut registered: HashSet<String>) {
         registered.extend(self.0.built_in_digests());

@@ -7,6 +7,7 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::DeletionReport;
+use tidegate_base::text::pluralize;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
@@ -103,11 +104,10 @@ fn finish(
 }
 
 fn amount(report: &DeletionReport) -> String {
-    let count = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     match (report.readings, report.changes) {
-        (readings, 0) => count(readings, "reading"),
-        (0, changes) => count(changes, "change"),
-        (readings, changes) => format!("{} and {}", count(readings, "reading"), count(changes, "change")),
+        (readings, 0) => pluralize(readings, "reading"),
+        (0, changes) => pluralize(changes, "change"),
+        (readings, changes) => format!("{} and {}", pluralize(readings, "reading"), pluralize(changes, "change")),
     }
 }
 

@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args};
 use hyper::Method;
 use serde_json::value::RawValue;
 use tidegate_admin::api::plugins::state_json::{PluginState, PluginStates, StateEntry};
+use tidegate_base::text::pluralize;
 use tidegate_base::text::shorten;
 use tidegate_base::time::duration;
 
@@ -104,12 +105,11 @@ fn title(state: &PluginState) -> String {
 }
 
 fn summary(state: &PluginState) -> String {
-    let count = |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
     format!(
         "{}, {}, {}",
-        count(state.source_count, "source"),
-        count(state.key_count, "key"),
-        count(state.bytes, "byte")
+        pluralize(state.source_count, "source"),
+        pluralize(state.key_count, "key"),
+        pluralize(state.bytes, "byte")
     )
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use tidegate_base::text::pluralize;
 use tidegate_base::text::shorten;
 use tidegate_core::replay::{ReplayPhase, ReplayStatus};
 
@@ -26,7 +27,7 @@ impl ProgressReport {
     /// Says how much the replay reads, and what it leaves out.
     pub(super) fn begin(status: &ReplayStatus) -> Self {
         let ReplayStatus { total, from, to, .. } = status;
-        eprint(&format!("history has {} from {from} to {to}", count(*total, "record")));
+        eprint(&format!("history has {} from {from} to {to}", pluralize(*total, "record")));
         let mut report = Self { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
         report.show_notices(status);
         report
@@ -70,7 +71,7 @@ impl ProgressReport {
         self.show_notices(status);
         let ReplayStatus { read, sent, ignored_faults, dead_letters, .. } = status;
         if *dead_letters > 0 {
-            let letters = count(*dead_letters, "dead letter");
+            let letters = pluralize(*dead_letters, "dead letter");
             eprint(&format!("note: the receiver has {letters}, which it has not accepted; they count as sent"));
         }
         if *ignored_faults > 0 {
@@ -79,11 +80,15 @@ impl ProgressReport {
         if status.state != ReplayPhase::Finished {
             bail!(
                 "the replay has stopped after {}. {}",
-                count(*sent, "message"),
+                pluralize(*sent, "message"),
                 status.error.as_deref().unwrap_or_default()
             );
         }
-        Ok(format!("the replay has finished: {} read, {} sent", count(*read, "record"), count(*sent, "message")))
+        Ok(format!(
+            "the replay has finished: {} read, {} sent",
+            pluralize(*read, "record"),
+            pluralize(*sent, "message")
+        ))
     }
 }
 
@@ -95,11 +100,7 @@ pub(super) fn progress_line(status: &ReplayStatus) -> String {
         (None, Some(problem)) => format!("; waiting, because {problem}"),
         (None, None) => String::new(),
     };
-    format!("{percent} % read, up to {reached}; {} sent{waiting}", count(*sent, "message"))
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+    format!("{percent} % read, up to {reached}; {} sent{waiting}", pluralize(*sent, "message"))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::rules::{NewRuleTrial, RuleTrial, TRIALS_PATH, TrialProgress};
 use tidegate_admin::site_file::source::SiteFile;
+use tidegate_base::text::pluralize;
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 
@@ -158,11 +159,10 @@ fn timeline(RuleTrial { findings, .. }: &RuleTrial) -> Vec<String> {
     if findings.firing_count != shown {
         lines.push(format!("only the first {shown} firings are shown; choose a later start with --from"));
     }
-    let count = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     lines.push(format!(
         "{} on {} from {} to {}; nothing was sent",
-        count(findings.firing_count, "firing"),
-        count(findings.value_count, "value"),
+        pluralize(findings.firing_count, "firing"),
+        pluralize(findings.value_count, "value"),
         times.format(&findings.from),
         times.format(&findings.to),
     ));

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use nix::unistd::geteuid;
 use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_base::config::{Durability, StoreConfig};
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::process::data_dir::{DAMAGE_MARKER_FILE, flush_file};
 use tidegate_core::App;
 use tidegate_server::access::{KeyKind, SigningKey};
@@ -66,7 +67,7 @@ impl Database {
     /// Where a degraded run leaves its marker: in memory, and in the data directory in case that still works.
     fn degraded_run_markers(&self) -> impl Iterator<Item = PathBuf> + use<> {
         let dir = std::path::absolute(&self.dir).unwrap_or_default();
-        let digest = tidegate_plugin::digest(dir.as_os_str().as_encoded_bytes());
+        let digest = sha256_hex(dir.as_os_str().as_encoded_bytes());
         let runtime_dir = std::env::var_os("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
         [runtime_dir.join(format!("tidegate-{DEGRADED_RUN_MARKER}-{digest:.16}")), dir.join(DEGRADED_RUN_MARKER)]
             .into_iter()

@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
@@ -30,7 +31,7 @@ pub struct ShortHash(i64);
 impl ShortHash {
     /// The order of fields does not matter.
     pub fn of(document: &Value) -> Self {
-        let digest = tidegate_plugin::digest(document.to_string().as_bytes());
+        let digest = sha256_hex(document.to_string().as_bytes());
         Self::parse(&digest[..DIGITS]).expect("invariant: a digest is hexadecimal")
     }
 

@@ -11,6 +11,7 @@ use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
+use tidegate_base::text::pluralize;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit::{FieldChange, View};
@@ -68,7 +69,7 @@ impl SiteFileChange {
     /// Notes that the change deletes `count` things, unless that is 0. `what` is in the singular.
     pub(super) fn note_deletion(&mut self, count: u64, what: &str) {
         if count > 0 {
-            self.add_note(&format!("deletes {count} {what}{}", if count == 1 { "" } else { "s" }));
+            self.add_note(&format!("deletes {}", pluralize(count, what)));
         }
     }
 }

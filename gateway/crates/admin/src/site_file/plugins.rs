@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
+use tidegate_base::digest::sha256_hex;
 use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
 use tidegate_plugin::PluginSource;
@@ -38,7 +39,7 @@ pub(super) async fn plan(
         let is_first = planner.used.insert((KIND, name.clone()));
         let entry = catalog.files.entry(label.clone()).or_default();
         let Some(upload) = parse(planner, &path, &name, fields) else { continue };
-        let digest = tidegate_plugin::digest(&upload.body);
+        let digest = sha256_hex(&upload.body);
         let versions = catalog.stored.get(&name).map_or(&[][..], Vec::as_slice);
         let is_same = |row: &PluginVersion| {
             row.digest == digest

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
+use tidegate_base::digest::sha256_hex;
 use tidegate_core::error::ApiError;
 use tidegate_engine::tables::{TableUpload, check_name};
 use tidegate_server::http::caller::Caller;
@@ -31,7 +32,7 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         undescribed.remove(&name);
         planner.errors.check_name(&path, check_name(&name));
         let Some(upload) = parse(planner, &path, name, fields) else { continue };
-        let digest = tidegate_plugin::digest(&upload.file);
+        let digest = sha256_hex(&upload.file);
         let change = compare(planner, &upload, &digest);
         let new_content = change.is_some().then(|| upload.file.clone());
         planner.files.push(AttachedFile { kind: KIND, item: upload.name.clone(), digest, new_content });

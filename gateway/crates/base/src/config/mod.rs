@@ -23,7 +23,7 @@ pub use backup::BackupConfig;
 pub use influx::InfluxConfig;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use profile::Profile;
-pub use rollouts::RolloutsConfig;
+pub use rollouts::{RolloutsConfig, list_items};
 pub(crate) use rules::{CommandsConfig, RulesConfig};
 pub use settings::*;
 pub use startup::{OnSiteError, StartupConfig};

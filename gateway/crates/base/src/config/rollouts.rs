@@ -29,5 +29,10 @@ impl RolloutsConfig {
 }
 
 fn lists(list: Option<&str>, item: &str) -> bool {
-    !item.is_empty() && list.unwrap_or_default().split(',').any(|listed| listed.trim() == item)
+    list_items(list.unwrap_or_default()).any(|listed| listed == item)
+}
+
+/// The items of a setting with several values.
+pub fn list_items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }

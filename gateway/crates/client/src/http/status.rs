@@ -27,6 +27,7 @@ pub(crate) fn response_failure(response: &Response<Bytes>, secrets: &SecretFilte
         retry_after,
         is_message_specific: matches!(status.as_u16(), 400 | 409 | 413 | 422),
         suspicion: if retry_after.is_some() { Suspicion::None } else { suspicion(status) },
+        is_certificate_invalid: false,
     }
 }
 

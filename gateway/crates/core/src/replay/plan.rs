@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::{MissedPeriod, TopicKey};
 use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, SubscriptionSelector};
 use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_plugin::{PluginInstance, World, digest};
+use tidegate_plugin::{PluginInstance, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 
@@ -114,7 +115,7 @@ impl ReplaySubject {
         };
         let selections: Vec<_> = self.subscriptions.iter().map(describe).collect();
         let plugins: Vec<_> = self.plugins().map(PluginInstance::fingerprint).collect();
-        digest(serde_json::json!([selections, plugins]).to_string().as_bytes())
+        sha256_hex(serde_json::json!([selections, plugins]).to_string().as_bytes())
     }
 
     fn selects(&self, api: Api) -> bool {

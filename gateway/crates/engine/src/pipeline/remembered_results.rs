@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use tidegate_plugin::{NewBody, PluginInstance, digest};
+use tidegate_base::digest::sha256_hex;
+use tidegate_plugin::{NewBody, PluginInstance};
 
 use super::RoutedMessage;
 use crate::backlog::HeldResult;
@@ -38,7 +39,7 @@ impl RememberedResults {
     /// Takes the result that `transform` gave for this message before it was held.
     pub(super) fn take_stored(&mut self, routed: &RoutedMessage, transform: &PluginInstance) -> Option<NewBody> {
         let stored = self.stored.get_mut(&routed.number)?;
-        let input = digest(&routed.message.body);
+        let input = sha256_hex(&routed.message.body);
         let index =
             stored.iter().position(|result| result.plugin == transform.fingerprint() && result.input == input)?;
         let HeldResult { body, content_type, .. } = stored.remove(index);
@@ -60,7 +61,7 @@ impl RememberedResults {
     pub(super) fn to_store(&self, routed: &RoutedMessage) -> Vec<HeldResult> {
         let encode = |CurrentResult { plugin, input, output }: &CurrentResult| HeldResult {
             plugin: *plugin,
-            input: digest(input),
+            input: sha256_hex(input),
             body: (output.bytes != *input).then(|| STANDARD.encode(&output.bytes)),
             content_type: output.content_type.as_deref().map(str::to_owned),
         };

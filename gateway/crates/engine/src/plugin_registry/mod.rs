@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use sqlx::SqlitePool;
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::locks::{KeyedLocks, KeyedSemaphore};
@@ -202,7 +203,7 @@ impl PluginRegistry {
             let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
             let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
             let plugin = self.load_next_version(tenant, &upload, source).await?;
-            let digest = tidegate_plugin::digest(&upload.body);
+            let digest = sha256_hex(&upload.body);
             let stored = self.store_version(tenant, &plugin, upload, digest.clone(), now_ms).await;
             match stored {
                 Ok(_) => self.cache_loaded(&plugin),

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::json;
 use sqlx::SqlitePool;
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::directory::{LoadedTables, StoredTable};
 use super::limits::{TableLimits, check_name};
-use super::reader::read_table;
+use super::reader::{read_stored_table, read_table};
 use super::table::LookupTable;
 use crate::audit::{self, View};
 use crate::writer::Change;
@@ -223,15 +224,15 @@ impl TableRegistry {
         let key = upload.key.clone();
         let max_bytes = self.limits.table_bytes;
         let reading = tokio::task::spawn_blocking(move || {
-            read_table(&file, key.as_deref(), max_bytes).map(|table| (table, tidegate_plugin::digest(&file)))
+            read_table(&file, key.as_deref(), max_bytes).map(|table| (table, sha256_hex(&file)))
         });
         reading.await.map_err(|_| "reading the file was interrupted; try again".to_owned())?
     }
 }
 
 fn read_stored((tenant, name, requested_key, digest, author, uploaded_ms, file): TableRow) -> (Tenant, StoredTable) {
-    let content = if tidegate_plugin::digest(&file) == digest {
-        read_table(&file, requested_key.as_deref(), MAX_STORED_BYTES)
+    let content = if sha256_hex(&file) == digest {
+        read_stored_table(&file, requested_key.as_deref(), MAX_STORED_BYTES)
     } else {
         Err("the file does not match its digest".to_owned())
     };

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
+use tidegate_base::digest::sha256_hex;
 use tidegate_store::{Statement, Value};
 
 pub(crate) const PART_BYTES: usize = 128 << 10;
@@ -29,11 +29,6 @@ pub struct Manifest {
 impl Manifest {
     /// The limit on the site file with all its files. A gateway with the small profile has a lower one.
     pub const MAX_REVISION_BYTES: usize = 24 << 20;
-}
-
-/// The SHA-256 of a file, in hexadecimal.
-pub fn digest_of(content: &[u8]) -> String {
-    digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// One of two separate sets of files, because a centre can be a site too.
@@ -61,7 +56,7 @@ impl RevisionFiles {
             content.extend(bytes);
             part += 1;
         }
-        Ok((part > 0 && digest_of(&content) == digest).then_some(content))
+        Ok((part > 0 && sha256_hex(&content) == digest).then_some(content))
     }
 
     pub(crate) async fn read_part(self, store: &SqlitePool, digest: &str, part: u32) -> sqlx::Result<Option<Vec<u8>>> {

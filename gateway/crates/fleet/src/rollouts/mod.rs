@@ -13,7 +13,7 @@ mod plan;
 mod registry;
 
 pub(crate) use self::files::PART_BYTES;
-pub use self::files::{Manifest, RevisionFiles, digest_of};
+pub use self::files::{Manifest, RevisionFiles};
 pub use self::messages::{AttemptState, RevisionAttempt, RevisionOffer, RevisionReport, RolloutOptions};
 pub use self::plan::{RevisionState, Rollout, SiteRevision};
 pub use self::registry::{NewRevision, Revision, Rollouts};

@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit::{self, Actor};
@@ -16,7 +17,7 @@ use tidegate_server::http::json_response::to_json;
 use tidegate_store::{Statement, Value};
 use tokio::sync::{Mutex, watch};
 
-use super::files::{Manifest, RevisionFiles, digest_of};
+use super::files::{Manifest, RevisionFiles};
 use super::messages::{AttemptState, RevisionOffer, RevisionReport, RolloutOptions};
 use super::plan::{RevisionState, Rollout, RolloutPlan, SiteRevision};
 use crate::sites::{Site, SiteStatus, Sites};
@@ -145,7 +146,7 @@ impl Rollouts {
                 "A revision may have {limit} MiB with its plugins and tables."
             )));
         }
-        let digests: BTreeMap<_, _> = files.iter().map(|(path, content)| (path.clone(), digest_of(content))).collect();
+        let digests: BTreeMap<_, _> = files.iter().map(|(path, content)| (path.clone(), sha256_hex(content))).collect();
         let mut statements = Vec::new();
         for (content, digest) in files.values().zip(digests.values()) {
             statements.extend(RevisionFiles::Created.insert(digest, content));
@@ -153,7 +154,7 @@ impl Rollouts {
         let files: Vec<_> = digests.values().cloned().collect();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let manifest = Bytes::from(to_json(&Manifest { name: name.clone(), source, files: digests, version }));
-        let digest = digest_of(&manifest);
+        let digest = sha256_hex(&manifest);
         statements.extend(RevisionFiles::Created.insert(&digest, &manifest));
 
         let _guard = self.change_lock.lock().await;

@@ -102,7 +102,7 @@ impl JsonLdContext {
 
 /// The first 128 bits of the SHA-256 hash, in hex.
 pub(super) fn hash_id(text: &str) -> String {
-    digest(&SHA256, text.as_bytes()).as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    tidegate_base::digest::hex(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
 }
 
 #[cfg(test)]

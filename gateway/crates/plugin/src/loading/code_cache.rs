@@ -174,19 +174,13 @@ pub(crate) fn write_atomically(name: &str, path: &Path, code: &[u8], mode: u32) 
     write_result
 }
 
-/// The SHA-256 hash of a component in lowercase hex, which identifies it in the cache.
-#[must_use]
-pub fn digest(component: &[u8]) -> String {
-    hex(aws_lc_rs::digest::digest(&SHA256, component).as_ref())
-}
-
 /// The name covers everything that determines the compiled code: the wasm, the compiler and its settings.
 #[cfg(feature = "compiler")]
 fn file_name(engine: &Engine, digest: &str) -> String {
     let mut settings = Sha256Hasher(Context::new(&SHA256));
     std::hash::Hash::hash(&engine.precompile_compatibility_hash(), &mut settings);
     let settings = settings.0.finish();
-    format!("{digest}-{}.cwasm", hex(&settings.as_ref()[..8]))
+    format!("{digest}-{}.cwasm", tidegate_base::digest::hex(&settings.as_ref()[..8]))
 }
 
 /// Without a compiler, only precompiled code is available.
@@ -237,14 +231,6 @@ fn deserialize(engine: &Engine, code: &[u8]) -> wasmtime::Result<Component> {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 /// Adapts SHA-256 to `Hasher`, for a hash that is the same in every process, and to `Write`.
 struct Sha256Hasher(Context);
 
@@ -286,7 +272,7 @@ mod tests {
         let engine = create_engine(&PluginLimits::default()).unwrap();
         let wasm = b"\0asm\x0d\0\x01\0";
         let code = engine.precompile_component(wasm).unwrap();
-        let digest = digest(wasm);
+        let digest = tidegate_base::digest::sha256_hex(wasm);
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = temp_dir.path().join("cache");
         let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();

@@ -6,8 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tidegate_base::digest::sha256_hex;
+
 use super::built_ins::COMPONENTS;
-use super::code_cache::{digest, precompiled_file_name, write_atomically};
+use super::code_cache::{precompiled_file_name, write_atomically};
 use super::compile_target::CompileTarget;
 use super::compiler::precompile;
 use super::loader::{SCRIPT_RUNNER_GZIP, SCRIPT_RUNNER_NAME, check_preamble};
@@ -40,7 +42,7 @@ pub fn compile_to_dir(wasm: &[u8], target: Option<CompileTarget>, dir: &Path) ->
         )
     })?;
     let code = precompile(&engine, wasm)?;
-    let name = precompiled_file_name(&digest(wasm), target.file_name());
+    let name = precompiled_file_name(&sha256_hex(wasm), target.file_name());
     let path = dir.join(&name);
     // World-readable, since the gateway may run as another user.
     fs::create_dir_all(dir)

@@ -6,9 +6,9 @@
 use std::borrow::Cow;
 use std::io::Read as _;
 
-use flate2::bufread::GzDecoder;
+use tidegate_base::digest::sha256_hex;
 
-use super::code_cache::digest;
+use flate2::bufread::GzDecoder;
 
 /// A component that is not compiled yet.
 pub(crate) enum WasmSource {
@@ -25,7 +25,7 @@ impl WasmSource {
             Self::Embedded { name, .. } => {
                 recorded_digest(name).expect("invariant: DIGESTS lists every component").to_owned()
             }
-            Self::External(wasm) => digest(wasm),
+            Self::External(wasm) => sha256_hex(wasm),
         }
     }
 
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn recorded_digests_match_the_components() {
         for (name, wasm) in embedded_components() {
-            assert_eq!(recorded_digest(name), Some(&*digest(&wasm)), "{name}");
+            assert_eq!(recorded_digest(name), Some(&*sha256_hex(&wasm)), "{name}");
         }
     }
 }

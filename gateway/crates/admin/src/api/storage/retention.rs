@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::config::{FullStorePolicy, allowed_range};
 use tidegate_base::spec;
+use tidegate_base::text::pluralize;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
@@ -193,8 +194,7 @@ pub struct ExpiringHistory {
 impl fmt::Display for ExpiringHistory {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { readings, before } = self;
-        let plural = if *readings == 1 { "" } else { "s" };
-        write!(formatter, "the history before {before} (about {readings} reading{plural})")
+        write!(formatter, "the history before {before} (about {})", pluralize(readings, "reading"))
     }
 }
 

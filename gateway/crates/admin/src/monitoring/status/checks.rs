@@ -23,7 +23,7 @@ use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
-use super::replay_checks::{check_replays, describe_gaps, without_repaired_drops};
+use super::replay_checks::{check_replays, describe_gaps, has_filled_gap};
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
@@ -95,11 +95,11 @@ pub(super) fn collect_status(
     sections.push(StatusSection::new(Component::Rules, check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
     if !topics.is_empty() || queues.is_empty() {
-        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names)));
+        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names, |_| false)));
     }
     if !queues.is_empty() {
-        let queues: Vec<_> = queues.into_iter().map(|queue| without_repaired_drops(app, queue)).collect();
-        sections.push(StatusSection::new(Component::Queues, check_topics(&queues, &names)));
+        let checked = check_topics(queues, &names, |queue| has_filled_gap(app, queue));
+        sections.push(StatusSection::new(Component::Queues, checked));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());

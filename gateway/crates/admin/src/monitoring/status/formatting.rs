@@ -31,7 +31,3 @@ pub fn format_bytes(bytes: u64) -> String {
     let tenths = (bytes >> (bits - 10)) * 10 / 1024;
     if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
 }
-
-pub(super) fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use tidegate_base::problems::Condition;
+use tidegate_base::text::pluralize;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
 
@@ -15,7 +16,7 @@ pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, Status
     let servers = &status.bootstrap_servers;
     let spool = match status.streams.iter().map(|stream| stream.spool_records).sum::<u64>() {
         0 => "spool empty".to_owned(),
-        records => format!("{} in the spool", format_records(records)),
+        records => format!("{} in the spool", pluralize(records, "record")),
     };
     let lag: u64 = status.streams.iter().map(|stream| stream.lag).sum();
     // Without a connection the lag is unknown.
@@ -71,7 +72,7 @@ fn check_recent_drops(status: &KafkaStatus, now: Instant) -> StatusProblems {
             if age < REFUSAL_WARNING_PERIOD {
                 let text = format!(
                     "{} of stream {} dropped since startup ({reason}), most recently {} ago: {description}",
-                    format_records(*count),
+                    pluralize(count, "record"),
                     stream.name,
                     format_duration(age.as_secs())
                 );
@@ -91,10 +92,6 @@ fn summarize_drops(status: &KafkaStatus) -> String {
     }
     let counts: Vec<_> = totals.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     if counts.is_empty() { String::new() } else { format!("; dropped since startup: {}", abbreviate_list(&counts)) }
-}
-
-fn format_records(count: u64) -> String {
-    format!("{count} record{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

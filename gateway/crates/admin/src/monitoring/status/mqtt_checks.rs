@@ -115,8 +115,8 @@ fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Ins
             }
             let client_id: String = client_id.chars().take(MAX_CLIENT_ID_CHARS).collect();
             let text = format!(
-                "{count} message{}{} dropped since startup ({}), most recently {} ago{}: {}",
-                if *count == 1 { "" } else { "s" },
+                "{}{} dropped since startup ({}), most recently {} ago{}: {}",
+                pluralize(count, "message"),
                 tenant_suffix(tenant, viewer),
                 reason.as_str(),
                 format_duration(age.as_secs()),

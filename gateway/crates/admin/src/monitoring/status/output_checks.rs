@@ -45,11 +45,7 @@ pub(super) fn check_endpoints(
     let counts = if all_own_queues && subscriptions.is_empty() {
         pluralize(outputs.len(), "output")
     } else {
-        format!(
-            "{}, {}",
-            pluralize(outputs.len(), "push consumer"),
-            pluralize(subscriptions.len(), "NGSI-LD subscription")
-        )
+        format!("{}, {}", pluralize(outputs.len(), "output"), pluralize(subscriptions.len(), "NGSI-LD subscription"))
     };
     (counts + &summarize_outputs(outputs), problems)
 }

@@ -71,15 +71,10 @@ pub(super) fn describe_gaps(app: &AdminState, outputs: &[OutputHealth], names: &
     gaps
 }
 
-/// What a link's queue has dropped is no longer a problem once the link has filled its gap.
-pub(super) fn without_repaired_drops(app: &AdminState, queue: &TopicStatistics) -> TopicStatistics {
-    let is_repaired = |name: &str| {
-        let outputs = app.outputs.list(&queue.key.tenant);
-        let is_link = outputs.iter().any(|it| it.topic == queue.key && it.settings().target.is_site_link());
-        let receiver = ReplayReceiver::find(&app.topics, &queue.key, name);
-        is_link && receiver.is_some_and(|receiver| receiver.missed_period(app.clock.now_ms()).is_none())
-    };
-    let mut repaired = queue.clone();
-    repaired.drops.last_drop.take_if(|_| queue.key.owning_output().is_some_and(is_repaired));
-    repaired
+/// Whether the queue belongs to an output that fills its gaps by itself, and has done so.
+pub(super) fn has_filled_gap(app: &AdminState, queue: &TopicStatistics) -> bool {
+    let outputs = app.outputs.list(&queue.key.tenant);
+    let link = outputs.iter().find(|output| output.topic == queue.key && output.settings().target.is_site_link());
+    let receiver = link.and_then(|link| ReplayReceiver::find(&app.topics, &link.topic, &link.consumer));
+    receiver.is_some_and(|receiver| receiver.missed_period(app.clock.now_ms()).is_none())
 }

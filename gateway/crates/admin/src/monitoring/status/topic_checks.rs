@@ -43,10 +43,11 @@ pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatist
     classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
 }
 
-/// `topics` are either the own queues of outputs, or other topics.
+/// `topics` are either the own queues of outputs, or other topics. Dropped messages are no problem once their gap is filled.
 pub(super) fn check_topics<'a>(
     topics: impl IntoIterator<Item = &'a TopicStatistics>,
     names: &DisplayNames<'_>,
+    has_filled_gap: impl Fn(&TopicStatistics) -> bool,
 ) -> (String, Vec<StatusProblem>) {
     let topics: Vec<_> = topics.into_iter().collect();
     let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
@@ -68,7 +69,7 @@ pub(super) fn check_topics<'a>(
             };
             problems.push((Reverse(percent), Condition::Filling, description, &topic.key));
         }
-        if let Some(drops) = describe_queue_drops(topic) {
+        if let Some(drops) = describe_queue_drops(topic).filter(|_| !has_filled_gap(topic)) {
             let description = format!("{}: {drops}", names.topic(&topic.key));
             problems.push((Reverse(100), Condition::Dropped, description, &topic.key));
         }
@@ -302,9 +303,9 @@ mod tests {
             topic("ring", OnFull::EvictOldest, Vec::new()),
             below_threshold,
         ];
-        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests());
+        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests(), |_| false);
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
-        assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
+        assert!(check_topics(&topics[..1], &DisplayNames::for_tests(), |_| false).0.starts_with("1 topic, "));
         let expected = [
             ("queue full", Condition::Filling, "full uses 80 % of its quota; new messages are refused at 100 %"),
             (

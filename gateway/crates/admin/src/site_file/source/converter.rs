@@ -8,6 +8,7 @@ use crate::site_file::{FILE_SECTIONS, FieldError, PLUGIN_CONTENT, can_be_referen
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
+use tidegate_base::digest::sha256_hex;
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, spreadsheet_text};
 use tidegate_base::tls::pem::decode_with_lf;
 use toml::Spanned;
@@ -249,7 +250,7 @@ impl<'a> Converter<'a> {
             ReferenceKind::DriverFile => {
                 let text = self.read_file(argument, spreadsheet_text)?;
                 self.reserve(text.len())?;
-                self.report.file_digests.insert(tidegate_plugin::digest(text.as_bytes()));
+                self.report.file_digests.insert(sha256_hex(text.as_bytes()));
                 Ok(text.into())
             }
         }
@@ -313,7 +314,7 @@ impl<'a> Converter<'a> {
         *path = Path::new(&file).file_name().unwrap_or_default().to_string_lossy().into_owned();
         let content = self.files.read(&file, MAX_INCLUDED_BYTES as u64, Ok)?;
         self.reserve(content.len())?;
-        self.report.file_digests.insert(tidegate_plugin::digest(&content));
+        self.report.file_digests.insert(sha256_hex(&content));
         fields.insert(PLUGIN_CONTENT.to_owned(), STANDARD.encode(content).into());
         Ok(())
     }

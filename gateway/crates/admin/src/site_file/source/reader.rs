@@ -14,6 +14,7 @@ use serde_json::Value;
 use tidegate_backup::SiteReferences;
 use tidegate_base::config::RolloutsConfig;
 use tidegate_base::process::current_process::read_variable;
+use tidegate_base::text::pluralize;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -50,7 +51,7 @@ pub struct InvalidSiteFile {
 impl fmt::Display for InvalidSiteFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.lines.len();
-        write!(f, "{} has {count} error{}; nothing was changed", self.name, if count == 1 { "" } else { "s" })
+        write!(f, "{} has {}; nothing was changed", self.name, pluralize(count, "error"))
     }
 }
 

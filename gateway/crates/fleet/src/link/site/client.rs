@@ -132,7 +132,7 @@ pub(super) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T, Clie
 }
 
 fn with_certificate_remedy(mut failure: ClientFailure) -> ClientFailure {
-    if failure.kind == ClientFailureKind::Unreachable && failure.reason.contains("certificate") {
+    if failure.is_certificate_invalid {
         failure.reason += ". If the central gateway has lost its CA or has a new address, restore its complete backup, \
                            or correct the variables central and central_ca of this site";
     }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tidegate_client::failure::{ClientFailure, Suspicion};
+use tidegate_client::failure::ClientFailure;
 use tokio::sync::MutexGuard;
 
 use super::client::{local_failure, parse_response};
@@ -20,13 +20,11 @@ impl SiteLink {
     /// While the returned guard lives, no comparison begins. So no message can overtake current values.
     pub(super) async fn compare_if_needed(&self) -> Result<MutexGuard<'_, ComparedState>, ClientFailure> {
         let mut compared = self.compared.lock().await;
-        // The failure concerns no message of the queue.
-        let unspecific = |failure: ClientFailure| failure.with_message_specific(false).with_suspicion(Suspicion::None);
         if self.client.epoch().is_none() {
-            self.client.ping().await.map_err(unspecific)?;
+            self.client.ping().await.map_err(ClientFailure::for_all_messages)?;
         }
         if self.client.can_compare() {
-            self.compare(&mut compared).await.map_err(unspecific)?;
+            self.compare(&mut compared).await.map_err(ClientFailure::for_all_messages)?;
         }
         Ok(compared)
     }
