@@ -12,9 +12,21 @@ use tidegate_csv::{PlainNumbers, PlainRows};
 
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
 
+const TABLE_FILE: ExpectedFile = ExpectedFile {
+    name: "CSV or JSON",
+    accepts: &[FileKind::Csv, FileKind::Json, FileKind::Empty],
+    ..ExpectedFile::CSV
+};
+
 /// Reads a file, whose first character decides between JSON and CSV. `key` names the column with the keys, by default
 /// the first. An error in a row starts with its line.
 pub(super) fn read_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Result<LookupTable, String> {
+    TABLE_FILE.check(file).map_err(|error| error.to_string())?;
+    read_stored_table(file, key, max_bytes)
+}
+
+/// Like [`read_table`], but does not check the kind of file. What an earlier version has accepted stays readable.
+pub(super) fn read_stored_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Result<LookupTable, String> {
     if file.len() > max_bytes {
         return Err(too_large(max_bytes));
     }
@@ -31,10 +43,6 @@ pub(super) fn read_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Re
 
 /// Does not copy a file in UTF-8.
 fn decode(file: &[u8]) -> Result<Cow<'_, str>, String> {
-    let accepts = &[FileKind::Csv, FileKind::Json, FileKind::Empty];
-    ExpectedFile { name: "CSV or JSON", accepts, ..ExpectedFile::CSV }
-        .check(file)
-        .map_err(|error| error.to_string())?;
     if has_utf16_mark(file) && !file.len().is_multiple_of(2) {
         return Err("the file is in UTF-16, and ends in the middle of a character; export it again".to_owned());
     }

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_plugin::TableDirectory as _;
 
 use super::limits::{MAX_TABLES_PER_TENANT, MIB};
-use super::reader::read_table;
+use super::reader::{read_stored_table, read_table};
 use super::table::{MAX_COLUMNS, MAX_ROW_BYTES};
 use super::{LoadedTables, LocalTables, LookupTable, StoredTable, TableFormat, TableLimits, check_name};
 
@@ -150,6 +150,14 @@ fn errors_name_their_line() {
         assert_refused(text, None, reason);
     }
     assert_refused("id,serial\n", Some("Serial"), "line 1: the header has no column 'Serial' for the keys");
+}
+
+#[test]
+fn yaml_is_refused_unless_it_is_already_stored() {
+    let yaml = "rooms:\n- hall\n";
+    assert_refused(yaml, None, "the file is YAML");
+    let stored = read_stored_table(yaml.as_bytes(), None, MIB).unwrap();
+    assert_eq!(row(&stored, "- hall"), json!({"rooms:": "- hall"}));
 }
 
 #[test]
