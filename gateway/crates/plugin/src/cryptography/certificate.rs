@@ -1,30 +1,24 @@
 //! An X.509 certificate with an RSA key, and the operations with that public key.
 //!
 //! A certificate is trusted by its fingerprint, so its issuer and signature do not matter. Neither do its dates,
-//! because the clocks of the gateway and of equipment are often wrong.
+//! because the clocks of the gateway and of equipment are often wrong. So only the fields that are used have to be
+//! valid.
 
 use aws_lc_rs::rsa::{OaepAlgorithm, OaepPublicEncryptingKey, PublicEncryptingKey};
 use aws_lc_rs::signature::{RsaParameters, UnparsedPublicKey};
 use tidegate_base::tls::fingerprint::{Fingerprint, sha1_thumbprint};
-use x509_cert::certificate::{CertificateInner, Profile};
-use x509_cert::der::{self, Decode as _, Encode as _, Reader as _, SliceReader};
+use x509_cert::der::oid::AssociatedOid as _;
+use x509_cert::der::{self, AnyRef, Decode as _, Reader as _, SliceReader, Tag, Tagged as _};
+use x509_cert::ext::Extensions;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::serial_number::SerialNumber;
+use x509_cert::name::Name;
 
 const MAX_CERTIFICATE_BYTES: usize = 16 << 10;
 /// The library itself refuses keys below 2,048 bits.
 const MAX_KEY_BITS: usize = 4_096;
-
-/// Accepts serial numbers that are longer than RFC 5280 allows.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct AnySerialNumber;
-
-impl Profile for AnySerialNumber {
-    fn check_serial_number(_: &SerialNumber<Self>) -> der::Result<()> {
-        Ok(())
-    }
-}
+const VERSION_TAG: u8 = 0xA0;
+const EXTENSIONS_TAG: u8 = 0xA3;
 
 /// A parsed certificate.
 pub struct Certificate {
@@ -36,9 +30,9 @@ pub struct Certificate {
     pub subject: String,
     /// The first URI among its alternative names.
     pub uri: Option<String>,
-    /// In Unix milliseconds.
+    /// In Unix milliseconds, or 0 if it is unreadable.
     pub valid_from_ms: i64,
-    /// In Unix milliseconds.
+    /// In Unix milliseconds, or 0 if it is unreadable.
     pub valid_until_ms: i64,
     key_der: Vec<u8>,
     key: OaepPublicEncryptingKey,
@@ -52,24 +46,26 @@ impl Certificate {
         if der.len() > MAX_CERTIFICATE_BYTES {
             return Err(format!("has more than {MAX_CERTIFICATE_BYTES} bytes"));
         }
-        let parsed = CertificateInner::<AnySerialNumber>::from_der(der).map_err(unreadable)?;
-        let content = parsed.tbs_certificate();
-        let key_der = content.subject_public_key_info().to_der().map_err(unreadable)?;
-        let key = PublicEncryptingKey::from_der(&key_der).ok().filter(|key| key.key_size_bits() <= MAX_KEY_BITS);
+        let content = split_sequence(der).map_err(unreadable)?.first().copied().unwrap_or_default();
+        let fields = split_sequence(content).map_err(unreadable)?;
+        let has_version = fields.first().is_some_and(|field| field.starts_with(&[VERSION_TAG]));
+        let [_serial_number, _algorithm, _issuer, validity, subject, key_der, optional @ ..] =
+            &fields[has_version.into()..]
+        else {
+            return Err("is not a valid X.509 certificate (it lacks fields)".to_owned());
+        };
+        let times = split_sequence(validity).map_err(unreadable)?;
+        let time_ms = |index: usize| times.get(index).and_then(|time| parse_time(time)).unwrap_or_default();
+        let key = PublicEncryptingKey::from_der(key_der).ok().filter(|key| key.key_size_bits() <= MAX_KEY_BITS);
         let key = key.and_then(|key| OaepPublicEncryptingKey::new(key).ok());
-        let names = content.get_extension::<SubjectAltName>().ok().flatten();
-        let uri = names.into_iter().flat_map(|(_, names)| names.0).find_map(|name| match name {
-            GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
-            _ => None,
-        });
         Ok(Self {
             der: der.to_vec(),
             fingerprint: Fingerprint::of(der),
-            subject: content.subject().to_string(),
-            uri,
-            valid_from_ms: content.validity().not_before.to_unix_duration().as_millis() as i64,
-            valid_until_ms: content.validity().not_after.to_unix_duration().as_millis() as i64,
-            key_der,
+            subject: Name::from_der(subject).map_err(unreadable)?.to_string(),
+            uri: optional.iter().find(|field| field.starts_with(&[EXTENSIONS_TAG])).and_then(|field| find_uri(field)),
+            valid_from_ms: time_ms(0),
+            valid_until_ms: time_ms(1),
+            key_der: key_der.to_vec(),
             key: key.ok_or("does not have an RSA key of 2048 to 4096 bits")?,
         })
     }
@@ -93,4 +89,39 @@ impl Certificate {
         self.key.encrypt(padding, block, &mut encrypted, None).map_err(|_| "the block is too long for the key")?;
         Ok(encrypted)
     }
+}
+
+/// Returns the elements of a constructed value, each with its tag and length.
+fn split_sequence(der: &[u8]) -> der::Result<Vec<&[u8]>> {
+    let mut reader = SliceReader::new(AnyRef::from_der(der)?.value())?;
+    let mut elements = Vec::new();
+    while !reader.is_finished() {
+        elements.push(reader.tlv_bytes()?);
+    }
+    Ok(elements)
+}
+
+/// Returns Unix milliseconds. Unlike `x509_cert`, this accepts zone offsets and years before 1970, which a device
+/// creates if its clock is not set.
+fn parse_time(der: &[u8]) -> Option<i64> {
+    let time = AnyRef::from_der(der).ok()?;
+    let text = str::from_utf8(time.value()).ok()?;
+    let century = match time.tag() {
+        Tag::UtcTime if text < "50" => "20",
+        Tag::UtcTime => "19",
+        _ => "",
+    };
+    let text = [century, text].concat();
+    let (date, time_of_day) = text.split_at_checked("YYYYMMDD".len())?;
+    Some(format!("{date}T{time_of_day}").parse::<jiff::Timestamp>().ok()?.as_millisecond())
+}
+
+fn find_uri(field: &[u8]) -> Option<String> {
+    let extensions = Extensions::from_der(AnyRef::from_der(field).ok()?.value()).ok()?;
+    let extension = extensions.iter().find(|extension| extension.extn_id == SubjectAltName::OID)?;
+    let names = SubjectAltName::from_der(extension.extn_value.as_bytes()).ok()?;
+    names.0.into_iter().find_map(|name| match name {
+        GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
+        _ => None,
+    })
 }

@@ -46,6 +46,25 @@ async fn rsa_refuses_changed_data_and_other_kinds_of_keys() {
     }
 }
 
+#[test]
+fn a_certificate_is_read_whatever_its_dates_are() {
+    const START: &[u8] = b"700102000000Z";
+    let (_, der) = DriverKey::generate("box", "line1").unwrap();
+    let position = der.windows(START.len()).position(|window| window == START).unwrap();
+    for (start, expected_ms) in [("700102000000Z", 86_400_000), ("691231230000Z", -3_600_000), ("not a date...", 0)] {
+        let mut changed = der.clone();
+        changed[position..][..START.len()].copy_from_slice(start.as_bytes());
+        let certificate = Certificate::parse(&changed).unwrap();
+        assert_eq!((certificate.valid_from_ms, certificate.valid_until_ms), (expected_ms, 2_524_521_600_000));
+        assert_eq!(certificate.uri.as_deref(), Some("urn:box:tidegate:line1"));
+    }
+    // Both times in the space of the original ones. The second has an offset and no seconds.
+    let mut changed = der.clone();
+    changed[position - 2..][..30].copy_from_slice(b"\x17\x0b7001020000Z\x17\x0f7001020300+0100");
+    let certificate = Certificate::parse(&changed).unwrap();
+    assert_eq!((certificate.valid_from_ms, certificate.valid_until_ms), (86_400_000, 93_600_000));
+}
+
 #[tokio::test]
 async fn an_instance_without_an_input_has_no_key_and_every_call_has_limits() {
     let mut host = host().await;

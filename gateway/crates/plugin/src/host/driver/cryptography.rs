@@ -137,8 +137,7 @@ fn check_peer(driver: &DriverState, chain: &[u8], trusted: &[String]) -> Result<
 }
 
 fn parse_peer(chain: &[u8]) -> Result<Certificate, String> {
-    Certificate::parse(chain)
-        .map_err(|reason| format!("the server's certificate {reason}; check the server's clock, and create a new one"))
+    Certificate::parse(chain).map_err(|reason| format!("the server's certificate {reason}; create a new one"))
 }
 
 fn to_guest(certificate: &Certificate) -> guest::Certificate {
