@@ -16,7 +16,7 @@ const nodeId = (name) => `nsu=urn:tidegate:test;s=${name}`;
 
 /** The server trusts the certificates in the gateway's directory. */
 async function startServer(t, { directory }) {
-  const args = [SERVER, path.join(directory, "server"), "--trusted", directory, "--many", 30];
+  const args = ["-B", SERVER, path.join(directory, "server"), "--trusted", directory, "--many", 30];
   const child = spawn(requiredVariable("TIDEGATE_PYTHON"), args);
   t.after(() => child.kill("SIGKILL"));
   let output = "";
@@ -83,6 +83,12 @@ test("OPC UA", async (t) => {
     await label("Can be set").selectOption("Yes");
     await confirm("Save");
     await see("Can be set", row("v0"));
+    for (const [opener, child] of [["Elements of LongArray", "Element"], ["Empty", "Field"]]) {
+      await click("Objects");
+      await click("Types");
+      await click(opener);
+      await see("0.5", row(child));
+    }
     await click("Objects");
     await click("Many");
     await see("Page 1 of 2");

@@ -1,5 +1,6 @@
-//! The driver `opcua` against asyncua and node-opcua. The servers take seconds to start, so one test runs all steps.
+//! The driver `opcua` against asyncua and node-opcua. The servers take seconds to start, so each test runs many steps.
 
+mod faults;
 mod proxy;
 
 use std::fs;
@@ -36,6 +37,7 @@ impl Server {
         command.arg(format!("{SOURCES}/{script}")).arg(gateway.path(library)).args(options);
         command.arg("--trusted").arg(gateway.path("trusted"));
         command.env("NODE_PATH", std::env::var_os("TIDEGATE_NODE_MODULES").expect("TIDEGATE_NODE_MODULES is not set"));
+        command.env("PYTHONDONTWRITEBYTECODE", "1");
         let process = ChildProcess::spawn_command(command, &[], &gateway.path(""), &format!("{library}-{run}"));
         let ready_line = async || Some(process.stdout().split_once("ready ")?.1.split_once('\n')?.0.to_owned());
         let line = eventually(&format!("{library} is ready"), ready_line).await;
@@ -107,14 +109,19 @@ impl Input<'_> {
         self.gateway.put(&self.path("/trust"), &json!({"fingerprint": server.fingerprint})).await.expect(204);
     }
 
+    /// Makes the servers trust the input.
+    async fn save_certificate(&self) {
+        let certificate = self.gateway.get(&self.path("/certificate")).await.expect(200).body;
+        fs::write(self.gateway.path(&format!("trusted/{}.der", self.name)), certificate).unwrap();
+    }
+
     async fn establish_trust(&self, server: &Server) {
         self.configure("trust", json!({})).await;
         self.wait_for("connectionError", "tidegate input trust").await;
         assert!(!self.proxy.take_requests().contains("Sha256"), "a channel was opened to an unknown server");
         self.configure("trust", json!({"trust": server.fingerprint})).await;
         self.wait_for("connectionError", "add the gateway's certificate").await;
-        let certificate = self.gateway.get(&self.path("/certificate")).await.expect(200).body;
-        fs::write(self.gateway.path(&format!("trusted/{}.der", self.name)), certificate).unwrap();
+        self.save_certificate().await;
         self.approve(server).await;
         self.configure("trust", json!({"password": "wrong password"})).await;
         self.wait_for("connectionError", "check `user` and `password`").await;
@@ -159,6 +166,9 @@ impl Input<'_> {
             "writable": false, "value": 181.5, "unit": "bar", "status": "Good",
         });
         assert_eq!(all.iter().find(|entry| entry["label"] == "Pressure"), Some(&pressure));
+        for path in [["Types", "LongArray", "Element"], ["Types", "Empty", "Field"]] {
+            assert!(all.iter().any(|entry| entry["path"] == json!(path) && entry["value"] == 0.5), "{path:?}");
+        }
         let mut nodes = vec![json!({"name": "absent", "node": "ns=2;i=999999"})];
         for entry in all {
             if let [folder, label] = &entry["path"].as_array().unwrap()[..]

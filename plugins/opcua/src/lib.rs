@@ -8,8 +8,8 @@
 //! | `tasks` | What a session does: monitoring, queries and writes |
 //! | `driver` | Turns the gateway's events into progress of these tasks |
 //!
-//! The time, secrets and all cryptography come through the trait `Host`, so everything else is deterministic. Section
-//! numbers refer to OPC 10000, version 1.04.
+//! The time, secrets, random bytes and the channel's cryptography come through the trait `Host`, so everything else is
+//! deterministic. Section numbers refer to OPC 10000, version 1.04.
 //!
 //! The encoding is our own, because `async-opcua-types` 0.19 does not fit. Its licence, MPL-2.0, needs an exception
 //! from the project's policy. It has about 90,000 lines and needs chrono, regex, tracing and uuid, and a larger
@@ -21,6 +21,7 @@ mod component;
 mod connection;
 mod driver;
 mod host;
+mod memory;
 mod settings;
 #[cfg(not(target_arch = "wasm32"))]
 mod simulation;

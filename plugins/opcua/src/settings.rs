@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use readings::measurement::{RESERVED_FRAGMENTS, RESERVED_SERIES, push_key};
 use readings::settings::Settings;
 use serde::Deserialize;
@@ -9,16 +11,17 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::binary::NodeAddress;
+use crate::binary::{self, NodeAddress};
 use crate::connection::policy::{POLICIES, Policy, SecurityChoice};
 use crate::connection::session::SessionOptions;
 
-const FIELDS: [&str; 13] = [
+const FIELDS: [&str; 15] = [
     "device",
     "user",
     "password",
     "security",
     "trust",
+    "certificate",
     "nodes",
     "seconds",
     "queue",
@@ -27,14 +30,17 @@ const FIELDS: [&str; 13] = [
     "refreshSeconds",
     "timeoutSeconds",
     "acceptUncertain",
+    "ignoreServerState",
 ];
-const NODE_FIELDS: [&str; 10] =
-    ["name", "node", "device", "unit", "seconds", "deadband", "writable", "absolute", "min", "max"];
+const NODE_FIELDS: [&str; 11] =
+    ["name", "node", "device", "unit", "seconds", "deadband", "writable", "absolute", "min", "max", "running"];
 
 const MAX_NODES: usize = 5000;
 const MAX_DEVICES: usize = 100;
 const MAX_FINGERPRINTS: usize = 8;
-const MAX_SECONDS: u64 = 86_400;
+const MAX_CERTIFICATE_BYTES: usize = 16 << 10;
+const MAX_RUNNING_VALUES: usize = 16;
+pub(crate) const MAX_SECONDS: u64 = 86_400;
 const MAX_QUEUE: u32 = 1000;
 const MAX_SETTING_BYTES: usize = 255;
 pub(crate) const MAX_NAME_BYTES: usize = 128;
@@ -55,6 +61,7 @@ pub(crate) struct DriverSettings {
     pub(crate) refresh_ms: Option<u64>,
     pub(crate) timeout_ms: u64,
     pub(crate) accepts_uncertain: bool,
+    pub(crate) ignores_server_state: bool,
 }
 
 pub(crate) struct NodeSettings {
@@ -70,6 +77,8 @@ pub(crate) struct NodeSettings {
     pub(crate) is_absolute: bool,
     pub(crate) min: Option<f64>,
     pub(crate) max: Option<f64>,
+    /// If this node says whether its device is running: the values that mean so, as JSON.
+    pub(crate) running: Option<Vec<String>>,
     /// Whether another node has a name that an element would get if this node were an array.
     pub(crate) are_element_names_taken: bool,
 }
@@ -94,6 +103,7 @@ impl DriverSettings {
             refresh_ms: Some(read_duration(&fields, "refreshSeconds", 0)?.unwrap_or(600_000)).filter(|ms| *ms > 0),
             timeout_ms: read_duration(&fields, "timeoutSeconds", 1)?.unwrap_or(15_000),
             accepts_uncertain: fields.flag("acceptUncertain")?.unwrap_or(false),
+            ignores_server_state: fields.flag("ignoreServerState")?.unwrap_or(false),
         };
         let device = read_text(&fields, "device", MAX_SETTING_BYTES)?;
         if !is_set(&fields, "nodes") {
@@ -112,6 +122,9 @@ impl DriverSettings {
             return Err(format!(
                 "nodes: `{device}` has more than {MAX_WRITABLE} writable nodes; give some another `device`"
             ));
+        }
+        if let Some(device) = settings.device_with_more_than(1, |node| node.running.is_some()) {
+            return Err(format!("nodes: `{device}` has several nodes with `running`; keep one"));
         }
         Ok(settings)
     }
@@ -154,6 +167,7 @@ impl DriverSettings {
             is_absolute: fields.flag("absolute")?.unwrap_or(false),
             min: fields.read("min", Ok)?,
             max: fields.read("max", Ok)?,
+            running: fields.read("running", parse_running)?,
             are_element_names_taken: false,
         };
         self.check_node(&node)?;
@@ -170,6 +184,9 @@ impl DriverSettings {
         }
         if node.is_writable && node.deadband.is_some() {
             return Err("deadband: would hide small writes; remove it, or `writable`");
+        }
+        if node.running.is_some() && (node.is_writable || node.deadband.is_some()) {
+            return Err("running: is for a state that the equipment reports; remove `writable` and `deadband`");
         }
         if node.min.zip(node.max).is_some_and(|(min, max)| min > max) {
             return Err("min: is above max; swap them");
@@ -238,7 +255,11 @@ fn read_session(fields: &Settings) -> Result<SessionOptions, String> {
     if security == SecurityChoice::None && user.is_none() && !trusted.is_empty() {
         return Err("trust: cannot be checked with `security = \"none\"`; remove one of them".to_owned());
     }
-    Ok(SessionOptions { security, trusted, user })
+    let certificate = fields.text("certificate", parse_certificate)?;
+    if security == SecurityChoice::None && certificate.is_some() {
+        return Err("certificate: is not used with `security = \"none\"`; remove one of them".to_owned());
+    }
+    Ok(SessionOptions { security, trusted, certificate, user })
 }
 
 fn is_set(fields: &Settings, name: &str) -> bool {
@@ -285,10 +306,41 @@ fn parse_security(text: &str) -> Result<SecurityChoice, String> {
     }
 }
 
+/// Takes the first certificate in PEM, or DER in Base64. The gateway parses it when it is used.
+fn parse_certificate(text: &str) -> Result<Vec<u8>, String> {
+    const SEQUENCE_TAG: u8 = 0x30;
+    let body = text.split_once("-----BEGIN CERTIFICATE-----").map_or(text, |(_, rest)| rest);
+    let body = body.split_once("-----END").map_or(body, |(body, _)| body);
+    let der = BASE64.decode(body.replace(char::is_whitespace, "")).unwrap_or_default();
+    if !der.starts_with(&[SEQUENCE_TAG]) || der.len() > MAX_CERTIFICATE_BYTES {
+        return Err(
+            "must be the text of a certificate in PEM; `openssl x509 -inform der -in FILE` prints it".to_owned()
+        );
+    }
+    Ok(der)
+}
+
+fn parse_running(value: Value) -> Result<Vec<String>, String> {
+    let to_json = |entry: Value| match entry {
+        Value::Bool(is_on) => Some(binary::Value::Boolean(is_on).to_json()),
+        Value::Number(number) => Some(binary::Value::Double(number.as_f64()?).to_json()),
+        Value::String(text) if text.len() <= MAX_SETTING_BYTES => Some(binary::Value::Text(text).to_json()),
+        _ => None,
+    };
+    let values: Option<Vec<_>> = to_list(value).into_iter().map(to_json).collect();
+    values.filter(|values| (1..=MAX_RUNNING_VALUES).contains(&values.len())).ok_or_else(|| {
+        format!("must be a number, true, false or a short text, or 1 to {MAX_RUNNING_VALUES} of them in a list")
+    })
+}
+
+fn to_list(value: Value) -> Vec<Value> {
+    if let Value::Array(entries) = value { entries } else { vec![value] }
+}
+
 /// The gateway parses the fingerprints. This catches the usual mistake, a SHA-1 thumbprint, before the input is saved.
 fn parse_trust(value: Value) -> Result<Vec<String>, String> {
     const DIGITS: usize = 64;
-    let entries = if let Value::Array(entries) = value { entries } else { vec![value] };
+    let entries = to_list(value);
     let is_long_enough = |text: &&str| text.bytes().filter(u8::is_ascii_hexdigit).count() >= DIGITS;
     let fingerprints: Vec<_> =
         entries.iter().filter_map(Value::as_str).filter(is_long_enough).map(str::to_owned).collect();

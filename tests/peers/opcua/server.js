@@ -113,7 +113,11 @@ function addNodes(space) {
   const types = addFolder(namespace, "Types");
   for (const [kind, value] of Object.entries(SCALARS)) addVariable(types, kind, kind, value);
   addVariable(types, "Array", "Int16", [1, -2, 3]);
-  addVariable(types, "LongArray", "Double", new Float64Array(10000).fill(0.5));
+  const longArray = addVariable(types, "LongArray", "Double", new Float64Array(10000).fill(0.5));
+  const empty = namespace.addVariable({ organizedBy: types, browseName: "Empty", dataType: "Range" });
+  for (const [componentOf, browseName] of [[longArray, "Element"], [empty, "Field"]]) {
+    namespace.addVariable({ componentOf, browseName, dataType: "Double", value: { dataType: "Double", value: 0.5 } });
+  }
   addVariable(types, "Structure", "ExtensionObject", new ua.Range({ low: 0, high: 1 }));
   addVariable(types, "Broken", "Double", 1, BadSensorFailure);
   addMany(namespace);

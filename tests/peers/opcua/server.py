@@ -19,6 +19,7 @@ from asyncua.crypto.cert_gen import setup_self_signed_certificate
 from asyncua.crypto.permission_rules import User, UserRole
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
+from faults import add_faults, weaken_password_policy
 
 APPLICATION = "urn:tidegate:test:server"
 LONG_AGO = datetime(2020, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -106,7 +107,11 @@ async def add_nodes(server, options):
     for kind, value in SCALARS.items():
         await add_variable(types, kind, kind, value)
     await add_variable(types, "Array", "Int16", [1, -2, 3])
-    await add_variable(types, "LongArray", "Double", [0.5] * 10_000)
+    long_array = await add_variable(types, "LongArray", "Double", [0.5] * 10_000)
+    await long_array.add_variable(ua.NodeId("Element", index), f"{index}:Element", 0.5)
+    range_type = ua.NodeId(ua.ObjectIds.Range)
+    empty = await types.add_variable(ua.NodeId("Empty", index), f"{index}:Empty", ua.Variant(), datatype=range_type)
+    await empty.add_variable(ua.NodeId("Field", index), f"{index}:Field", 0.5)
     await add_variable(types, "Structure", "ExtensionObject", ua.Range(0.0, 1.0))
     await add_variable(types, "Broken", "Double", 1.0, ua.StatusCodes.BadSensorFailure)
     many = await add_folder(objects, index, "Many")
@@ -132,7 +137,11 @@ async def serve(options):
     server.set_endpoint(f"opc.tcp://127.0.0.1:{options.port}")
     fingerprint = await secure(server, options)
     cycles = await add_nodes(server, options)
+    if options.faults:
+        await add_faults(server)
     async with server:
+        if options.faults:
+            await weaken_password_policy(server)
         print("ready", server.bserver.port, fingerprint, flush=True)
         for count in itertools.count(1):
             # The milliseconds of the source's time are always 0 or 500.
@@ -147,5 +156,6 @@ parser.add_argument("--port", type=int, default=0)
 parser.add_argument("--trusted", type=Path, help="accepts only the clients with a .der file in this directory")
 parser.add_argument("--lifetime", type=int, default=3_600_000, help="of a secure channel's keys, in ms")
 parser.add_argument("--reorder", action="store_true", help="gives index 2 to another namespace with similar nodes")
+parser.add_argument("--faults", action="store_true", help="behaves as faults.py describes; not in server.js")
 parser.add_argument("--many", type=int, default=0, help="the number of variables in the folder Many")
 asyncio.run(serve(parser.parse_args()))

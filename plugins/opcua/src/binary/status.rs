@@ -2,21 +2,26 @@
 
 use std::fmt;
 
+pub(crate) const COMPLETES_ASYNCHRONOUSLY: Status = Status(0x002E_0000);
 pub(crate) const INTERNAL_ERROR: Status = Status(0x8002_0000);
 pub(crate) const COMMUNICATION_ERROR: Status = Status(0x8005_0000);
 pub(crate) const ENCODING_ERROR: Status = Status(0x8006_0000);
 pub(crate) const ENCODING_LIMITS_EXCEEDED: Status = Status(0x8008_0000);
 pub(crate) const TIMEOUT: Status = Status(0x800A_0000);
 pub(crate) const TOO_MANY_OPERATIONS: Status = Status(0x8010_0000);
+pub(crate) const SECURITY_CHECKS_FAILED: Status = Status(0x8013_0000);
 pub(crate) const USER_ACCESS_DENIED: Status = Status(0x801F_0000);
 pub(crate) const IDENTITY_TOKEN_INVALID: Status = Status(0x8020_0000);
 pub(crate) const IDENTITY_TOKEN_REJECTED: Status = Status(0x8021_0000);
 pub(crate) const NO_COMMUNICATION: Status = Status(0x8031_0000);
 pub(crate) const NODE_ID_UNKNOWN: Status = Status(0x8034_0000);
 pub(crate) const NOT_READABLE: Status = Status(0x803A_0000);
+pub(crate) const SECURITY_MODE_REJECTED: Status = Status(0x8054_0000);
+pub(crate) const SECURITY_POLICY_REJECTED: Status = Status(0x8055_0000);
 pub(crate) const TCP_MESSAGE_TOO_LARGE: Status = Status(0x8080_0000);
 pub(crate) const REQUEST_TOO_LARGE: Status = Status(0x80B8_0000);
 pub(crate) const RESPONSE_TOO_LARGE: Status = Status(0x80B9_0000);
+pub(crate) const SECURITY_MODE_INSUFFICIENT: Status = Status(0x80E6_0000);
 
 const SEVERITY_BAD: u32 = 1 << 31;
 const SEVERITY_UNCERTAIN: u32 = 1 << 30;
@@ -84,13 +89,13 @@ const KNOWN: &[(&str, &[(u16, &str)])] = &[
     ("check the value's source in the equipment", &[
         (0x8000, "Bad"), (0x8031, "BadNoCommunication"), (0x8032, "BadWaitingForInitialData"),
         (0x8089, "BadConfigurationError"), (0x808A, "BadNotConnected"), (0x808B, "BadDeviceFailure"),
-        (0x808C, "BadSensorFailure"), (0x808D, "BadOutOfService"),
+        (0x808C, "BadSensorFailure"), (0x808D, "BadOutOfService"), (0x800A, "BadTimeout"),
     ]),
     (GENERAL_ADVICE, &[
         (0x0000, "Good"), (0x4000, "Uncertain"), (0x4090, "UncertainLastUsableValue"),
         (0x4092, "UncertainInitialValue"), (0x4093, "UncertainSensorNotAccurate"), (0x8001, "BadUnexpectedError"),
         (0x8002, "BadInternalError"), (0x8003, "BadOutOfMemory"), (0x8005, "BadCommunicationError"),
-        (0x8006, "BadEncodingError"), (0x8007, "BadDecodingError"), (0x800A, "BadTimeout"), (0x800C, "BadShutdown"),
+        (0x8006, "BadEncodingError"), (0x8007, "BadDecodingError"), (0x800C, "BadShutdown"),
         (0x800E, "BadServerHalted"), (0x8022, "BadSecureChannelIdInvalid"), (0x8025, "BadSessionIdInvalid"),
         (0x8026, "BadSessionClosed"), (0x803C, "BadOutOfRange"), (0x8074, "BadTypeMismatch"),
         (0x8079, "BadNoSubscription"),

@@ -108,6 +108,12 @@ impl Value {
         matches!(self, Self::Array(_) | Self::LongArray)
     }
 
+    pub(crate) fn to_json(&self) -> String {
+        let mut json = String::new();
+        self.push_json(&mut json);
+        json
+    }
+
     pub(crate) fn push_json(&self, out: &mut String) {
         match self {
             Self::Null | Self::LongArray | Self::Structure { .. } => out.push_str("null"),

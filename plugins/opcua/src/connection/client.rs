@@ -4,7 +4,9 @@
 //! in flight, which bounds the lists here.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -16,10 +18,25 @@ use crate::host::Host;
 
 /// The gateway's limit for one step.
 const MAX_SEND_BYTES: usize = 64 << 10;
+const MAX_ABANDONED_CALLS: usize = 1000;
+
+/// How long a call may take, and what happens then.
+#[derive(Clone, Copy)]
+pub(crate) enum Timeout {
+    /// The connection ends if the answer is `timeoutSeconds` later than expected.
+    Fatal { expected_delay_ms: u64 },
+    /// The server may have to ask equipment that is dead. Only the call fails, with BadTimeout.
+    Tolerated { limit_ms: u64 },
+}
+
+impl Timeout {
+    pub(crate) const DEFAULT: Self = Self::Fatal { expected_delay_ms: 0 };
+}
 
 struct PendingCall {
     id: u32,
     service: Service,
+    timeout: Timeout,
     deadline: u64,
     response: Option<Result<Response>>,
 }
@@ -33,6 +50,8 @@ pub(crate) struct Client {
     pub(crate) clock_offset: Cell<i64>,
     channel: RefCell<SecureChannel>,
     pending: RefCell<Vec<PendingCall>>,
+    /// The ids of calls that have timed out, and that the server may still answer.
+    abandoned: RefCell<VecDeque<u32>>,
     timeout_ms: u64,
     now: Cell<u64>,
     /// When the first sleeping task is due.
@@ -54,6 +73,7 @@ impl Client {
             session: RefCell::new(NodeId::NULL),
             clock_offset: Cell::new(0),
             pending: RefCell::default(),
+            abandoned: RefCell::default(),
             timeout_ms,
             now: Cell::new(now),
             alarm: Cell::new(u64::MAX),
@@ -69,9 +89,14 @@ impl Client {
         self.channel.borrow().is_open()
     }
 
+    /// Whether the server has answered the first message, and so speaks OPC UA.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        self.channel.borrow().is_acknowledged()
+    }
+
     /// Whether the server has the gateway's certificate, and has not yet accepted it.
     pub(crate) fn awaits_trust(&self) -> bool {
-        self.security.is_some() && self.channel.borrow().is_acknowledged() && *self.session.borrow() == NodeId::NULL
+        self.security.is_some() && self.is_acknowledged() && *self.session.borrow() == NodeId::NULL
     }
 
     pub(crate) async fn sleep(&self, duration_ms: u64) {
@@ -86,23 +111,37 @@ impl Client {
         .await;
     }
 
+    /// Returns `None` if `future` takes longer. If it has a call in flight, the caller must still await it.
+    pub(crate) async fn within<T>(&self, duration_ms: u64, mut future: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+        let mut timer = pin!(self.sleep(duration_ms));
+        poll_fn(|task| match future.as_mut().poll(task) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending => timer.as_mut().poll(task).map(|()| None),
+        })
+        .await
+    }
+
     pub(crate) async fn call(&self, service: Service, body: &Writer) -> Result<Response> {
-        let id = self.send(service, body, 0)?;
+        let id = self.send(service, body, Timeout::DEFAULT)?;
         self.response(id).await
     }
 
-    /// Returns the id for [`Self::response`]. The timeout starts after `expected_delay_ms`.
-    pub(crate) fn send(&self, service: Service, body: &Writer, expected_delay_ms: u64) -> Result<u32> {
+    /// Returns the id for [`Self::response`].
+    pub(crate) fn send(&self, service: Service, body: &Writer, timeout: Timeout) -> Result<u32> {
         let mut channel = self.channel.borrow_mut();
         let id = channel.next_request_id();
-        let timeout_ms = expected_delay_ms + self.timeout_ms;
+        let timeout_ms = match timeout {
+            Timeout::Fatal { expected_delay_ms } => expected_delay_ms + self.timeout_ms,
+            Timeout::Tolerated { limit_ms } => limit_ms,
+        };
         let mut request = service.start_request(&self.session.borrow(), self.host.now(), id, timeout_ms);
         request.raw(&body.0);
         if request.0.len() > channel.max_request_bytes {
             return Err(service.refusal(status::REQUEST_TOO_LARGE));
         }
         channel.send(service, id, &request.0)?;
-        self.pending.borrow_mut().push(PendingCall { id, service, deadline: self.now() + timeout_ms, response: None });
+        let deadline = self.now() + timeout_ms;
+        self.pending.borrow_mut().push(PendingCall { id, service, timeout, deadline, response: None });
         Ok(id)
     }
 
@@ -125,6 +164,9 @@ impl Client {
         let mut pending = self.pending.borrow_mut();
         channel.incoming.extend_from_slice(bytes);
         while let Some(message) = channel.next_message(self.now())? {
+            if self.abandoned.borrow().contains(&message.request_id) {
+                continue;
+            }
             let call = pending.iter_mut().find(|call| call.id == message.request_id && call.response.is_none());
             let call = call.ok_or(Error::Invalid("answers no request"))?;
             let response = match message.body {
@@ -140,9 +182,19 @@ impl Client {
     }
 
     pub(crate) fn handle_timer(&self) -> Result<()> {
-        if let Some(call) = self.pending.borrow().iter().find(|call| call.deadline <= self.now()) {
-            let request = call.service.purpose();
-            return Err(format!("the server timed out during {request}; check it, or raise `timeoutSeconds`").into());
+        let mut abandoned = self.abandoned.borrow_mut();
+        for call in self.pending.borrow_mut().iter_mut().filter(|call| call.deadline <= self.now()) {
+            if let Timeout::Fatal { .. } = call.timeout {
+                let request = call.service.purpose();
+                return Err(
+                    format!("the server timed out during {request}; check it, or raise `timeoutSeconds`").into()
+                );
+            }
+            call.response = Some(Err(call.service.refusal(status::TIMEOUT)));
+            if abandoned.len() == MAX_ABANDONED_CALLS {
+                abandoned.pop_front();
+            }
+            abandoned.push_back(call.id);
         }
         self.channel.borrow_mut().handle_timer(self.now())
     }
@@ -171,9 +223,9 @@ impl Client {
         }
         if *self.session.borrow() != NodeId::NULL {
             let deletes_subscriptions = true;
-            let _ = self.send(Service::CloseSession, Writer::default().flag(deletes_subscriptions), 0);
+            let _ = self.send(Service::CloseSession, Writer::default().flag(deletes_subscriptions), Timeout::DEFAULT);
         }
         self.session.replace(NodeId::NULL);
-        let _ = self.send(Service::CloseSecureChannel, &Writer::default(), 0);
+        let _ = self.send(Service::CloseSecureChannel, &Writer::default(), Timeout::DEFAULT);
     }
 }

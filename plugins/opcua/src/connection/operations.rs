@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
-use super::client::Client;
+use super::client::{Client, Timeout};
 use super::service::Service;
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Status, Value, Writer, status};
 
-const MAX_OPERATIONS: usize = 250;
+pub(crate) const MAX_OPERATIONS: usize = 250;
 const READ_LIMIT_ID: NodeId = NodeId::standard(11_705);
 const TRANSLATE_LIMIT_ID: NodeId = NodeId::standard(11_712);
 const MONITOR_LIMIT_ID: NodeId = NodeId::standard(11_714);
@@ -27,7 +27,16 @@ pub(crate) const WORTH_SPLITTING: [Status; 7] = [
 pub(crate) enum Attribute {
     Value = 13,
     DataType = 14,
+    ValueRank = 15,
     UserAccessLevel = 18,
+}
+
+/// Where the server gets the values of a read.
+#[derive(Clone, Copy)]
+pub(crate) enum ValueSource {
+    Equipment,
+    /// If the server has no cached value, it still asks the equipment.
+    Cache,
 }
 
 /// The result of one operation: a reader at its start, or why its whole request has failed.
@@ -44,6 +53,7 @@ impl BatchService {
     pub(crate) async fn call(
         &self,
         client: &Client,
+        timeout: Timeout,
         parameters: &Writer,
         mut operations: &[Writer],
         accept: &mut dyn FnMut(OperationResult<'_, '_>) -> Result<()>,
@@ -56,7 +66,8 @@ impl BatchService {
             for operation in &operations[..count] {
                 request.raw(&operation.0);
             }
-            match client.call(self.service, &request).await {
+            let response = async { client.response(client.send(self.service, &request, timeout)?).await };
+            match response.await {
                 Ok(response) => {
                     let mut body = response.body();
                     body.expect_results(count)?;
@@ -106,8 +117,19 @@ impl Operations {
         Ok(())
     }
 
-    /// Returns one result for each node.
+    /// Reads what the server knows without asking equipment. Returns one result for each node.
     pub(crate) async fn read(&self, client: &Client, nodes: &[NodeId], attribute: Attribute) -> Result<Vec<DataValue>> {
+        self.read_with(client, nodes, attribute, ValueSource::Equipment, Timeout::DEFAULT).await
+    }
+
+    pub(crate) async fn read_with(
+        &self,
+        client: &Client,
+        nodes: &[NodeId],
+        attribute: Attribute,
+        source: ValueSource,
+        timeout: Timeout,
+    ) -> Result<Vec<DataValue>> {
         let operations: Vec<_> = nodes.iter().map(|node| read_operation(node, attribute)).collect();
         let mut values = Vec::new();
         let mut accept = |result: OperationResult<'_, '_>| {
@@ -117,14 +139,18 @@ impl Operations {
             });
             Ok(())
         };
-        self.read.call(client, &read_parameters(), &operations, &mut accept).await?;
+        self.read.call(client, timeout, &read_parameters(source), &operations, &mut accept).await?;
         Ok(values)
     }
 }
 
-pub(crate) fn read_parameters() -> Writer {
+pub(crate) fn read_parameters(source: ValueSource) -> Writer {
+    let max_age_ms = match source {
+        ValueSource::Equipment => 0,
+        ValueSource::Cache => i32::MAX,
+    };
     let mut parameters = Writer::default();
-    parameters.f64(0.0); // maxAge
+    parameters.f64(max_age_ms.into());
     parameters.u32(NO_TIMESTAMPS);
     parameters
 }

@@ -20,6 +20,7 @@ pub(crate) enum Service {
     Write = 673,
     CreateMonitoredItems = 751,
     CreateSubscription = 787,
+    ModifySubscription = 793,
     Publish = 826,
 }
 
@@ -38,7 +39,9 @@ impl Service {
             Self::Browse | Self::BrowseNext | Self::TranslateBrowsePaths => "the request to browse",
             Self::Read => "a read",
             Self::Write => "the write",
-            Self::CreateMonitoredItems | Self::CreateSubscription | Self::Publish => "the subscription",
+            Self::CreateMonitoredItems | Self::CreateSubscription | Self::ModifySubscription | Self::Publish => {
+                "the subscription"
+            }
         }
     }
 

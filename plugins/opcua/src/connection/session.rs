@@ -10,6 +10,7 @@ use super::endpoints::{Endpoint, LoginPolicy, choose, read_endpoints, request_en
 use super::policy::{NO_POLICY, NONCE_BYTES, Policy, SecurityChoice, encryption_uri};
 use super::security::{Security, encrypt_rsa};
 use super::service::Service;
+use super::{known_server, rsa15};
 use crate::binary::{Error, Result, Writer, status};
 use crate::host::Host;
 use crate::wit::HashAlgorithm;
@@ -38,7 +39,17 @@ pub(crate) struct SessionOptions {
     pub(crate) security: SecurityChoice,
     /// The fingerprints in the setting `trust`.
     pub(crate) trusted: Vec<String>,
+    /// In DER, for a server that does not reveal it.
+    pub(crate) certificate: Option<Vec<u8>>,
     pub(crate) user: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+enum PasswordEncryption {
+    /// The channel's encryption alone protects the password.
+    None,
+    Oaep(HashAlgorithm),
+    Rsa15,
 }
 
 struct CreatedSession {
@@ -49,7 +60,9 @@ struct CreatedSession {
 pub(crate) async fn open(client: &Client, options: &SessionOptions) -> Result<()> {
     let security = client.security.as_deref();
     let mut endpoints = Vec::new();
-    if security.is_none() {
+    if let Some(Security { policy, peer, .. }) = security {
+        known_server::remember(&*client.host, policy, &peer.der);
+    } else {
         endpoints = request_endpoints(client).await?;
         choose(&endpoints, options.security)?;
     }
@@ -60,6 +73,10 @@ pub(crate) async fn open(client: &Client, options: &SessionOptions) -> Result<()
     }
     let (endpoint, policy) = choose(&endpoints, options.security)?;
     if policy != security.map(|security| security.policy) {
+        if let Some((policy, security)) = policy.zip(security) {
+            // The channel's policy may have been a guess, which this corrects.
+            known_server::remember(&*client.host, policy, &security.peer.der);
+        }
         return Err(DOWNGRADE.into());
     }
     let kind = if options.user.is_some() { PASSWORD_LOGIN } else { ANONYMOUS_LOGIN };
@@ -169,10 +186,10 @@ fn password_token(
     }
     let mut token = Writer::default();
     token.bytes(&login.id).text(user);
-    let Some(hash) = encryption else {
+    if let PasswordEncryption::None = encryption {
         token.text(&password).null();
         return Ok(token);
-    };
+    }
     let receiver = match &client.security {
         Some(security) => security.peer.clone(),
         None => client.host.check_peer(&endpoint.certificate, trusted)?,
@@ -180,22 +197,31 @@ fn password_token(
     check_nonce(nonce)?;
     let mut secret = Writer::default();
     secret.bytes(&[password.as_bytes(), nonce].concat());
-    token.bytes(&encrypt_rsa(&*client.host, &receiver, hash, &secret.0)?).text(encryption_uri(hash));
+    if let PasswordEncryption::Oaep(hash) = encryption {
+        token.bytes(&encrypt_rsa(&*client.host, &receiver, hash, &secret.0)?).text(encryption_uri(hash));
+    } else {
+        token.bytes(&rsa15::encrypt(&*client.host, &receiver.der, &secret.0)?).text(rsa15::ENCRYPTION_URI);
+    }
     Ok(token)
 }
 
-/// Also returns the hash for RSA-OAEP, or `None` if the channel's encryption alone protects the password.
-fn choose_password_login(endpoint: &Endpoint, is_encrypted: bool) -> Result<(&LoginPolicy, Option<HashAlgorithm>)> {
+fn choose_password_login(endpoint: &Endpoint, is_encrypted: bool) -> Result<(&LoginPolicy, PasswordEncryption)> {
     let mut outcome = Err("the server allows no login with a password; enable that there, or remove `user`");
     for login in endpoint.logins.iter().filter(|login| login.kind == PASSWORD_LOGIN) {
         let name = if login.policy.is_empty() { &endpoint.policy } else { &login.policy };
         outcome = match (name.as_str(), Policy::find(name)) {
-            (_, Some(policy)) => return Ok((login, Some(policy.encryption))),
+            (_, Some(policy)) => return Ok((login, PasswordEncryption::Oaep(policy.encryption))),
             // This policy is obsolete for its signatures. It encrypts passwords just as Basic256Sha256 does.
-            ("Basic256", _) => return Ok((login, Some(HashAlgorithm::Sha1))),
-            (NO_POLICY, _) if is_encrypted => return Ok((login, None)),
+            ("Basic256", _) => return Ok((login, PasswordEncryption::Oaep(HashAlgorithm::Sha1))),
+            (NO_POLICY, _) if is_encrypted => return Ok((login, PasswordEncryption::None)),
+            // A later login may have a better policy.
+            ("Basic128Rsa15", _) if is_encrypted => Ok((login, PasswordEncryption::Rsa15)),
+            _ if outcome.is_ok() => continue,
             (NO_POLICY, _) => Err("the password would be sent in the clear; remove `security = \"none\"`, or `user`"),
-            _ => Err("the password would need a policy such as Basic128Rsa15; allow Basic256Sha256 for logins"),
+            ("Basic128Rsa15", _) => {
+                Err("the password would be protected only by Basic128Rsa15; remove `security = \"none\"`, or `user`")
+            }
+            _ => Err("the password would need a policy that is not supported; allow Basic256Sha256 for logins"),
         };
     }
     Ok(outcome?)

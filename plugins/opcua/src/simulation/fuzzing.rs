@@ -8,7 +8,7 @@ use crate::values::message::{DecodedMessage, decode};
 use crate::wit::{DeviceValue, Event, Query, WaitingCommand};
 
 /// About as many as the dialogue has.
-const RESPONSES: u8 = 40;
+const RESPONSES: u8 = 46;
 
 /// Checks the decoders, or a whole dialogue in which `data` damages one response.
 ///
@@ -84,9 +84,7 @@ fn check_measurements(message: &DecodedMessage) {
 fn check_decoders(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     if let Ok(data) = reader.data_value() {
-        let mut json = String::new();
-        data.value.push_json(&mut json);
-        parse_json(&json);
+        parse_json(&data.value.to_json());
         let used = bytes.len() - reader.rest().len();
         assert!(Reader::new(&bytes[..used - 1]).data_value().is_err(), "a part of a value is a value");
     }

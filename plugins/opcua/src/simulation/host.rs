@@ -7,9 +7,9 @@ use crate::host::Host;
 use crate::wit::{Certificate, HashAlgorithm, SignatureScheme};
 
 pub(crate) const PASSWORD: &str = "open sesame";
-/// A certificate is its key's size in units of 1,024 bits, and a name.
-pub(crate) const CLIENT_CERTIFICATE: &[u8] = b"\x02client";
-pub(crate) const SERVER_CERTIFICATE: &[u8] = b"\x04server";
+/// A certificate is the tag with which DER starts, its key's size in units of 1,024 bits, and a name.
+pub(crate) const CLIENT_CERTIFICATE: &[u8] = b"0\x02client";
+pub(crate) const SERVER_CERTIFICATE: &[u8] = b"0\x04server";
 
 #[derive(Default)]
 pub(crate) struct FakeHost {
@@ -33,7 +33,7 @@ pub(super) fn certificate(der: &[u8]) -> Certificate {
 }
 
 fn key_bytes(der: &[u8]) -> usize {
-    128 * usize::from(der[0])
+    128 * usize::from(der[1])
 }
 
 fn digest(parts: &[&[u8]], length: usize) -> Vec<u8> {

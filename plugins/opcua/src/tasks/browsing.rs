@@ -6,9 +6,11 @@ use std::collections::{HashSet, VecDeque};
 use readings::text::push_string;
 
 use super::context::TaskContext;
-use super::variables::{BATCH_SIZE, Variable, inspect};
+use super::references::{Reference, children_request};
+use super::value_reader::ValueReader;
+use super::variables::{BATCH_SIZE, Variable, add_samples, describe};
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Value, Writer};
-use crate::connection::operations::Attribute;
+use crate::connection::operations::{Attribute, ValueSource};
 use crate::connection::service::Service;
 use crate::settings::{MAX_NAME_BYTES, is_reserved, to_value_name};
 use crate::values::nodes::check_type;
@@ -22,9 +24,6 @@ const MAX_STEM_BYTES: usize = MAX_NAME_BYTES - 8;
 
 /// Server and Aliases, whose hundreds of variables say nothing about the equipment.
 const SKIPPED_FOLDERS: [NodeId; 2] = [NodeId::standard(2253), NodeId::standard(23_470)];
-const HIERARCHICAL_REFERENCES: u32 = 33;
-const OBJECT_CLASS: u32 = 1;
-const VARIABLE_CLASS: u32 = 2;
 const CURRENT_WRITE: u64 = 2;
 
 struct Child {
@@ -43,6 +42,9 @@ struct Listing<'a> {
     is_recursive: bool,
     deadline: u64,
     folders: VecDeque<Folder>,
+    /// These come last, so that their many elements cannot crowd out other variables.
+    long_arrays: VecDeque<Folder>,
+    values: ValueReader,
     seen: HashSet<NodeId>,
     names: HashSet<String>,
     /// JSON objects, separated by commas.
@@ -58,12 +60,14 @@ pub(super) async fn browse(context: &TaskContext, start: NodeId, is_recursive: b
         deadline,
         seen: HashSet::from([start.clone()]),
         folders: VecDeque::from([Folder { id: start, path: Vec::new() }]),
+        long_arrays: VecDeque::new(),
+        values: ValueReader::new(ValueSource::Cache),
         names: HashSet::new(),
         entries: String::new(),
         is_full: false,
         is_truncated: false,
     };
-    while let Some(folder) = listing.folders.pop_front()
+    while let Some(folder) = listing.folders.pop_front().or_else(|| listing.long_arrays.pop_front())
         && listing.may_continue()
     {
         match listing.add_folder(&folder).await {
@@ -84,7 +88,7 @@ impl Listing<'_> {
 
     async fn add_folder(&mut self, folder: &Folder) -> Result<()> {
         let client = &self.context.client;
-        let mut response = client.call(Service::Browse, &browse_request(&folder.id)).await?;
+        let mut response = client.call(Service::Browse, &children_request(&folder.id, BATCH_SIZE)).await?;
         loop {
             let mut body = response.body();
             body.expect_results(1)?;
@@ -119,16 +123,9 @@ impl Listing<'_> {
     fn read_children(&mut self, body: &mut Reader<'_>, count: usize) -> Result<Vec<Child>> {
         let mut children = Vec::new();
         for _ in 0..count {
-            let _reference_type = body.node_id()?;
-            let _is_forward = body.u8()?;
-            let (address, server) = body.expanded_node_id()?;
-            let browse_name = body.qualified_name()?;
-            let display_name = body.localized_text()?;
-            let is_variable = body.u32()? == VARIABLE_CLASS;
-            let _type_definition = body.expanded_node_id()?;
-            let (Ok(id), 0) = (self.context.namespaces.borrow().resolve_unpinned(&address), server) else { continue };
+            let Reference { target: Some(address), label, is_variable } = Reference::read(body)? else { continue };
+            let Ok(id) = self.context.namespaces.borrow().resolve_unpinned(&address) else { continue };
             if self.seen.insert(id.clone()) {
-                let label = if display_name.is_empty() { browse_name } else { display_name };
                 children.push(Child { id, label, is_variable });
             }
         }
@@ -137,8 +134,9 @@ impl Listing<'_> {
 
     async fn add_children(&mut self, parent: &Folder, children: Vec<Child>) -> Result<()> {
         let ids: Vec<_> = children.iter().filter(|child| child.is_variable).map(|child| child.id.clone()).collect();
-        let variables = inspect(self.context, &ids).await?;
+        let mut variables = describe(self.context, &ids).await?;
         let access_levels = self.context.read(&ids, Attribute::UserAccessLevel).await?;
+        add_samples(self.context, &mut self.values, &ids, &mut variables, &|_, _| true).await?;
         let mut details = variables.iter().zip(&access_levels);
         for child in children {
             let details = if child.is_variable { details.next() } else { None };
@@ -150,11 +148,16 @@ impl Listing<'_> {
             if self.is_full {
                 break;
             }
-            if details.is_some() || !self.is_recursive || SKIPPED_FOLDERS.contains(&child.id) {
+            let queue = match details {
+                None => &mut self.folders,
+                Some((variable, _)) if variable.sample.value == Value::LongArray => &mut self.long_arrays,
+                Some(_) => continue,
+            };
+            if !self.is_recursive || SKIPPED_FOLDERS.contains(&child.id) {
                 continue;
             }
             if path.len() < MAX_DEPTH {
-                self.folders.push_back(Folder { id: child.id, path });
+                queue.push_back(Folder { id: child.id, path });
             } else {
                 self.is_truncated = true;
             }
@@ -195,26 +198,14 @@ impl Listing<'_> {
     }
 }
 
-fn browse_request(node: &NodeId) -> Writer {
-    const FORWARD: u32 = 0;
-    const ALL_FIELDS: u32 = 63;
-    let mut request = Writer::default();
-    request.node_id(&NodeId::NULL).raw(&[0; 12]); // view, with its time and version
-    request.length(BATCH_SIZE); // requestedMaxReferencesPerNode
-    request.length(1).node_id(node).u32(FORWARD).standard_id(HIERARCHICAL_REFERENCES);
-    request.flag(true); // includeSubtypes
-    request.u32(OBJECT_CLASS | VARIABLE_CLASS).u32(ALL_FIELDS);
-    request
-}
-
 fn push_field(name: &str, text: &str, out: &mut String) {
     out.extend([",\"", name, "\":"]);
     push_string(text, out);
 }
 
-fn push_variable(Variable { exists, sample, unit }: &Variable, access_level: &DataValue, out: &mut String) {
-    let is_array = sample.value.is_array();
-    push_field("type", &format!("{:?}{}", sample.data_type, if is_array { "[]" } else { "" }), out);
+fn push_variable(variable: &Variable, access_level: &DataValue, out: &mut String) {
+    let Variable { exists, sample, is_array, unit, .. } = variable;
+    push_field("type", &format!("{:?}{}", sample.data_type, if *is_array { "[]" } else { "" }), out);
     let is_supported = *exists && check_type(sample).is_ok();
     let may_write = matches!(access_level.value, Value::Unsigned(level) if level & CURRENT_WRITE != 0);
     let is_writable = may_write && !is_array && sample.data_type.is_writable();

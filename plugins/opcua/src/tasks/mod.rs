@@ -2,8 +2,12 @@
 
 mod browsing;
 pub(crate) mod context;
+pub(crate) mod polling;
 pub(crate) mod queries;
 pub(crate) mod receiving;
+mod references;
 pub(crate) mod setup;
+mod subscription;
+mod value_reader;
 mod variables;
 pub(crate) mod writes;

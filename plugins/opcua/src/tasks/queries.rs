@@ -7,10 +7,11 @@ use readings::text::{excerpt, push_string};
 
 use super::browsing::{MAX_ANSWER_BYTES, browse, push_reading};
 use super::context::{Stage, TaskContext};
+use super::value_reader::ValueReader;
 use super::variables::BATCH_SIZE;
 use crate::binary::{DataValue, Error, NodeAddress, NodeId, Result, status};
 use crate::connection::client::until;
-use crate::connection::operations::Attribute;
+use crate::connection::operations::ValueSource;
 use crate::wit::{Answer, Query};
 
 const OBJECTS: NodeId = NodeId::standard(85);
@@ -62,7 +63,7 @@ async fn read(context: &TaskContext, nodes: &[String]) -> Result<String> {
         ids.push(context.namespaces.borrow().resolve_unpinned(&address).ok());
     }
     let known: Vec<_> = ids.iter().flatten().cloned().collect();
-    let mut values = context.read(&known, Attribute::Value).await?.into_iter();
+    let mut values = ValueReader::new(ValueSource::Equipment).read(context, &known).await?.into_iter();
     let mut entries = Vec::new();
     for (node, id) in nodes.iter().zip(ids) {
         let data = id.and_then(|_| values.next()).unwrap_or(DataValue::failed(status::NODE_ID_UNKNOWN));

@@ -1,18 +1,16 @@
-//! Receives the values: as notifications of the subscription (Part 4, 5.13.5), or by polling.
+//! Receives the notifications of the subscription (Part 4, 5.13.5).
 
 use std::rc::Rc;
 
 use super::context::{Stage, Subscription, TaskContext};
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Value, Writer};
-use crate::connection::client::until;
-use crate::connection::operations::Attribute;
+use crate::connection::client::{Timeout, until};
 use crate::connection::service::Service;
 
 const DATA_CHANGE: NodeId = NodeId::standard(811);
 const STATUS_CHANGE: NodeId = NodeId::standard(820);
 /// Far more than the driver asks for, because some servers ignore that.
 const MAX_CHANGES: usize = 30_000;
-const MIN_POLL_MS: u64 = 10;
 /// A server's clock that is further ahead is corrected, so that queued changes keep their intervals.
 const MAX_LEAD_MS: i64 = 100;
 
@@ -20,36 +18,7 @@ pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     until(&|| context.stage.get() >= Stage::Active).await;
     match context.subscription.get() {
         Some(subscription) => publish(&context, subscription).await,
-        None if context.settings.polls => poll(&context).await,
         None => Ok(()),
-    }
-}
-
-async fn wait_for_capacity(context: &TaskContext) {
-    until(&|| !context.nodes.borrow().is_congested()).await;
-}
-
-async fn poll(context: &TaskContext) -> Result<()> {
-    until(&|| context.stage.get() == Stage::Ready).await;
-    let interval_ms = context.settings.interval_ms.max(MIN_POLL_MS);
-    let started = context.client.now();
-    loop {
-        wait_for_capacity(context).await;
-        let mut indexes = Vec::new();
-        let mut ids = Vec::new();
-        for (index, state) in context.nodes.borrow().states.iter().enumerate() {
-            if let Some(id) = &state.id {
-                indexes.push(index);
-                ids.push(id.clone());
-            }
-        }
-        let values = context.read(&ids, Attribute::Value).await?;
-        let arrival = context.arrival();
-        for (index, data) in indexes.into_iter().zip(values) {
-            context.nodes.borrow_mut().record(index, DataValue { time: None, ..data }, arrival);
-        }
-        // Overdue polls are skipped.
-        context.client.sleep(interval_ms - (context.client.now() - started) % interval_ms).await;
     }
 }
 
@@ -57,13 +26,14 @@ async fn poll(context: &TaskContext) -> Result<()> {
 async fn publish(context: &TaskContext, subscription: Subscription) -> Result<()> {
     let mut last: Option<Notification> = None;
     loop {
-        wait_for_capacity(context).await;
+        context.wait_for_capacity().await;
         let mut acknowledgements = Writer::default();
         match &last {
             Some(last) if !last.is_keep_alive => acknowledgements.length(1).u32(subscription.id).u32(last.sequence),
             _ => acknowledgements.length(0),
         };
-        let call = context.client.send(Service::Publish, &acknowledgements, subscription.keep_alive_ms)?;
+        let timeout = Timeout::Fatal { expected_delay_ms: subscription.keep_alive_ms };
+        let call = context.client.send(Service::Publish, &acknowledgements, timeout)?;
         let response = context.client.response(call).await?;
         let mut notification = Notification::read(&mut response.body(), subscription.id)?;
         // A keep-alive has the number of the next notification.
@@ -85,10 +55,12 @@ fn record(context: &TaskContext, notification: &mut Notification) -> Result<()> 
     let uses_source_time = context.settings.uses_source_time && context.do_clocks_agree();
     let arrival = context.arrival();
     let lead_ms = Some(context.client.clock_offset.get()).filter(|offset| *offset > MAX_LEAD_MS).unwrap_or_default();
+    let mut changes = Vec::with_capacity(notification.changes.len());
     for (handle, mut data) in std::mem::take(&mut notification.changes) {
         data.time = data.time.filter(|_| uses_source_time).map(|time| time - lead_ms);
-        nodes.record(handle - 1, data, arrival);
+        changes.push((handle - 1, data));
     }
+    nodes.record(changes, arrival);
     if !notification.has_more {
         nodes.refresh(arrival);
     }

@@ -1,38 +1,32 @@
-//! Opens the session, subscribes to the nodes (Part 4, 5.12.2 and 5.13.2), and keeps looking for missing ones.
+//! Opens the session, subscribes to the nodes, keeps looking for missing ones, and watches the server's state.
 //!
 //! Each connection starts anew instead of transferring the old subscription, which many PLCs cannot do.
 
 use std::rc::Rc;
 
-use super::context::{Stage, Subscription, TaskContext};
-use super::variables::{BATCH_SIZE, Variable, inspect};
-use crate::binary::{NodeId, Reader, Result, Status, Writer};
+use super::context::{Stage, TaskContext};
+use super::subscription::{KEEP_ALIVE_MS, check_revisions, monitor, subscribe};
+use super::value_reader::ValueReader;
+use super::variables::{BATCH_SIZE, Variable, add_samples, describe};
+use crate::binary::{NodeId, Result, status};
 use crate::connection::client::until;
-use crate::connection::operations::{Attribute, OperationResult, WORTH_SPLITTING, read_operation, read_parameters};
-use crate::connection::policy::SecurityChoice;
+use crate::connection::operations::{Attribute, ValueSource, WORTH_SPLITTING, read_operation, read_parameters};
 use crate::connection::service::Service;
 use crate::connection::{endpoints, session};
-use crate::settings::DriverSettings;
 use crate::values::namespaces::Namespaces;
-use crate::values::nodes::check_type;
+use crate::values::nodes::{Health, check_type};
 use crate::values::problems::Subject;
+use crate::values::run_state::{RunState, SERVER_STATE};
 
 const NAMESPACE_ARRAY: NodeId = NodeId::standard(2255);
 const MAX_NAMESPACES: usize = 4096;
-/// How often the session and the subscription must each show that they are alive.
-const KEEP_ALIVE_MS: u64 = 5000;
-const MAX_KEEP_ALIVE_MS: u64 = 600_000;
-/// The server deletes the subscription after this many keep-alive intervals without a request.
-const LIFETIME_KEEP_ALIVES: u32 = 6;
 const RETRY_MS: u64 = 30_000;
-const MIN_PUBLISHING_MS: u64 = 100;
-const MAX_NOTIFICATIONS: u32 = 2000;
 
 pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     let TaskContext { client, settings, .. } = &*context;
     until(&|| client.is_open()).await;
     let options = &settings.session;
-    if client.security.is_none() && options.security != SecurityChoice::None {
+    if context.is_discovery() {
         context.discovered.set(Some(endpoints::discover(client, options.security, &options.trusted).await?));
         return Ok(());
     }
@@ -41,12 +35,13 @@ pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     if let Some(shortest) = settings.nodes.iter().map(|node| node.interval_ms).min()
         && !settings.polls
     {
-        context.subscription.set(Some(subscribe(&context, shortest.clamp(MIN_PUBLISHING_MS, KEEP_ALIVE_MS)).await?));
+        context.subscription.set(Some(subscribe(&context, shortest).await?));
     }
     let mut retry_at = 0;
     loop {
         // This read also keeps the session alive.
         let has_new_namespaces = update_namespaces(&context).await?;
+        check_server_state(&context).await?;
         context.stage.set(context.stage.get().max(Stage::Active));
         check_clock(&context);
         if has_new_namespaces || client.now() >= retry_at {
@@ -60,26 +55,15 @@ pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     }
 }
 
-async fn subscribe(context: &TaskContext, interval_ms: u64) -> Result<Subscription> {
-    let keep_alive_count = KEEP_ALIVE_MS.div_ceil(interval_ms) as u32;
-    let mut request = Writer::default();
-    request.f64(interval_ms as f64).u32(LIFETIME_KEEP_ALIVES * keep_alive_count).u32(keep_alive_count);
-    request.u32(MAX_NOTIFICATIONS);
-    request.flag(true); // publishingEnabled
-    request.u8(0); // priority
-    let response = context.client.call(Service::CreateSubscription, &request).await?;
-    let mut body = response.body();
-    let id = body.u32()?;
-    let interval_ms = (body.f64()? as u64).min(MAX_KEEP_ALIVE_MS);
-    let _lifetime_count = body.u32()?;
-    // Some servers count up to two further intervals.
-    let keep_alive_ms = (interval_ms * (u64::from(body.u32()?) + 2)).min(MAX_KEEP_ALIVE_MS);
-    Ok(Subscription { id, interval_ms, keep_alive_ms })
+async fn check_server_state(context: &TaskContext) -> Result<()> {
+    let data = context.read(&[SERVER_STATE], Attribute::Value).await?.remove(0);
+    context.nodes.borrow_mut().set_server_state(RunState::of_server(&context.settings, &data), context.arrival());
+    Ok(())
 }
 
 /// Returns whether there are new ones.
 async fn update_namespaces(context: &TaskContext) -> Result<bool> {
-    let mut request = read_parameters();
+    let mut request = read_parameters(ValueSource::Equipment);
     request.length(1).raw(&read_operation(&NAMESPACE_ARRAY, Attribute::Value).0);
     let response = context.client.call(Service::Read, &request).await?;
     let mut body = response.body();
@@ -134,12 +118,23 @@ async fn add_missing_nodes(context: &TaskContext) -> Result<()> {
             Err(problem) => nodes.reject(index, problem, arrival),
         }
     }
+    let mut reader = ValueReader::new(ValueSource::Cache);
     for (indexes, ids) in indexes.chunks(BATCH_SIZE).zip(ids.chunks(BATCH_SIZE)) {
-        let variables = inspect(context, ids).await?;
+        let mut variables = describe(context, ids).await?;
+        // Only a value shows whether it is too large. All other nodes are monitored without waiting for their
+        // equipment.
+        let is_needed = |position: usize, variable: &Variable| {
+            let is_responsive = context.nodes.borrow().states[indexes[position]].health == Health::Responsive;
+            !variable.exists || (!variable.has_fixed_size && is_responsive)
+        };
+        add_samples(context, &mut reader, ids, &mut variables, &is_needed).await?;
         let found = activate(context, indexes, ids, variables)?;
         if let Some(subscription) = context.subscription.get() {
             monitor(context, subscription, &found).await?;
         }
+    }
+    if let Some(subscription) = context.subscription.get() {
+        check_revisions(context, subscription);
     }
     Ok(())
 }
@@ -154,7 +149,10 @@ fn activate<'a>(
     let mut nodes = context.nodes.borrow_mut();
     let arrival = context.arrival();
     let mut found = Vec::new();
-    for ((&index, id), Variable { exists, sample, unit }) in indexes.iter().zip(ids).zip(variables) {
+    for ((&index, id), Variable { exists, sample, is_array, unit, .. }) in indexes.iter().zip(ids).zip(variables) {
+        if sample.status == status::TIMEOUT {
+            nodes.states[index].health = Health::Suspect;
+        }
         if nodes.states[index].id.is_some() {
             if exists && nodes.states[index].has_vanished && !context.settings.polls {
                 return Err("the server has replaced nodes, which need a new subscription".into());
@@ -165,56 +163,9 @@ fn activate<'a>(
         } else if let Err(problem) = check_type(&sample) {
             nodes.reject(index, problem, arrival);
         } else {
-            nodes.activate(index, id.clone(), &sample, unit, arrival.unix_ms);
+            nodes.activate(index, id.clone(), sample.data_type, is_array, unit, arrival.unix_ms);
             found.push((index, id));
         }
     }
     Ok(found)
-}
-
-async fn monitor(context: &TaskContext, subscription: Subscription, nodes: &[(usize, &NodeId)]) -> Result<()> {
-    const BOTH_TIMESTAMPS: u32 = 2;
-    let mut parameters = Writer::default();
-    parameters.u32(subscription.id).u32(BOTH_TIMESTAMPS);
-    let items: Vec<_> = nodes.iter().map(|(index, id)| monitored_item(&context.settings, *index, id)).collect();
-    let mut remaining = nodes.iter();
-    let mut accept = |result: OperationResult<'_, '_>| {
-        let (index, _) = remaining.next().expect("invariant: each operation has one result");
-        let status = result.map_or_else(Ok, read_item_status)?;
-        if status.is_bad() {
-            context.nodes.borrow_mut().reject(*index, status.explain(), context.arrival());
-        }
-        Ok(())
-    };
-    context.operations.monitor.call(&context.client, &parameters, &items, &mut accept).await
-}
-
-/// Returns a MonitoredItemCreateRequest. Its handle is the node's index plus 1, because some servers reserve 0.
-fn monitored_item(settings: &DriverSettings, index: usize, id: &NodeId) -> Writer {
-    const REPORTING: u32 = 2;
-    const DATA_CHANGE_FILTER: u32 = 724;
-    const ON_STATUS_OR_VALUE: u32 = 1;
-    const ABSOLUTE_DEADBAND: u32 = 1;
-    let node = &settings.nodes[index];
-    let mut item = read_operation(id, Attribute::Value);
-    item.u32(REPORTING).u32(index as u32 + 1).f64(node.interval_ms as f64);
-    if let Some(deadband) = node.deadband {
-        let mut filter = Writer::default();
-        filter.u32(ON_STATUS_OR_VALUE).u32(ABSOLUTE_DEADBAND).f64(deadband);
-        item.extension_object(DATA_CHANGE_FILTER, &filter);
-    } else {
-        item.no_extension_object();
-    }
-    item.u32(settings.queue_size);
-    item.flag(true); // discardOldest
-    item
-}
-
-fn read_item_status(reader: &mut Reader<'_>) -> Result<Status> {
-    let status = reader.status()?;
-    let _item_id = reader.u32()?;
-    let _sampling_interval = reader.f64()?;
-    let _queue_size = reader.u32()?;
-    reader.extension_object()?;
-    Ok(status)
 }

@@ -46,11 +46,7 @@ fn numbers_keep_their_value_from_the_wire_to_json() {
     let mut random = Random(3);
     for _ in 0..2000 {
         let bits = random.next();
-        let to_json = |value, data_type| {
-            let mut json = String::new();
-            Reader::new(&encode(&value, data_type)).data_value().unwrap().value.push_json(&mut json);
-            json
-        };
+        let to_json = |value, data_type| Reader::new(&encode(&value, data_type)).data_value().unwrap().value.to_json();
         assert_eq!(to_json(Value::Unsigned(bits), DataType::UInt64).parse(), Ok(bits));
         assert_eq!(to_json(Value::Unsigned(bits), DataType::Int64).parse(), Ok(bits as i64));
         assert_eq!(to_json(Value::Unsigned(bits), DataType::Int16).parse(), Ok(bits as i16));

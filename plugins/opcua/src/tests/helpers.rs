@@ -84,22 +84,38 @@ impl Site {
         self.server.calls.iter().filter(|(called, _)| *called == service).count()
     }
 
+    pub(super) fn send_command(&mut self, id: u64, device: &str, name: &str, value: DeviceValue) {
+        self.commands.push(WaitingCommand { id, external_id: device.into(), name: name.into(), value: Some(value) });
+        self.handle(Event::Command);
+        self.exchange();
+    }
+
     /// Sets `level`, and returns why that has failed.
     pub(super) fn write(&mut self, value: DeviceValue) -> Option<String> {
-        self.commands.push(WaitingCommand {
-            id: 1,
-            external_id: "plc".into(),
-            name: "level".into(),
-            value: Some(value),
-        });
-        self.handle(Event::Command);
-        self.wait(1);
+        self.send_command(1, "plc", "level", value);
+        self.wait_until(10, |site| !site.results.is_empty());
         self.results.pop().unwrap().failure
+    }
+
+    #[track_caller]
+    pub(super) fn wait_until(&mut self, max_seconds: u64, condition: impl Fn(&Self) -> bool) {
+        for _ in 0..max_seconds {
+            if !condition(self) {
+                self.wait(1);
+            }
+        }
+        assert!(condition(self), "not within {max_seconds} seconds; {:?}, {:?}", self.failure, self.problems);
+    }
+
+    /// Returns `None` if the value is unavailable, or has never had a reading.
+    pub(super) fn current(&self, name: &str) -> Option<f64> {
+        self.numbers(name).pop().flatten()
     }
 
     pub(super) fn query(&mut self, request: &Json) -> Result<Json, String> {
         self.handle(Event::Query(Query { id: 1, request: request.to_string() }));
         self.exchange();
+        self.wait_until(19, |site| !site.answers.is_empty());
         self.answers.pop().unwrap()
     }
 

@@ -5,7 +5,8 @@ use serde_json::json;
 use super::helpers::{assert_contains, byte_array, connected, double, new_site};
 use crate::binary::{DataType, Status, Value, status};
 use crate::connection::service::Service;
-use crate::simulation::server::encode;
+use crate::simulation::server::{encode, encode_status};
+use crate::simulation::site::Site;
 use crate::wit::DeviceValue::{Number, OnOff};
 
 #[test]
@@ -79,6 +80,91 @@ fn a_write_without_effect_is_neither_confirmed_nor_repeated() {
         assert_eq!(site.count_calls(Service::Write), 1);
         assert_eq!(site.numbers("level"), [Some(1.5); 2], "a rule needs a reading after the write");
     }
+}
+
+fn site_with_late_writes(status: Status) -> Site {
+    let level = json!({"name": "level", "node": "ns=1;s=level", "writable": true, "absolute": true});
+    let mut site = connected(json!({"nodes": [level]}));
+    site.server.ignores_writes = true;
+    site.server.write_status = status;
+    site.send_command(1, "plc", "level", Number(2.0));
+    site
+}
+
+#[test]
+fn a_write_that_takes_effect_later_is_confirmed() {
+    for (status, seconds) in [(status::COMPLETES_ASYNCHRONOUSLY, 40), (Status::default(), 3), (status::TIMEOUT, 3)] {
+        let mut site = site_with_late_writes(status);
+        site.wait(seconds);
+        assert!(site.results.is_empty());
+        site.set("level", double(2.0));
+        site.wait_until(4, |site| !site.results.is_empty());
+        assert_eq!((&site.results[0].failure, site.count_calls(Service::Write)), (&None, 1));
+    }
+}
+
+#[test]
+fn a_late_write_gives_way_to_a_newer_one_and_ends_at_last() {
+    let mut site = site_with_late_writes(status::COMPLETES_ASYNCHRONOUSLY);
+    site.send_command(2, "plc", "level", Number(3.0));
+    site.wait(3);
+    assert_eq!(site.count_calls(Service::Write), 2);
+    assert_contains(&site.results.pop().unwrap().failure.unwrap(), "a newer command has set the value");
+    site.wait_until(70, |site| !site.results.is_empty());
+    assert_contains(&site.results.pop().unwrap().failure.unwrap(), "the node reads back as 1.5");
+}
+
+#[test]
+fn the_type_of_a_write_comes_from_the_declaration_or_from_a_later_value() {
+    let mut site = new_site(json!({}));
+    site.server.declarations.insert("ns=1;s=level".into(), ("ns=1;s=Mode", -1));
+    site.server.supertypes.insert("ns=1;s=Mode", "i=29");
+    site.set("level", encode_status(status::NOT_READABLE));
+    site.connect();
+    assert_eq!(site.write(Number(2.0)), None);
+    assert_eq!(site.server.variables["ns=1;s=level"], encode(&Value::Signed(2), DataType::Int32));
+
+    let mut site = new_site(json!({}));
+    site.server.declarations.insert("ns=1;s=level".into(), ("i=24", -1));
+    site.set("level", encode_status(status::NO_COMMUNICATION));
+    site.connect();
+    site.set("level", double(1.0));
+    site.wait(1);
+    let declarations = site.messages.iter().filter_map(|message| Some(message.settables.as_ref()?.len()));
+    assert_eq!(Vec::from_iter(declarations), [0, 1]);
+}
+
+#[test]
+fn browsing_opens_long_arrays_and_structures_without_a_value() {
+    let mut site = connected(json!({"nodes": []}));
+    site.set("long", byte_array(&[0; 100]));
+    site.set("short", byte_array(&[0; 2]));
+    site.set("motor", vec![0]);
+    site.server.declarations.insert("ns=1;s=motor".into(), ("ns=1;s=Motor", -1));
+    site.server.supertypes.extend([("ns=1;s=Motor", "ns=1;s=Udt"), ("ns=1;s=Udt", "i=22")]);
+    site.set("cyclic", vec![0]);
+    site.server.declarations.insert("ns=1;s=cyclic".into(), ("ns=1;s=Cycle", 1));
+    site.server.supertypes.insert("ns=1;s=Cycle", "ns=1;s=Cycle");
+    for (parent, child) in
+        [("ns=1;s=long", "ns=1;s=99"), ("ns=1;s=short", "ns=1;s=1"), ("ns=1;s=motor", "ns=1;s=speed")]
+    {
+        site.server.children.insert(parent, vec![child]);
+        site.server.variables.insert(child.into(), double(1.0));
+    }
+    let answer = site.query(&json!({"recursive": true})).unwrap();
+    let entries = answer["nodes"].as_array().unwrap().iter();
+    let summary = Vec::from_iter(entries.map(|entry| json!([entry["name"], entry["type"], entry["supported"]])));
+    let expected = json!([
+        ["Folder", null, null],
+        ["cyclic", "Unknown[]", true],
+        ["level", "Double", true],
+        ["long", "Byte[]", false],
+        ["motor", null, null],
+        ["short", "Byte[]", true],
+        ["motor_speed", "Double", true],
+        ["long_99", "Double", true],
+    ]);
+    assert_eq!((json!(summary), &answer["truncated"]), (expected, &json!(false)));
 }
 
 #[test]

@@ -75,12 +75,16 @@ fn a_password_is_never_sent_in_the_clear() {
     let login = |policy| move |server: &mut Server| server.logins = vec![(1, policy)];
     assert_no_login(plain(), "would be sent in the clear", login("None"));
     assert_no_login(plain(), "would be sent in the clear", login(""));
-    assert_no_login(plain(), "allow Basic256Sha256 for logins", login("Basic128Rsa15"));
+    assert_no_login(plain(), "protected only by Basic128Rsa15", login("Basic128Rsa15"));
+    assert_no_login(json!({"user": "gateway"}), "allow Basic256Sha256 for logins", login("ECC_nistP256"));
     assert_no_login(plain(), "not approved", |server| server.certificate = b"\x02other".to_vec());
     assert_no_login(plain(), "allows no login with a password", |server| server.logins.truncate(1));
     assert_no_login(json!({}), "set `user` and `password`", login("None"));
     assert_eq!(attempt(plain(), login("Basic256Sha256")).failure, None);
     assert_eq!(attempt(json!({"user": "gateway"}), login("None")).failure, None);
+    // With Basic128Rsa15, the simulated certificate would be unusable.
+    let both = |server: &mut Server| server.logins = vec![(1, "Basic128Rsa15"), (1, "Basic256Sha256")];
+    assert_eq!(attempt(json!({"user": "gateway"}), both).failure, None);
 }
 
 #[test]
@@ -97,7 +101,11 @@ fn each_refusal_says_what_to_do() {
         (Service::ActivateSession, 0x8FFF, "the login with Bad (0x8FFF0000); see the server's log", 60),
         (Service::CreateSubscription, 0x8077, "or set `poll = true`", 0),
     ] {
-        let site = attempt(json!({"user": "gateway"}), |server| server.refusal = Some((service, Status(code << 16))));
+        let mut site = connected(json!({"user": "gateway"}));
+        site.messages.clear();
+        site.server.calls.clear();
+        site.server.refusal = Some((service, Status(code << 16)));
+        site.reconnect();
         site.assert_failure(advice);
         assert_eq!(site.host.delay_seconds.get(), delay_seconds);
         assert_eq!(site.count_calls(Service::CloseSession), site.count_calls(Service::ActivateSession));

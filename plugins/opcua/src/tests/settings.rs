@@ -21,6 +21,14 @@ fn errors_name_the_field() {
         (json!({"security": "Basic256"}), "security: must be best, Aes256_Sha256_RsaPss"),
         (json!({"trust": "ab".repeat(20)}), "trust: must be a SHA-256 fingerprint"),
         (json!({"trust": "ab".repeat(32), "security": "none"}), "trust: cannot be checked"),
+        (json!({"certificate": "server.der"}), "certificate: must be the text of a certificate in PEM"),
+        (json!({"certificate": "MAA=", "security": "none"}), "certificate: is not used"),
+        (with_nodes(1, "running", |_| json!([])), "running: must be a number"),
+        (with_nodes(2, "running", |_| json!(true)), "`plc` has several nodes with `running`"),
+        (
+            json!({"device": "plc", "nodes": [{"name": "a", "node": "i=1", "running": 8, "writable": true}]}),
+            "running: is for a state that the equipment reports",
+        ),
         (json!({"queue": 0}), "queue: must be from 1 to 1000"),
         (json!({"nodes": {}}), "nodes: must be a list"),
         (

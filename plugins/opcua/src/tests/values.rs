@@ -230,6 +230,34 @@ fn the_longest_names_and_texts_fit_the_gateways_limits() {
 }
 
 #[test]
+fn revisions_that_can_lose_changes_are_shown() {
+    for (seconds, min_interval_ms, max_queue_size, expected) in [
+        (0.1, 1000.0, 1, Some("samples `level` every 1000 ms with a queue of 1, and publishes every 1000 ms")),
+        (0.01, 0.0, 5, Some("samples `level` every 10 ms with a queue of 5, and publishes every 100 ms")),
+        (1.0, 1024.0, 1, None),
+        (0.0, 1000.0, 10, None),
+    ] {
+        let mut site = new_site(json!({"seconds": seconds}));
+        site.server.min_interval_ms = min_interval_ms;
+        site.server.max_queue_size = max_queue_size;
+        site.connect();
+        match expected {
+            Some(problem) => site.assert_problem(problem),
+            None => assert!(site.problems.is_empty(), "{:?}", site.problems),
+        }
+    }
+}
+
+#[test]
+fn a_revised_interval_does_not_delay_repetitions() {
+    let mut site = new_site(json!({"seconds": 0.1, "refreshSeconds": 10}));
+    site.server.min_interval_ms = 1000.0;
+    site.connect();
+    site.wait(20);
+    assert_eq!(site.readings("level"), [1, 10_000, 20_000].map(|time| (time, Some(1.5))));
+}
+
+#[test]
 fn polling_reports_every_read() {
     let mut site = connected(json!({"poll": true, "seconds": 2}));
     site.wait(5);

@@ -6,4 +6,5 @@ pub(crate) mod message;
 pub(crate) mod namespaces;
 pub(crate) mod nodes;
 pub(crate) mod problems;
+pub(crate) mod run_state;
 pub(crate) mod timeline;

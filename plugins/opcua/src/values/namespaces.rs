@@ -7,10 +7,8 @@
 use super::hash::stable_hash;
 use crate::binary::{Namespace, NodeAddress, NodeId};
 use crate::host::Host;
+use crate::memory::{MAX_MEMORY_BYTES, Memory};
 use crate::settings::NodeSettings;
-
-/// The gateway's limit on what a driver remembers.
-const MAX_STORED_BYTES: usize = 8 << 10;
 
 struct NamespacePin {
     index: u16,
@@ -44,13 +42,13 @@ fn used_indexes(nodes: &[NodeSettings]) -> Vec<(u16, u64)> {
 impl Namespaces {
     /// Pins the indexes that `nodes` use, and forgets all others.
     pub(crate) fn new(uris: Vec<String>, nodes: &[NodeSettings], host: &dyn Host) -> Result<Self, String> {
-        let stored = host.recall();
+        let memory = Memory::load(host);
         let mut namespaces = Self { uris, pins: Vec::new() };
         let mut text = String::new();
         for (index, digest) in used_indexes(nodes) {
             let prefix = format!("{index} ");
             let digest = format!("{digest:x}");
-            let stored_pin = stored.lines().find_map(|line| line.strip_prefix(&prefix)?.split_once(' '));
+            let stored_pin = memory.pins.lines().find_map(|line| line.strip_prefix(&prefix)?.split_once(' '));
             let (pinned_digest, uri) = match (stored_pin, namespaces.uri_at(index)) {
                 (Some(moved @ (_, uri)), current) if current != Some(uri) => moved,
                 (_, Some(current)) => (digest.as_str(), current),
@@ -59,12 +57,10 @@ impl Namespaces {
             text.extend([&prefix, pinned_digest, " ", uri, "\n"]);
             namespaces.pins.push(NamespacePin { index, uri: uri.to_owned(), is_ambiguous: pinned_digest != digest });
         }
-        if text.len() > MAX_STORED_BYTES {
+        if text.len() > MAX_MEMORY_BYTES {
             return Err("the nodes use too many namespace indexes; write them with `nsu=`".to_owned());
         }
-        if text != stored {
-            host.remember(&text);
-        }
+        Memory { pins: text, ..memory }.save(host);
         Ok(namespaces)
     }
 

@@ -1,11 +1,13 @@
 //! The latest value of each configured node, and the readings that wait to become messages.
 
+use std::collections::HashMap;
 use std::rc::Rc;
 
 use readings::measurement::MAX_SERIES;
 
 use super::message::{MessageWriter, element_name, to_message};
 use super::problems::{Problems, Subject};
+use super::run_state::{RunState, RunStates};
 use super::timeline::{Arrival, Timeline};
 use crate::binary::{DataType, DataValue, MAX_ELEMENTS, NodeId, Value, status};
 use crate::settings::DriverSettings;
@@ -18,17 +20,36 @@ const MAX_STORED_TEXT_BYTES: usize = 255;
 /// Of all arrays together.
 const MAX_TOTAL_ELEMENTS: usize = 10_000;
 
+/// Whether reading a node can hold up other nodes. It outlives connections, because such a read may have ended one.
+#[derive(Default, Clone, Copy, PartialEq)]
+pub(crate) enum Health {
+    #[default]
+    Responsive,
+    /// It was part of a read that the server did not answer in time.
+    Suspect,
+    /// The server has needed long to say that it has no value.
+    Dead,
+}
+
 #[derive(Default)]
 pub(crate) struct NodeState {
     /// Set while the OPC UA session monitors or polls the node.
     pub(crate) id: Option<NodeId>,
     /// Whether the server has deleted it since.
     pub(crate) has_vanished: bool,
+    pub(crate) health: Health,
     pub(crate) data_type: DataType,
     pub(crate) is_array: bool,
+    /// What the server has granted the subscription.
+    pub(crate) sampling_ms: u64,
+    pub(crate) queue_size: u32,
+    /// The id of the latest request that has written it.
+    pub(crate) last_write: u32,
     unit: String,
     /// Null if it is unavailable, and `None` until the current OPC UA session has reported it.
     value: Option<Value>,
+    /// The server's value while the device is not known to be running.
+    withheld: Option<Value>,
     /// The length of the longest array so far.
     element_count: usize,
     timeline: Timeline,
@@ -50,6 +71,7 @@ pub(crate) struct Nodes {
     pub(crate) problems: Problems,
     /// Whether the next messages declare what can be set.
     pub(crate) must_declare: bool,
+    run_states: RunStates,
     waiting: Vec<WaitingReading>,
     total_elements: usize,
     overflows: u64,
@@ -71,6 +93,7 @@ impl Nodes {
         Self {
             states: settings.nodes.iter().map(|_| NodeState::default()).collect(),
             problems: Problems::new(settings.nodes.len()),
+            run_states: RunStates::new(&settings),
             settings,
             must_declare: false,
             waiting: Vec::new(),
@@ -84,24 +107,42 @@ impl Nodes {
             state.id = None;
             state.has_vanished = false;
             state.value = None;
+            state.withheld = None;
+            if state.health == Health::Dead {
+                state.health = Health::Suspect;
+            }
         }
+        self.run_states = RunStates::new(&self.settings);
+        self.problems.set(Subject::Stopped, None);
         self.must_declare = false;
     }
 
     /// Expects values of a node that has been found.
-    pub(crate) fn activate(&mut self, index: usize, id: NodeId, sample: &DataValue, unit: Option<String>, now: i64) {
+    pub(crate) fn activate(
+        &mut self,
+        index: usize,
+        id: NodeId,
+        data_type: DataType,
+        is_array: bool,
+        unit: Option<String>,
+        now: i64,
+    ) {
         let state = &mut self.states[index];
         state.id = Some(id);
-        state.data_type = sample.data_type;
-        state.is_array = sample.value.is_array();
+        state.data_type = data_type;
+        state.is_array = is_array;
         state.unit = self.settings.nodes[index].unit.clone().or(unit).unwrap_or_default();
         state.timeline.restart(now);
     }
 
     pub(crate) fn reject(&mut self, index: usize, problem: String, arrival: Arrival) {
         self.states[index].id = None;
+        self.states[index].withheld = None;
         self.problems.set_for_node(index, Some(problem));
         self.report(index, Value::Null, None, arrival);
+        if let Some(state) = RunState::of_device(&self.settings, index, &Value::Null) {
+            self.set_device_state(index, state, arrival);
+        }
     }
 
     pub(crate) fn report_outage(&mut self, arrival: Arrival) {
@@ -110,7 +151,26 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn record(&mut self, index: usize, data: DataValue, arrival: Arrival) {
+    /// Takes the changes of one response. If a device has stopped or started in it, its changes may stem from the stop,
+    /// so a stop applies before them, and a start after them.
+    pub(crate) fn record(&mut self, changes: Vec<(usize, DataValue)>, arrival: Arrival) {
+        let mut last_states = HashMap::new();
+        for (index, data) in &changes {
+            let Some(state) = self.indicated_state(*index, data) else { continue };
+            if state != RunState::Running {
+                self.set_device_state(*index, state.clone(), arrival);
+            }
+            last_states.insert(*index, state);
+        }
+        for (index, data) in changes {
+            self.record_change(index, data, arrival);
+        }
+        for (index, state) in last_states {
+            self.set_device_state(index, state, arrival);
+        }
+    }
+
+    fn record_change(&mut self, index: usize, data: DataValue, arrival: Arrival) {
         let node = &self.settings.nodes[index];
         if data.status.has_overflowed() {
             self.overflows += 1;
@@ -123,16 +183,81 @@ impl Nodes {
         let status = data.status.without_flags();
         let is_write_only = node.is_writable && status == status::NOT_READABLE;
         self.states[index].has_vanished = status == status::NODE_ID_UNKNOWN;
+        if !status.is_bad() {
+            self.states[index].health = Health::Responsive;
+        }
         if let Err(problem) = self.check(index, &data) {
             self.problems.set_for_node(index, Some(problem).filter(|_| !is_write_only));
+            self.states[index].withheld = None;
             return self.report(index, Value::Null, None, arrival);
         }
         self.problems.set_for_node(index, None);
         if data.data_type != DataType::Unknown {
+            self.must_declare |= node.is_writable && self.states[index].data_type != data.data_type;
             self.states[index].data_type = data.data_type;
             self.states[index].is_array = data.value.is_array();
         }
-        self.report(index, data.value, data.time, arrival);
+        if *self.run_state(index) == RunState::Running {
+            self.report(index, data.value, data.time, arrival);
+        } else {
+            self.withhold(index, data.value, arrival);
+        }
+    }
+
+    /// The state that decides whether a node's value counts. A node with `running` stays available to show the stop.
+    pub(crate) fn run_state(&self, index: usize) -> &RunState {
+        let node = &self.settings.nodes[index];
+        let RunStates { server, devices } = &self.run_states;
+        if *server != RunState::Running || node.running.is_some() { server } else { &devices[node.device] }
+    }
+
+    /// Returns what a reading says about its device, if its node has the setting `running`.
+    pub(crate) fn indicated_state(&self, index: usize, data: &DataValue) -> Option<RunState> {
+        self.settings.nodes[index].running.as_ref()?;
+        let value = if self.check(index, data).is_ok() { &data.value } else { &Value::Null };
+        RunState::of_device(&self.settings, index, value)
+    }
+
+    pub(crate) fn set_server_state(&mut self, state: RunState, arrival: Arrival) {
+        if self.run_states.server != state {
+            self.run_states.server = state;
+            self.apply_run_states(arrival);
+        }
+    }
+
+    /// `index` is that of the device's node with `running`.
+    fn set_device_state(&mut self, index: usize, state: RunState, arrival: Arrival) {
+        let current = &mut self.run_states.devices[self.settings.nodes[index].device];
+        if *current != state {
+            *current = state;
+            self.apply_run_states(arrival);
+        }
+    }
+
+    fn apply_run_states(&mut self, arrival: Arrival) {
+        self.problems.set(Subject::Stopped, self.run_states.problem());
+        for index in 0..self.states.len() {
+            let is_running = *self.run_state(index) == RunState::Running;
+            let state = &mut self.states[index];
+            // A subscription does not repeat a value that is the same after the stop.
+            match (is_running, state.withheld.take()) {
+                (true, Some(value)) => self.report(index, value, None, arrival),
+                (true, None) => {}
+                (false, withheld) => {
+                    if let Some(value) = withheld.or_else(|| state.value.clone().filter(|value| *value != Value::Null))
+                    {
+                        self.withhold(index, value, arrival);
+                    }
+                }
+            }
+        }
+    }
+
+    fn withhold(&mut self, index: usize, value: Value, arrival: Arrival) {
+        if matches!(self.run_state(index), RunState::Stopped(_)) && self.states[index].value != Some(Value::Null) {
+            self.report(index, Value::Null, None, arrival);
+        }
+        self.states[index].withheld = Some(value);
     }
 
     fn check(&self, index: usize, data: &DataValue) -> Result<(), String> {
@@ -155,8 +280,9 @@ impl Nodes {
 
     /// Shows a confirmed write at once. The latest value stays that of the subscription, which may never see this one.
     pub(crate) fn report_written(&mut self, node: usize, value: &Value, now: i64) {
+        let is_running = *self.run_state(node) == RunState::Running;
         let state = &mut self.states[node];
-        if state.value.as_ref() != Some(value) {
+        if is_running && state.value.as_ref() != Some(value) {
             let time = state.timeline.next(None, now);
             state.refresh_at = None;
             self.waiting.push(WaitingReading { node, element: None, time, value: shortened(value) });

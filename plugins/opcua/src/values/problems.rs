@@ -9,6 +9,8 @@ const INCIDENT_MS: u64 = 300_000;
 /// A problem that does not belong to one node.
 #[derive(Clone, Copy)]
 pub(crate) enum Subject {
+    Stopped,
+    Revised,
     Clock,
     Namespaces,
     Overflow,
@@ -23,7 +25,7 @@ struct GeneralProblem {
 
 pub(crate) struct Problems {
     /// By subject.
-    general: [GeneralProblem; 4],
+    general: [GeneralProblem; 6],
     by_node: Vec<Option<String>>,
     pub(crate) has_changed: bool,
 }

@@ -93,13 +93,17 @@ export function browserCard(target, signal, onChange) {
 
   /** @param {Entry} entry */
   function nameCell(entry) {
-    const { node, label, kind, supported } = entry;
-    if (kind === "folder") return button(label, () => open([...trail, entry]), { small: true, icon: "chevron" });
+    const { node, label, kind, type, supported } = entry;
+    const enter = () => open([...trail, entry]);
+    if (kind === "folder") return button(label, enter, { small: true, icon: "chevron" });
     const onchange = (/** @type {any} */ { target }) =>
       (target.checked ? ticked.set(node, entry) : ticked.delete(node));
     const isAdded = added.has(node);
     const box = checkbox("", label, isAdded || ticked.has(node), { disabled: isAdded || !supported, onchange });
-    return row(box, isAdded && badge("Added", "good"));
+    // PLCs offer the elements of an array as variables below it.
+    const elements = type?.endsWith("[]") &&
+      button("Elements", enter, { small: true, icon: "chevron", label: `Elements of ${label}` });
+    return row(box, isAdded && badge("Added", "good"), elements);
   }
 
   const list = pagedTable({
@@ -113,7 +117,7 @@ export function browserCard(target, signal, onChange) {
       shown = result.rows;
       return result;
     },
-    empty: () => muted("This folder is empty."),
+    empty: () => muted("The server lists nothing here."),
   });
 
   /** Changes only the values' cells, because a new table would swallow a click in progress. */
