@@ -5,8 +5,8 @@ use std::cell::Cell;
 
 use libfuzzer_sys::fuzz_target;
 use tidegate_influxql::{
-    Block, BlockCursor, Column, Direction, FieldKey, FieldType, PointBlock, QueryError, QueryOptions, ScanRequest,
-    SeriesKey, Storage, execute, parse,
+    Block, BlockCursor, Column, DatabaseChange, Direction, FieldKey, FieldType, PointBlock, PolicyNames, QueryError,
+    QueryOptions, ScanRequest, SeriesKey, Storage, TimeZone, execute, parse,
 };
 
 const MAX_CHECKS: usize = 100;
@@ -23,8 +23,20 @@ impl Storage for FixedStorage {
         Ok(vec!["d".to_owned()])
     }
 
-    fn create_database(&self, _: &str) -> Result<(), QueryError> {
-        Ok(())
+    fn policy_names(&self, database: &str) -> Option<PolicyNames> {
+        (database == "d").then(PolicyNames::default)
+    }
+
+    fn change_database(&self, change: &DatabaseChange) -> Result<(), QueryError> {
+        change.apply(self.policy_names(&change.database).as_ref(), true).map(drop).map_err(QueryError)
+    }
+
+    fn retention_days(&self) -> u64 {
+        1
+    }
+
+    fn local_zone(&self) -> Result<TimeZone, QueryError> {
+        Ok(TimeZone::UTC)
     }
 
     fn measurements(&self, _: &str) -> Result<Vec<String>, QueryError> {

@@ -33,6 +33,9 @@ async fn every_login_works_and_no_password_is_logged() {
     assert_eq!(gateway.get("/health").anonymous().await.expect(200).json()["status"], "pass");
     gateway.get("/tidegate/v1/devices?p=staple").await.expect_error(404, "this API has /write");
     post("/api/v2/query").await.expect_error(400, "Flux is not supported");
+    for (path, way) in [("/api/v2/buckets", "CREATE DATABASE"), ("/api/v2/delete", "tidegate device delete-readings")] {
+        post(path).await.expect_error(404, way);
+    }
     assert!(!gateway.stderr().contains("staple"));
 }
 

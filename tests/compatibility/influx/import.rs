@@ -55,6 +55,7 @@ async fn an_export_comes_back_exactly_and_a_repetition_adds_nothing() {
     fs::write(gateway.path("cut"), &gzip[..gzip.len() - 20]).unwrap();
 
     import(&gateway, "cut", "", false, &["nothing was imported", "incomplete or damaged"]);
+    import(&gateway, ".", "", false, &["is a directory", "influxd restore", "influx_inspect export"]);
     import(&gateway, "whole --measurement usp", "", false, &["usp has no selected points"]);
     import(&gateway, "whole --dry-run", "", true, &["db:ups,at=a\\ b", "big, load, on", "go into on_string"]);
     assert_eq!(rows(&gateway, "SHOW SERIES").await, Value::Null);

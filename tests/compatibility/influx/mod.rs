@@ -3,6 +3,7 @@
 mod access;
 mod devices;
 pub(crate) mod import;
+mod policies;
 mod queries;
 mod writes;
 

@@ -295,3 +295,12 @@ async fn running_waiting_and_sending_have_a_time_limit() {
     let _stalled = start_stalled_query(&gateway).await;
     wait_for_running_queries(&gateway, 0).await;
 }
+
+#[tokio::test]
+async fn the_local_time_zone_is_the_sites() {
+    let gateway = start(Gateway::builder()).await;
+    gateway.put("/tidegate/v1/site/settings", &json!({"timeZone": "Asia/Tokyo"})).await.expect(200);
+    write(&gateway, "m f=1").await.expect(204);
+    let response = gateway.get("/influx/query?db=db&q=SELECT+f+FROM+m+tz('Local')").await.expect(200).text();
+    assert!(response.contains("+09:00\",1]"), "{response}");
+}

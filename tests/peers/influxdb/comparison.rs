@@ -86,7 +86,7 @@ impl Comparison {
 #[ignore = "needs programs that .ci/run installs"]
 async fn random_writes_and_queries_get_influxdbs_responses() {
     let influx = InfluxDb::start().await;
-    influx.query("CREATE DATABASE db").await;
+    influx.query("CREATE DATABASE db WITH DURATION 36500d").await;
     // The points have fixed dates, and only this test decides when they are sealed.
     let config = "[retention]\nmeasurements_days = 36500\n[store]\nseal_interval_seconds = 0";
     let gateway = Gateway::with_config(config).await;
@@ -111,7 +111,9 @@ async fn random_writes_and_queries_get_influxdbs_responses() {
         ("SELECT count(n) FROM cpu WHERE time >= '2025-03-29' AND time < '2025-03-30' GROUP BY time(8s)", 200),
         ("SELECT average(n) FROM cpu", 200),
         ("SELECT mean(n), host FROM cpu", 200),
-        ("SELECT n FROM \"default\".cpu", 200),
+        ("SHOW TAG VALUES FROM cpu WITH KEY = host WHERE \"state\"::field = 'open'", 200),
+        ("SHOW TAG KEYS FROM cpu WHERE state::field =~ /x/ AND host = 'a'", 200),
+        (r"SHOW TAG VALUES FROM cpu WITH KEY = host WHERE host =~ /^[\w-.]+$/", 200),
         ("SELECT n FROM missing..cpu", 200),
         ("SELECT n FROM cpu WHERE", 400),
     ];

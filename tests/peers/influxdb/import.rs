@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::InfluxDb;
 use crate::compatibility::influx::import::import;
-use crate::compatibility::influx::{days_ago_ns, rows};
+use crate::compatibility::influx::{days_ago_ns, query, rows, write};
 use crate::harness::Gateway;
 
 #[tokio::test]
@@ -49,4 +49,29 @@ async fn a_running_influxdb_is_imported_exactly() {
     assert_eq!(rows(&gateway, r#"SELECT "on", at FROM "°C""#).await, json!([[third, true, "it's a\\b"]]));
     assert_eq!(rows(&gateway, r#"SHOW FIELD KEYS FROM "°C""#).await[4], json!(["whole", "float"]));
     assert_eq!(rows(&gateway, "SELECT count(n), sum(n) FROM paged").await, json!([[0, 2500, 2499 * 1250]]));
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_servers_default_policy_keeps_its_name() {
+    let influx = InfluxDb::start().await;
+    let gateway = Gateway::start().await;
+    let line = format!("m f=1 {}", days_ago_ns(1));
+    for database in ["db", "two"] {
+        let policy = format!("CREATE RETENTION POLICY one_year ON {database} DURATION 365d REPLICATION 1 DEFAULT");
+        influx.query(&format!("CREATE DATABASE {database}; {policy}")).await;
+        influx.post(&format!("/write?db={database}"), &line).await.unwrap();
+    }
+    influx.post("/write?db=two&rp=autogen", &line).await.unwrap();
+    // A writer has moved before the import.
+    rows(&gateway, "CREATE DATABASE db").await;
+    write(&gateway, "m f=2").await.expect(204);
+
+    let expected = ["2 new values", "365d is not enforced", "--database 'two' --retention-policy 'autogen'"];
+    import(&gateway, &format!("http://{}", influx.addr), "", true, &expected);
+    for (source, sum) in [("db.one_year.m", 3), ("db.autogen.m", 3), ("two.one_year.m", 1)] {
+        assert_eq!(rows(&gateway, &format!("SELECT sum(f) FROM {source}")).await, json!([[0, sum]]), "{source}");
+    }
+    let response = query(&gateway, "SELECT f FROM two.autogen.m").await.text();
+    assert!(response.contains("retention policy not found: autogen"), "{response}");
 }

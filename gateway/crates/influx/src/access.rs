@@ -3,7 +3,7 @@
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 
-/// Each allows writing points and creating databases.
+/// Each allows writing points, creating databases and naming their retention policies.
 pub(crate) const WRITE_ROLES: &[Role] = &[Role::TidegatePointWrite, Role::MeasurementAdmin];
 /// Each allows some statements.
 pub(crate) const QUERY_ROLES: &[Role] = &[Role::MeasurementRead, Role::TidegatePointWrite, Role::MeasurementAdmin];

@@ -23,4 +23,7 @@ pub mod routes;
 mod state;
 mod write;
 
+/// For the import, which reads and sends InfluxQL.
+pub use tidegate_influxql as influxql;
+
 pub use self::state::InfluxApp;

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::json;
+use tidegate_influxql::FLUX_REFUSAL;
 use tidegate_server::http::methods::{get, post};
 use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::route_access::Access;
@@ -44,12 +45,33 @@ pub fn own_router(app: Arc<InfluxApp>) -> Router {
 pub fn unknown_path(path: &str) -> Response {
     let error = if path == "/api/v2/query" {
         // To a client, a 404 would mean that the bucket is missing.
-        InfluxError::bad_request("Flux is not supported; use InfluxQL at /query")
+        InfluxError::bad_request(FLUX_REFUSAL)
     } else {
-        let message = "not found: this API has /write, /api/v2/write, /query, /ping and /health";
-        InfluxError::new(StatusCode::NOT_FOUND, message)
+        InfluxError::new(StatusCode::NOT_FOUND, format!("not found: {}", alternative(path)))
     };
     with_version(if path.starts_with("/api/v2/") { error.into_v2_response() } else { error.into_response() })
+}
+
+/// Tidegate's way to do the job of one of InfluxDB's other routes.
+fn alternative(path: &str) -> &'static str {
+    match Vec::from_iter(path.split('/').skip(1).take(3))[..] {
+        ["api", "v2", "buckets" | "dbrps"] => {
+            "a bucket is a database; send CREATE DATABASE or SHOW DATABASES to /query"
+        }
+        ["api", "v2", "delete"] => {
+            "each series is a device, so delete its points with `tidegate device delete-readings`"
+        }
+        ["api", "v2", "authorizations" | "me" | "orgs" | "setup" | "signin" | "users"] => {
+            "manage users with `tidegate user`; a token is USER:PASSWORD, and any organization is accepted"
+        }
+        ["api", "v2", "tasks" | "checks" | "notificationRules" | "notificationEndpoints"] => {
+            "rules compute values and raise alarms, and outputs send notifications; see `tidegate rule` and \
+             `tidegate output`"
+        }
+        ["api", "v2", "backup" | "restore"] => "use `tidegate backup` and `tidegate restore`",
+        ["debug", ..] | ["metrics"] => "use `tidegate status`, or /metrics on the gateway's HTTP listener",
+        _ => "this API has /write, /api/v2/write, /query, /ping and /health",
+    }
 }
 
 async fn ping(uri: Uri) -> Response {

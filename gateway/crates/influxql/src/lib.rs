@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //!
-//! - What is not supported is refused by name. `docs/compatibility/influxdb/influxql.md` lists the differences.
+//! - What is not supported is refused by name, with another way to do the job.
+//!   `docs/compatibility/influxdb/influxql.md` lists the differences.
 //! - Only nesting causes recursion, and the parser limits it.
 //! - Every buffer that grows with the data counts against the statement's memory limit.
 
@@ -16,6 +17,8 @@ mod budget;
 mod executor;
 mod options;
 mod plan;
+mod policy;
+mod quoting;
 mod response;
 mod storage;
 mod syntax;
@@ -25,7 +28,11 @@ mod value;
 
 use std::io;
 
+pub use jiff::tz::TimeZone;
+
 pub use self::options::{Epoch, QueryLimits, QueryOptions, ResponseFormat};
+pub use self::policy::{AUTOGEN, ChangeKind, DatabaseChange, PolicyNames, duration_warning};
+pub use self::quoting::quote;
 use self::response::ResponseWriter;
 use self::storage::bail;
 pub use self::storage::{
@@ -33,6 +40,8 @@ pub use self::storage::{
     SeriesKey, Storage, SummaryBlock,
 };
 use self::syntax::ast::Statement;
+pub use self::syntax::lexer::duration as parse_duration;
+pub use self::syntax::unsupported::FLUX_REFUSAL;
 
 /// The maximum length of a query together with its parameters.
 pub const MAX_QUERY_BYTES: usize = 256 << 10;
@@ -44,10 +53,18 @@ pub struct Query {
 }
 
 impl Query {
-    /// Whether there is a statement other than `CREATE DATABASE`.
+    /// Whether there is a `SELECT` or a `SHOW`.
     #[must_use]
     pub fn reads_data(&self) -> bool {
-        self.statements.iter().any(|statement| !matches!(statement, Statement::CreateDatabase(_)))
+        self.changes().count() < self.statements.len()
+    }
+
+    /// The statements that create a database or change its retention policy.
+    pub fn changes(&self) -> impl Iterator<Item = &DatabaseChange> {
+        self.statements.iter().filter_map(|statement| match statement {
+            Statement::Change(change) => Some(change),
+            _ => None,
+        })
     }
 }
 
@@ -85,11 +102,13 @@ pub fn execute(
     let mut error = None;
     for statement in &query.statements {
         writer.start_statement();
+        let mut warnings = Vec::new();
         error = match error {
-            None => executor::run(statement, options, storage, &mut writer).err(),
+            None => executor::run(statement, options, storage, &mut writer, &mut warnings).err(),
             Some(_) => Some(QueryError("not executed".to_owned())),
         };
-        writer.end_statement(storage.take_warning().as_deref(), error.as_ref())?;
+        warnings.extend(storage.take_warning());
+        writer.end_statement(&warnings, error.as_ref())?;
     }
     writer.finish()
 }

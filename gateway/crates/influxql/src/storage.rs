@@ -3,6 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use jiff::tz::TimeZone;
+
+use crate::policy::{DatabaseChange, PolicyNames};
+
 /// Why a query or one of its statements has failed. The client gets the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -13,8 +17,18 @@ pub trait Storage {
     /// The names of the databases, in the order in which `SHOW DATABASES` lists them.
     fn databases(&self) -> Result<Vec<String>, QueryError>;
 
-    /// Creates a database, unless it exists. The implementation checks the name and the user's permission.
-    fn create_database(&self, name: &str) -> Result<(), QueryError>;
+    /// The names of a database's retention policy, or `None` if the database does not exist.
+    fn policy_names(&self, database: &str) -> Option<PolicyNames>;
+
+    /// Stores the result of [`DatabaseChange::apply`]. The implementation checks the database's name and the user's
+    /// permission.
+    fn change_database(&self, change: &DatabaseChange) -> Result<(), QueryError>;
+
+    /// How long points are kept.
+    fn retention_days(&self) -> u64;
+
+    /// The zone of `tz('Local')`.
+    fn local_zone(&self) -> Result<TimeZone, QueryError>;
 
     /// The measurements of a database, each once, in any order.
     fn measurements(&self, database: &str) -> Result<Vec<String>, QueryError>;

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 66] = files![
+const FILES: [(&str, &str); 67] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -81,6 +81,7 @@ const FILES: [(&str, &str); 66] = files![
     "0065_reported_devices",
     "0066_link_state",
     "0067_rollouts",
+    "0068_influx_policy_names",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -116,7 +117,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 66] = [
+    const RELEASED: [(i64, &str); 67] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -183,5 +184,6 @@ mod tests {
         (65, "d74c35b17153"),
         (66, "91154468c875"),
         (67, "1857d19669d0"),
+        (68, "cad106aff3e3"),
     ];
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidegate_influxql::{FieldType, SeriesKey};
+use tidegate_influxql::{FieldType, PolicyNames, SeriesKey};
 
 use crate::line_protocol::Line;
 
@@ -20,6 +20,8 @@ pub(super) type Tags = Arc<[(String, String)]>;
 pub(crate) struct Catalog {
     /// The measurements of each database.
     pub(crate) databases: BTreeMap<String, BTreeMap<Arc<str>, Arc<MeasurementSchema>>>,
+    /// By database. One without an entry has the default name.
+    pub(super) policies: BTreeMap<String, PolicyNames>,
     pub(super) series_count: usize,
     /// The estimated memory.
     pub(super) bytes: usize,
@@ -67,6 +69,17 @@ impl MeasurementSchema {
 impl Catalog {
     pub(crate) fn measurement(&self, database: &str, name: &str) -> Option<&MeasurementSchema> {
         self.databases.get(database)?.get(name).map(Arc::as_ref)
+    }
+
+    /// The names of a database's retention policy, or `None` if the database does not exist.
+    pub(crate) fn policy_names(&self, database: &str) -> Option<PolicyNames> {
+        self.databases.contains_key(database).then(|| self.policies.get(database).cloned().unwrap_or_default())
+    }
+
+    /// Adds a database, or replaces the names of its retention policy.
+    pub(super) fn set_database(&mut self, name: &str, policy_names: PolicyNames) {
+        self.databases.entry(name.to_owned()).or_default();
+        self.policies.insert(name.to_owned(), policy_names);
     }
 
     /// The devices of all series.

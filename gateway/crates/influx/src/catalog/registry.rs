@@ -11,6 +11,7 @@ use tidegate_core::App;
 use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_engine::audit;
+use tidegate_influxql::DatabaseChange;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
@@ -54,23 +55,31 @@ impl Catalogs {
         self.loaded.lock().remove(tenant);
     }
 
-    /// Creates a database, unless it exists. Call it in an audit scope.
-    pub(crate) async fn create_database(&self, caller: &Caller, name: &str) -> Result<(), ApiError> {
+    /// Creates a database, or changes the names of its retention policy. Call it in an audit scope.
+    pub(crate) async fn change_database(&self, caller: &Caller, change: &DatabaseChange) -> Result<(), ApiError> {
         caller.principal.require_any(WRITE_ROLES)?;
         let tenant = &caller.principal.tenant;
+        let name = &change.database;
         check_name("database", name).map_err(ApiError::unprocessable)?;
         let _lock = self.locks.lock(tenant.clone()).await;
         let mut catalog = self.get_locked(tenant).await?;
-        if catalog.databases.contains_key(name) {
-            return Ok(());
+        let current = catalog.policy_names(name);
+        let has_points = *name == self.app.config.influx.own_database
+            || catalog.databases.get(name).is_some_and(|measurements| !measurements.is_empty());
+        let changed = change.apply(current.as_ref(), has_points).map_err(ApiError::unprocessable)?;
+        let Some(names) = changed else { return Ok(()) };
+        if has_points {
+            // A collector must not be able to mix two policies, or to take away the name that other clients use.
+            caller.require(Role::MeasurementAdmin)?;
         }
-        if catalog.databases.len() >= MAX_DATABASES_PER_TENANT {
+        if current.is_none() && catalog.databases.len() >= MAX_DATABASES_PER_TENANT {
             let message = format!("a tenant can have {MAX_DATABASES_PER_TENANT} databases; use an existing one");
             return Err(ApiError::unprocessable(message));
         }
-        audit::action("create", "database", name, || json!({}));
-        self.app.writer.commit_rows(vec![storage::insert_database(tenant, name)]).await?;
-        Arc::make_mut(&mut catalog).databases.entry(name.to_owned()).or_default();
+        let action = if current.is_none() { "create" } else { "update" };
+        audit::action(action, "database", name, || json!({"retentionPolicyNames": names.as_slice()}));
+        self.app.writer.commit_rows(vec![storage::save_database(tenant, name, &names)]).await?;
+        Arc::make_mut(&mut catalog).set_database(name, names);
         self.replace(tenant, catalog);
         Ok(())
     }

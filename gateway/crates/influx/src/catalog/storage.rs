@@ -11,7 +11,7 @@ use tidegate_core::devices::external_id_index::SERIES_ID_TYPE;
 use tidegate_core::devices::{creation, managed_object};
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::ProcessingOptions;
-use tidegate_influxql::{FieldType, SeriesKey};
+use tidegate_influxql::{FieldType, PolicyNames, SeriesKey};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 use tidegate_store::{Statement, Value};
@@ -30,11 +30,11 @@ const FIELD_TYPES: [FieldType; 5] =
 pub(super) async fn load(app: &App, tenant: &Tenant) -> sqlx::Result<Catalog> {
     let mut catalog = Catalog::default();
     let mut snapshot = app.store.begin().await?;
-    let query = sqlx::query_scalar("SELECT name FROM influx_database WHERE tenant = ?").bind(tenant.as_str());
-    let mut databases: Vec<String> = query.fetch_all(&mut *snapshot).await?;
-    databases.push(app.config.influx.own_database.clone());
-    for database in databases {
-        catalog.databases.entry(database).or_default();
+    catalog.set_database(&app.config.influx.own_database, PolicyNames::default());
+    let sql = "SELECT name, policy_names FROM influx_database WHERE tenant = ?";
+    let query = sqlx::query_as::<_, (String, String)>(sql).bind(tenant.as_str());
+    for (database, names) in query.fetch_all(&mut *snapshot).await? {
+        catalog.set_database(&database, PolicyNames::new(serde_json::from_str(&names).unwrap_or_default()));
     }
 
     let sql = "SELECT device, db, measurement, tags FROM influx_series WHERE tenant = ?";
@@ -57,9 +57,9 @@ pub(super) async fn load(app: &App, tenant: &Tenant) -> sqlx::Result<Catalog> {
     Ok(catalog)
 }
 
-pub(super) fn insert_database(tenant: &Tenant, name: &str) -> Statement {
-    let sql = "INSERT OR IGNORE INTO influx_database(tenant, name) VALUES (?, ?)";
-    Statement { sql, values: texts(&[tenant.as_str(), name]) }
+pub(super) fn save_database(tenant: &Tenant, name: &str, policy_names: &PolicyNames) -> Statement {
+    let sql = "INSERT OR REPLACE INTO influx_database(tenant, name, policy_names) VALUES (?, ?, ?)";
+    Statement { sql, values: texts(&[tenant.as_str(), name, &json!(policy_names.as_slice()).to_string()]) }
 }
 
 /// Commits new fields, series and their devices together, and returns the catalog that has them.

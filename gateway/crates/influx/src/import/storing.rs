@@ -11,6 +11,7 @@ use tidegate_core::devices::address::split_value_address;
 use tidegate_core::devices::listing;
 use tidegate_core::error::ApiError;
 use tidegate_core::history::sealing::backfill::{PastMeasurement, Reconcile, backfill};
+use tidegate_influxql::DatabaseChange;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
@@ -65,7 +66,7 @@ pub fn import_points<'a>(
         for series in &import.series {
             mappings.push(load_mappings(app, caller, series).await?);
         }
-        app.catalogs.create_database(caller, &import.database).await?;
+        app.catalogs.change_database(caller, &DatabaseChange::create(import.database.clone())).await?;
 
         let result = PointImportResult::default();
         let mut importer = Importer { app, caller, import: &import, batch: BTreeMap::new(), batch_bytes: 0, result };

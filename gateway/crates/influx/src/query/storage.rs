@@ -5,8 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tidegate_core::error::ApiError;
+use tidegate_core::site;
 use tidegate_engine::audit::Actor;
-use tidegate_influxql::{BlockCursor, FieldKey, FieldType, QueryError, ScanRequest, SeriesKey, Storage};
+use tidegate_influxql::{
+    BlockCursor, DatabaseChange, FieldKey, FieldType, PolicyNames, QueryError, ScanRequest, SeriesKey, Storage,
+    TimeZone,
+};
 use tidegate_server::http::caller::Caller;
 use tokio::runtime::Handle;
 
@@ -75,14 +80,28 @@ impl Storage for UserStorage<'_> {
         Ok(self.catalog.borrow().databases.keys().cloned().collect())
     }
 
-    fn create_database(&self, name: &str) -> Result<(), QueryError> {
+    fn policy_names(&self, database: &str) -> Option<PolicyNames> {
+        self.catalog.borrow().policy_names(database)
+    }
+
+    fn change_database(&self, change: &DatabaseChange) -> Result<(), QueryError> {
         let catalog = Handle::current().block_on(async {
-            let creation = self.app.catalogs.create_database(self.caller, name);
-            self.app.core.audited(self.actor.clone(), creation).await?;
+            let change = self.app.catalogs.change_database(self.caller, change);
+            self.app.core.audited(self.actor.clone(), change).await?;
             self.app.catalogs.get(&self.caller.principal.tenant).await
         });
-        self.catalog.replace(catalog.map_err(|error| QueryError(error.message.to_string()))?);
+        self.catalog.replace(catalog.map_err(to_query_error)?);
         Ok(())
+    }
+
+    fn retention_days(&self) -> u64 {
+        self.app.core.retention.get().days
+    }
+
+    fn local_zone(&self) -> Result<TimeZone, QueryError> {
+        Handle::current()
+            .block_on(site::time_zone(&self.app.core, &self.caller.principal.tenant))
+            .map_err(to_query_error)
     }
 
     fn measurements(&self, database: &str) -> Result<Vec<String>, QueryError> {
@@ -132,4 +151,8 @@ impl Storage for UserStorage<'_> {
     fn check(&self) -> Result<(), QueryError> {
         (self.reader.check)()
     }
+}
+
+fn to_query_error(error: impl Into<ApiError>) -> QueryError {
+    QueryError(error.into().message.to_string())
 }

@@ -86,13 +86,9 @@ async fn write_as(
 }
 
 fn check_database(catalog: &Catalog, database: &str, policy: &str) -> Result<(), InfluxError> {
-    if !catalog.databases.contains_key(database) {
+    let Some(names) = catalog.policy_names(database) else {
         let message = format!("database not found: \"{}\"; send CREATE DATABASE to /query first", excerpt(database));
         return Err(InfluxError::new(StatusCode::NOT_FOUND, message));
-    }
-    if !matches!(policy, "" | "autogen") {
-        let message = format!("retention policy not found: {}; the only one is autogen", excerpt(policy));
-        return Err(InfluxError::bad_request(message));
-    }
-    Ok(())
+    };
+    names.check(database, policy).map_err(InfluxError::bad_request)
 }

@@ -19,6 +19,7 @@ mod show;
 
 use crate::budget::Budget;
 use crate::options::QueryOptions;
+use crate::policy::{DatabaseChange, duration_warning};
 use crate::response::ResponseWriter;
 use crate::storage::{Result, Storage};
 use crate::syntax::ast::Statement;
@@ -28,13 +29,25 @@ pub(crate) fn run(
     options: &QueryOptions,
     storage: &dyn Storage,
     out: &mut ResponseWriter<'_>,
+    warnings: &mut Vec<String>,
 ) -> Result<()> {
     storage.check()?;
     let budget = Budget::new(storage, options.limits);
     match statement {
         Statement::Select(select) => select::run(select, options, &budget, out),
-        Statement::Show(show) => show::run(show, options, &budget, out),
+        Statement::Show(show) => show::run(show, options, &budget, out, warnings),
         Statement::ShowDatabases => show::databases(storage, out),
-        Statement::CreateDatabase(name) => storage.create_database(name),
+        Statement::Change(change) => change_database(change, storage, warnings),
     }
+}
+
+fn change_database(change: &DatabaseChange, storage: &dyn Storage, warnings: &mut Vec<String>) -> Result<()> {
+    let before = storage.policy_names(&change.database);
+    storage.change_database(change)?;
+    warnings.extend(change.duration_ns.and_then(|duration_ns| duration_warning(duration_ns, storage.retention_days())));
+    // After `DROP`, only the earlier names explain why the points are still there.
+    let after = storage.policy_names(&change.database);
+    let names = [after, before].into_iter().flatten().find(|names| names.contains(&change.policy));
+    warnings.extend(names.and_then(|names| names.warning()));
+    Ok(())
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::budget::Budget;
 use crate::options::QueryOptions;
-use crate::plan::condition::{Condition, NAME_TAG, Predicate};
-use crate::plan::schema::{Schema, check_database, check_policy, database_name, has_database};
+use crate::plan::condition::{Condition, LISTED_VALUE, NAME_TAG};
+use crate::plan::schema::{Schema, check_policy, database_name, policy_names};
+use crate::policy::{PolicyNames, format_duration};
 use crate::response::{ResponseWriter, SeriesHeader, series_key};
 use crate::storage::{Result, SeriesKey, Storage, bail};
-use crate::syntax::ast::{Expr, NameFilter, Operator, RETENTION_POLICY, Show, ShowSubject};
+use crate::syntax::ast::{Cast, Expr, NameFilter, Operator, Show, ShowSubject};
 use crate::value::Value;
 
 pub(super) fn databases(storage: &dyn Storage, out: &mut ResponseWriter<'_>) -> Result<()> {
@@ -25,42 +26,53 @@ pub(super) fn run(
     options: &QueryOptions,
     budget: &Budget<'_>,
     out: &mut ResponseWriter<'_>,
+    warnings: &mut Vec<String>,
 ) -> Result<()> {
     let mut qualifiers = show.sources.iter().map(|source| &source.database).filter(|name| !name.is_empty());
     let database = database_name(qualifiers.next().unwrap_or(&show.database), options)?;
     if qualifiers.any(|other| other != database) {
-        bail!("SHOW with more than one database is not supported");
+        bail!("SHOW with more than one database is not supported; send a statement for each");
     }
-    if matches!(show.subject, ShowSubject::Measurements) && !has_database(database, budget)? {
+    if matches!(show.subject, ShowSubject::Measurements) && budget.storage.policy_names(database).is_none() {
         return Ok(());
     }
-    check_database(database, budget)?;
+    let names = policy_names(database, budget)?;
     let mut expr = show.condition.clone();
     if let Some(expr) = &mut expr {
         keep_tag_comparisons(expr, &show.subject)?;
     }
     let condition = Condition::compile(expr.as_ref(), &Schema::default())?;
-    let listing = Listing { show, database, condition, budget };
+    let listing = Listing { show, database, expr, condition, budget };
     match &show.subject {
-        ShowSubject::RetentionPolicies => retention_policies(out),
+        ShowSubject::RetentionPolicies => {
+            warnings.extend(names.warning());
+            retention_policies(&names, budget.storage.retention_days(), out)
+        }
         ShowSubject::Measurements => listing.write_measurements(out),
         ShowSubject::Series => listing.write_series(out),
         ShowSubject::TagKeys => listing.write_tag_keys(out),
         ShowSubject::TagValues { keys, is_negated } => listing.write_tag_values(keys, *is_negated, out),
         ShowSubject::FieldKeys => {
-            show.sources.iter().try_for_each(|source| check_policy(&source.policy, options))?;
+            show.sources.iter().try_for_each(|source| check_policy(database, &source.policy, options, budget))?;
             listing.write_field_keys(out)
         }
     }
 }
 
-fn retention_policies(out: &mut ResponseWriter<'_>) -> Result<()> {
+/// The duration is the one that the gateway enforces, whatever a statement has asked for.
+fn retention_policies(names: &PolicyNames, retention_days: u64, out: &mut ResponseWriter<'_>) -> Result<()> {
+    const DAY_SECONDS: u64 = 86_400;
     let mut header = SeriesHeader::list("", &["name", "duration", "shardGroupDuration", "replicaN", "default"]);
-    let [name, duration, shard_duration] = [RETENTION_POLICY, "0s", "168h0m0s"].map(Value::text);
-    out.row(&mut header, None, &[name, duration, shard_duration, Value::Integer(1), Value::Boolean(true)])
+    let duration = format_duration(retention_days.saturating_mul(DAY_SECONDS));
+    for (index, name) in names.as_slice().iter().enumerate() {
+        let [name, duration, shard_duration] = [name.as_str(), &duration, "168h0m0s"].map(Value::text);
+        out.row(&mut header, None, &[name, duration, shard_duration, Value::Integer(1), Value::Boolean(index == 0)])?;
+    }
+    Ok(())
 }
 
-/// InfluxDB takes a comparison with a number or a boolean for one of a field, which any series may meet.
+/// Any series may meet a condition on a field. As in InfluxDB, a name is a field if it has such a cast, or if it is
+/// compared with a number or a boolean.
 fn keep_tag_comparisons(condition: &mut Expr, subject: &ShowSubject) -> Result<()> {
     let lists_measurements = matches!(subject, ShowSubject::Measurements);
     match condition.as_comparison() {
@@ -68,6 +80,9 @@ fn keep_tag_comparisons(condition: &mut Expr, subject: &ShowSubject) -> Result<(
             if lists_measurements {
                 bail!("SHOW MEASUREMENTS doesn't support time in WHERE clause");
             }
+        }
+        Some((Expr::Name(_, Some(Cast::Field | Cast::Type(_))), ..)) => {
+            *condition = Expr::Literal(Value::Boolean(true));
         }
         Some((Expr::Name(..), Operator::Equal | Operator::NotEqual, Expr::Literal(Value::String(_))))
         | Some((Expr::Name(..), Operator::Matches | Operator::NotMatches, _)) => {}
@@ -89,6 +104,8 @@ fn keep_tag_comparisons(condition: &mut Expr, subject: &ShowSubject) -> Result<(
 struct Listing<'a> {
     show: &'a Show,
     database: &'a str,
+    /// The statement's condition, without the comparisons of fields.
+    expr: Option<Expr>,
     condition: Condition,
     budget: &'a Budget<'a>,
 }
@@ -112,7 +129,7 @@ impl Listing<'_> {
     fn series(&self, measurement: &str) -> Result<Vec<SeriesKey>> {
         let mut selected = Vec::new();
         for series in self.budget.storage.series(self.database, measurement)? {
-            if let Predicate::Constant(true) = self.condition.for_series(measurement, &series, self.budget)? {
+            if self.condition.selects(measurement, &series, None, self.budget)? {
                 selected.push(series);
             }
         }
@@ -122,7 +139,7 @@ impl Listing<'_> {
     fn write_measurements(&self, out: &mut ResponseWriter<'_>) -> Result<()> {
         let mut names = Vec::new();
         for name in self.measurements()? {
-            let is_selected = match &self.show.condition {
+            let is_selected = match &self.expr {
                 Some(expr) => self.has_tags(expr, &name, &self.budget.storage.series(self.database, &name)?)?,
                 None => true,
             };
@@ -207,11 +224,18 @@ impl Listing<'_> {
 
     fn write_tag_values(&self, keys: &NameFilter, is_negated: bool, out: &mut ResponseWriter<'_>) -> Result<()> {
         for name in self.measurements()? {
-            let series = self.series(&name)?;
+            let all = self.budget.storage.series(self.database, &name)?;
+            // InfluxDB 1.8 reads `value` as the listed value, and 1.6 as a tag. A tag of that name wins.
+            let has_such_tag = all.iter().any(|series| series.tag(LISTED_VALUE).is_some());
             let mut tags = BTreeSet::new();
-            for tag in series.iter().flat_map(|series| series.tags.iter()) {
-                if keys.accepts(&tag.0, self.budget)? != is_negated {
-                    tags.insert(tag);
+            for series in &all {
+                for tag in series.tags.iter() {
+                    let listed = (!has_such_tag).then_some(tag.1.as_str());
+                    if keys.accepts(&tag.0, self.budget)? != is_negated
+                        && self.condition.selects(&name, series, listed, self.budget)?
+                    {
+                        tags.insert(tag);
+                    }
                 }
             }
             let mut header = SeriesHeader::list(&name, &["key", "value"]);

@@ -7,7 +7,7 @@ use crate::syntax::ast::Expr;
 use crate::value::Value;
 
 const SECOND: i64 = 1_000_000_000;
-const UNSUPPORTED: [&str; 11] = [
+const UNSUPPORTED: [&str; 10] = [
     "chande_momentum_oscillator",
     "double_exponential_moving_average",
     "exponential_moving_average",
@@ -16,7 +16,6 @@ const UNSUPPORTED: [&str; 11] = [
     "kaufmans_adaptive_moving_average",
     "kaufmans_efficiency_ratio",
     "relative_strength_index",
-    "sample",
     "triple_exponential_derivative",
     "triple_exponential_moving_average",
 ];
@@ -207,7 +206,11 @@ impl CallCompiler<'_> {
             "integral" => return Ok(Reduction::Integral { unit: unit(name, arguments)?.unwrap_or(SECOND) }),
             "percentile" => return percentile(arguments).map(Reduction::Collect),
             "top" | "bottom" => return self.extremes(name, arguments).map(Reduction::Collect),
-            _ if UNSUPPORTED.contains(&name) => bail!("{name}() is not supported"),
+            "sample" => bail!("sample() is not supported; thin out points with first() and GROUP BY time()"),
+            _ if UNSUPPORTED.contains(&name) => bail!(
+                "{name}() is not supported; smooth values with moving_average(), or export them with \
+                 `tidegate history` for other analyses"
+            ),
             _ if is_math_function(name) => bail!("{name}() is not supported inside a transformation; use a subquery"),
             _ => bail!("undefined function {name}()"),
         };

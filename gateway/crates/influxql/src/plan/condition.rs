@@ -15,6 +15,8 @@ use crate::value::Value;
 
 /// The name of the measurement, as a tag.
 pub(crate) const NAME_TAG: &str = "_name";
+/// In `SHOW TAG VALUES`, the name of the value that is listed.
+pub(crate) const LISTED_VALUE: &str = "value";
 
 #[derive(Clone, Debug)]
 pub(crate) enum Predicate {
@@ -105,6 +107,23 @@ impl Condition {
     /// What remains to be tested for each point of a series.
     pub(crate) fn for_series(&self, measurement: &str, series: &SeriesKey, budget: &Budget<'_>) -> Result<Predicate> {
         self.predicate.simplify(&self.tag_values(measurement, series), budget)
+    }
+
+    /// Whether a series meets a condition on tags. If `listed` is given, it is the input called [`LISTED_VALUE`].
+    pub(crate) fn selects(
+        &self,
+        measurement: &str,
+        series: &SeriesKey,
+        listed: Option<&str>,
+        budget: &Budget<'_>,
+    ) -> Result<bool> {
+        let mut inputs = self.tag_values(measurement, series);
+        if let Some(listed) = listed
+            && let Some(index) = self.variables.iter().position(|variable| variable.name == LISTED_VALUE)
+        {
+            inputs[index] = Value::text(listed);
+        }
+        Ok(matches!(self.predicate.simplify(&inputs, budget)?, Predicate::Constant(true)))
     }
 }
 

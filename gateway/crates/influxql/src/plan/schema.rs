@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::budget::Budget;
 use crate::options::QueryOptions;
-use crate::storage::{FieldKey, FieldType, Result, bail};
-use crate::syntax::ast::{Cast, NameFilter, RETENTION_POLICY};
+use crate::policy::PolicyNames;
+use crate::storage::{FieldKey, FieldType, QueryError, Result, bail};
+use crate::syntax::ast::{Cast, NameFilter};
 use crate::value::text_bytes;
 
 /// Of a statement's columns, of its functions, of the names that it reads, and of the tags that it groups by.
@@ -138,22 +139,15 @@ pub(crate) fn database_name<'a>(named: &'a str, options: &'a QueryOptions) -> Re
     }
 }
 
-pub(crate) fn has_database(name: &str, budget: &Budget<'_>) -> Result<bool> {
-    Ok(budget.storage.databases()?.iter().any(|known| known == name))
+/// Fails if the database does not exist.
+pub(crate) fn policy_names(database: &str, budget: &Budget<'_>) -> Result<PolicyNames> {
+    budget.storage.policy_names(database).ok_or_else(|| QueryError(format!("database not found: {database}")))
 }
 
-pub(crate) fn check_database(name: &str, budget: &Budget<'_>) -> Result<()> {
-    if !has_database(name, budget)? {
-        bail!("database not found: {name}");
-    }
-    Ok(())
-}
-
-pub(crate) fn check_policy(named: &str, options: &QueryOptions) -> Result<()> {
-    match if named.is_empty() { &options.retention_policy } else { named } {
-        "" | RETENTION_POLICY => Ok(()),
-        name => bail!("retention policy not found: {name}"),
-    }
+/// Checks the database, and the policy that a source names, or else the one of the request.
+pub(crate) fn check_policy(database: &str, named: &str, options: &QueryOptions, budget: &Budget<'_>) -> Result<()> {
+    let policy = if named.is_empty() { &options.retention_policy } else { named };
+    policy_names(database, budget)?.check(database, policy).map_err(QueryError)
 }
 
 impl NameFilter {

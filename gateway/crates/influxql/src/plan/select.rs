@@ -9,12 +9,12 @@ use super::calls::CallCompiler;
 use super::columns::{Projection, is_wildcard};
 use super::condition::{Condition, Predicate};
 use super::formula::{constant_duration, expression_bytes};
-use super::schema::{Schema, check_column_count, check_database, check_policy, database_name};
+use super::schema::{Schema, check_column_count, check_policy, database_name};
 use super::time_range::{TimeContext, TimeRange};
 use crate::budget::Budget;
 use crate::options::QueryOptions;
 use crate::storage::{Direction, Result, SeriesKey, bail};
-use crate::syntax::ast::{Expr, Fill, Page, Select, Source};
+use crate::syntax::ast::{Expr, Fill, Page, Select, Source, Zone};
 use crate::value::{Value, text_bytes};
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Plan {
         options: &QueryOptions,
         budget: &Budget<'_>,
     ) -> Result<Self> {
-        let timing = Timing::new(select, outer, options.now)?;
+        let timing = Timing::new(select, outer, options.now, budget)?;
         let tables = tables(select, &timing, options, budget)?;
         let mut schema = Schema::default();
         for table in &tables {
@@ -106,8 +106,7 @@ fn tables(select: &Select, timing: &Timing, options: &QueryOptions, budget: &Bud
             }
             Source::Measurement(source) => {
                 let database = database_name(&source.database, options)?;
-                check_database(database, budget)?;
-                check_policy(&source.policy, options)?;
+                check_policy(database, &source.policy, options, budget)?;
                 for name in source.names.measurements(database, budget)? {
                     tables.push(Table::measurement(database, name, condition, budget)?);
                 }
@@ -181,12 +180,16 @@ fn dimensions(select: &Select, schema: &Schema, budget: &Budget<'_>) -> Result<B
 }
 
 impl Timing {
-    fn new(select: &Select, outer: Option<&Self>, now: i64) -> Result<Self> {
+    fn new(select: &Select, outer: Option<&Self>, now: i64, budget: &Budget<'_>) -> Result<Self> {
         let direction = outer.map(|outer| outer.direction).or(select.direction).unwrap_or(Direction::Ascending);
         if select.direction.is_some_and(|own| own != direction) {
             bail!("subqueries must be ordered in the same direction as the query itself");
         }
-        let zone = select.zone.clone();
+        let zone = match &select.zone {
+            Some(Zone::Named(zone)) => Some(zone.clone()),
+            Some(Zone::Local) => Some(budget.storage.local_zone()?),
+            None => None,
+        };
         let context = TimeContext { now, zone: zone.clone().unwrap_or(TimeZone::UTC) };
         let own_interval = interval_and_offset(select, &context)?;
         let inherited = || outer?.buckets.as_ref().map(|buckets| (buckets.interval, buckets.offset));

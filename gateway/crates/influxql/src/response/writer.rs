@@ -95,13 +95,13 @@ impl<'a> ResponseWriter<'a> {
     }
 
     /// An error replaces the statement's rows, or follows them if some have been sent. CSV has no warnings.
-    pub(crate) fn end_statement(&mut self, warning: Option<&str>, error: Option<&QueryError>) -> io::Result<()> {
+    pub(crate) fn end_statement(&mut self, warnings: &[String], error: Option<&QueryError>) -> io::Result<()> {
         if let (Some(_), Some(start)) = (error, self.unsent_from) {
             self.buffer.truncate(start);
             self.has_open_series = false;
         }
         if !self.is_csv {
-            self.end_result(warning, error);
+            self.end_result(warnings, error);
         } else if let Some(error) = error {
             self.start_csv_table("error\n");
             csv::write_text(&error.0, &mut self.buffer);
@@ -112,15 +112,16 @@ impl<'a> ResponseWriter<'a> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    fn end_result(&mut self, warning: Option<&str>, error: Option<&QueryError>) {
+    fn end_result(&mut self, warnings: &[String], error: Option<&QueryError>) {
         if self.has_open_series {
             self.end_json_series(self.is_long_series);
             self.write("]");
         }
-        if let Some(warning) = warning {
-            self.write(r#","messages":[{"level":"warning","text":"#);
+        for (index, warning) in warnings.iter().enumerate() {
+            self.write(if index == 0 { r#","messages":["# } else { "," });
+            self.write(r#"{"level":"warning","text":"#);
             json::write_text(warning, &mut self.buffer);
-            self.write("}]");
+            self.write(if index + 1 == warnings.len() { "}]" } else { "}" });
         }
         if let Some(error) = error {
             self.write(r#","error":"#);
@@ -207,7 +208,7 @@ impl<'a> ResponseWriter<'a> {
         if self.has_open_series && self.chunk_rows.is_some() {
             self.write(if header.is_list { "]" } else { r#"],"partial":true"# });
             self.has_open_series = false;
-            self.end_result(None, None);
+            self.end_result(&[], None);
             self.start_result();
         }
         self.write(if self.has_open_series { ",{" } else { r#","series":[{"# });

@@ -5,18 +5,16 @@ use std::sync::Arc;
 use jiff::tz::TimeZone;
 
 use super::pattern::Pattern;
+use crate::policy::DatabaseChange;
 use crate::storage::{Direction, FieldType};
 use crate::value::Value;
-
-/// The only retention policy.
-pub(crate) const RETENTION_POLICY: &str = "autogen";
 
 #[derive(Debug)]
 pub(crate) enum Statement {
     Select(Box<Select>),
     Show(Box<Show>),
     ShowDatabases,
-    CreateDatabase(String),
+    Change(DatabaseChange),
 }
 
 #[derive(Debug)]
@@ -29,7 +27,14 @@ pub(crate) struct Select {
     pub(crate) direction: Option<Direction>,
     pub(crate) rows: Page,
     pub(crate) series: Page,
-    pub(crate) zone: Option<TimeZone>,
+    pub(crate) zone: Option<Zone>,
+}
+
+/// The argument of `tz()`.
+#[derive(Debug)]
+pub(crate) enum Zone {
+    Named(TimeZone),
+    Local,
 }
 
 #[derive(Clone, Debug)]

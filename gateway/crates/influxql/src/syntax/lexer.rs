@@ -110,7 +110,8 @@ fn number(text: &str) -> (Token, usize) {
 }
 
 /// The nanoseconds of a duration such as `1h30m`.
-pub(super) fn duration(mut text: &str) -> Option<i64> {
+#[must_use]
+pub fn duration(mut text: &str) -> Option<i64> {
     const SECOND: i64 = 1_000_000_000;
     let mut total = 0_i64;
     while !text.is_empty() {

@@ -28,6 +28,9 @@ impl Pattern {
             match RegexBuilder::new(&translated).size_limit(bytes).build() {
                 Ok(regex) => return Ok(Self { regex, bytes }),
                 Err(error) if error.to_string().contains("size limit") => bytes *= 2,
+                Err(error) if error.to_string().contains("Unicode character classes") => {
+                    bail!(r"error parsing regexp: \p is not supported; list the characters in brackets instead")
+                }
                 Err(error) => bail!("error parsing regexp: {error}"),
             }
         }
@@ -49,32 +52,17 @@ impl Pattern {
 fn translate(source: &str) -> String {
     let ignores_case = source.trim_start_matches('^').starts_with("(?i)");
     let mut out = String::new();
-    let mut is_in_class = false;
     let mut rest = source;
     while let Some(next) = rest.chars().next() {
         rest = &rest[next.len_utf8()..];
-        let mut verbatim = 0;
         match next {
-            '\\' if rest.starts_with(['<', '>']) => {}
-            '\\' => {
-                out.push(next);
-                verbatim = if rest.starts_with("x{") { 2 } else { rest.chars().next().map_or(0, char::len_utf8) };
+            '\\' if rest.starts_with('Q') => {
+                let (text, after) = rest[1..].split_once("\\E").unwrap_or((&rest[1..], ""));
+                text.chars().for_each(|char| push_literal(char, &mut out));
+                rest = after;
             }
-            '[' if !is_in_class => {
-                out.push(next);
-                is_in_class = true;
-                verbatim = ["^]", "]"].into_iter().find(|start| rest.starts_with(start)).map_or(0, str::len);
-            }
-            '[' if let Some(length) = span(rest, ":", |char| char.is_ascii_lowercase() || char == '^', ":]") => {
-                out.push(next);
-                verbatim = length;
-            }
-            '[' | '&' | '~' => out.extend(['\\', next]),
-            ']' => {
-                out.push(next);
-                is_in_class = false;
-            }
-            _ if is_in_class => out.push(next),
+            '\\' => rest = translate_escape(rest, &mut out),
+            '[' => rest = translate_class(rest, &mut out),
             '{' if !is_repetition(rest) => out.push_str("\\{"),
             '(' if !rest.starts_with('?') => out.push_str("(?:"),
             '(' if rest.starts_with("?P<") || rest.starts_with("?<") => {
@@ -89,10 +77,64 @@ fn translate(source: &str) -> String {
             }
             _ => out.push(next),
         }
-        out.push_str(&rest[..verbatim]);
-        rest = &rest[verbatim..];
     }
     out
+}
+
+/// Translates what follows a `[`, and returns what follows the class. Go reads a hyphen as itself unless it is between
+/// two characters, as in `[\w-.]`, and has no nested classes or set operations.
+fn translate_class<'a>(mut rest: &'a str, out: &mut String) -> &'a str {
+    out.push('[');
+    if let Some(after) = rest.strip_prefix('^') {
+        out.push('^');
+        rest = after;
+    }
+    while !rest.is_empty() {
+        let is_shorthand = ["\\d", "\\D", "\\s", "\\S", "\\w", "\\W"].iter().any(|class| rest.starts_with(class));
+        let named = span(rest, "[:", |char| char.is_ascii_lowercase() || char == '^', ":]");
+        if let Some(length) = if is_shorthand { Some(2) } else { named } {
+            out.push_str(&rest[..length]);
+            rest = &rest[length..];
+        } else {
+            rest = translate_class_char(rest, out);
+            if let Some(end) = rest.strip_prefix('-').filter(|end| !end.starts_with(']')) {
+                out.push('-');
+                rest = translate_class_char(end, out);
+            }
+        }
+        if let Some(after) = rest.strip_prefix(']') {
+            out.push(']');
+            return after;
+        }
+    }
+    rest
+}
+
+fn translate_class_char<'a>(text: &'a str, out: &mut String) -> &'a str {
+    let mut chars = text.chars();
+    match chars.next() {
+        Some('\\') => return translate_escape(chars.as_str(), out),
+        Some(char) => push_literal(char, out),
+        None => {}
+    }
+    chars.as_str()
+}
+
+/// Translates what follows a backslash, and returns what follows the escape sequence.
+fn translate_escape<'a>(text: &'a str, out: &mut String) -> &'a str {
+    let braced = span(text, "x{", |char| char.is_ascii_hexdigit(), "}");
+    let chars = if text.starts_with('x') { "x00".len() } else { 1 };
+    let length = braced.unwrap_or_else(|| text.chars().take(chars).map(char::len_utf8).sum());
+    // For the library, `\<` and `\>` are the ends of a word.
+    if !text.starts_with(['<', '>']) {
+        out.push('\\');
+    }
+    out.push_str(&text[..length]);
+    &text[length..]
+}
+
+fn push_literal(char: char, out: &mut String) {
+    out.push_str(&regex_lite::escape(char.encode_utf8(&mut [0; 4])));
 }
 
 fn is_repetition(after_brace: &str) -> bool {

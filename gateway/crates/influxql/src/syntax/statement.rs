@@ -3,12 +3,14 @@
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::ast::{
-    Expr, Fill, MeasurementSource, NameFilter, Operator, Page, RETENTION_POLICY, Select, SelectField, Show,
-    ShowSubject, Source, Statement,
+    Expr, Fill, MeasurementSource, NameFilter, Operator, Page, Select, SelectField, Show, ShowSubject, Source,
+    Statement, Zone,
 };
-use super::lexer::{self, Token};
+use super::lexer::Token;
 use super::parser::{Parameters, Parser};
-use crate::storage::{Direction, QueryError, Result, bail};
+use super::unsupported::{FLUX_REFUSAL, refusal};
+use crate::policy::ChangeKind;
+use crate::storage::{Direction, Result, bail};
 use crate::value::Value;
 
 const MAX_STATEMENTS: usize = 1_000;
@@ -36,21 +38,29 @@ impl Parser<'_> {
         match self.token {
             Token::Keyword("SELECT") => self.select().map(Statement::Select),
             Token::Keyword("SHOW") => self.show(),
-            Token::Keyword("CREATE") => self.create(),
-            Token::Keyword("DELETE" | "DROP" | "EXPLAIN" | "GRANT" | "REVOKE" | "ALTER" | "SET" | "KILL") => {
-                Err(self.unsupported(Vec::new()))
+            Token::Keyword(
+                "CREATE" | "ALTER" | "DROP" | "DELETE" | "EXPLAIN" | "GRANT" | "REVOKE" | "SET" | "KILL",
+            ) => self.change(),
+            _ => {
+                let error = self.unexpected("SELECT, SHOW, CREATE, ALTER, DROP");
+                if self.accept("FROM") && self.is_at("(") {
+                    bail!("{FLUX_REFUSAL}");
+                }
+                Err(error)
             }
-            _ => Err(self.unexpected("SELECT, SHOW, CREATE")),
         }
     }
 
-    /// Adds the next keywords to the name of a statement.
-    fn statement_name(&mut self, mut words: Vec<&'static str>) -> Vec<&'static str> {
+    /// Reads the keywords that name a statement.
+    fn statement_name(&mut self) -> Vec<&'static str> {
         const MAX_WORDS: usize = 5;
         const CLAUSES: [&str; 9] = ["ON", "FROM", "FOR", "WITH", "WHERE", "ORDER", "LIMIT", "OFFSET", "SLIMIT"];
+        let mut words = Vec::new();
         while let Token::Keyword(word) = self.token
             && !CLAUSES.contains(&word)
             && words.len() < MAX_WORDS
+            // What follows these is a name, even if it looks like a keyword.
+            && !matches!(words.last(), Some(&("DATABASE" | "POLICY")))
         {
             words.push(word);
             self.advance();
@@ -58,46 +68,20 @@ impl Parser<'_> {
         words
     }
 
-    /// The error has only keywords, because the rest of the statement may include a password.
-    fn unsupported(&mut self, words: Vec<&'static str>) -> QueryError {
-        let name = self.statement_name(words).join(" ");
-        QueryError(format!("{name} is not supported; Tidegate's InfluxQL reads data and creates databases"))
-    }
-
-    fn create(&mut self) -> Result<Statement> {
-        self.advance();
-        if !self.accept("DATABASE") {
-            return Err(self.unsupported(vec!["CREATE"]));
-        }
-        let name = self.identifier()?;
-        if self.accept("WITH") && !self.is_default_policy()? {
-            bail!("CREATE DATABASE with a retention policy is not supported; leave out the WITH clause");
-        }
-        Ok(Statement::CreateDatabase(name))
-    }
-
-    /// InfluxDB's exports spell out the default policy.
-    fn is_default_policy(&mut self) -> Result<bool> {
-        if self.accept("DURATION") && !self.accept("INF") && self.duration()? != 0 {
-            return Ok(false);
-        }
-        self.count_after("REPLICATION")?;
-        if self.accept("SHARD") {
-            self.expect("DURATION")?;
-            self.duration()?;
-        }
-        Ok(!self.accept("NAME") || self.identifier()? == RETENTION_POLICY)
-    }
-
-    fn duration(&mut self) -> Result<i64> {
-        let duration = lexer::duration(self.token_text()).filter(|_| self.token == Token::Duration);
-        let duration = duration.ok_or_else(|| self.unexpected("duration"))?;
-        self.advance();
-        Ok(duration)
+    fn change(&mut self) -> Result<Statement> {
+        let words = self.statement_name();
+        let change = match words[..] {
+            ["CREATE", "DATABASE"] => self.create_database(),
+            ["CREATE", "RETENTION", "POLICY"] => self.change_policy(ChangeKind::CreatePolicy),
+            ["ALTER", "RETENTION", "POLICY"] => self.change_policy(ChangeKind::AlterPolicy),
+            ["DROP", "RETENTION", "POLICY"] => self.change_policy(ChangeKind::DropPolicy),
+            _ => Err(refusal(&words)),
+        };
+        change.map(Statement::Change)
     }
 
     fn show(&mut self) -> Result<Statement> {
-        let words = self.statement_name(Vec::new());
+        let words = self.statement_name();
         match words[1..] {
             [] => return Err(self.unexpected("DATABASES, FIELD, MEASUREMENTS, RETENTION, SERIES, TAG")),
             ["DATABASES"] => return Ok(Statement::ShowDatabases),
@@ -116,7 +100,7 @@ impl Parser<'_> {
             ["FIELD", "KEYS"] => ShowSubject::FieldKeys,
             ["TAG", "KEYS"] => ShowSubject::TagKeys,
             ["TAG", "VALUES"] => self.with_key()?,
-            _ => return Err(self.unsupported(words)),
+            _ => return Err(refusal(&words)),
         };
         let mut show = Show { subject, database, sources, condition: None, rows: Page::ALL };
         if !matches!(show.subject, ShowSubject::RetentionPolicies) {
@@ -161,7 +145,7 @@ impl Parser<'_> {
         self.expect("SELECT")?;
         let fields = self.list(Self::field)?;
         if self.is_at("INTO") {
-            return Err(self.unsupported(vec!["SELECT"]));
+            return Err(refusal(&["SELECT", "INTO"]));
         }
         self.expect("FROM")?;
         Ok(Box::new(Select {
@@ -265,7 +249,7 @@ impl Parser<'_> {
     }
 
     /// Returns 0 if the keyword is absent.
-    fn count_after(&mut self, keyword: &str) -> Result<usize> {
+    pub(super) fn count_after(&mut self, keyword: &str) -> Result<usize> {
         if !self.accept(keyword) {
             return Ok(0);
         }
@@ -274,7 +258,7 @@ impl Parser<'_> {
         Ok(count.try_into().unwrap_or(usize::MAX))
     }
 
-    fn zone(&mut self) -> Result<Option<TimeZone>> {
+    fn zone(&mut self) -> Result<Option<Zone>> {
         if !self.accept("tz") {
             return Ok(None);
         }
@@ -283,10 +267,13 @@ impl Parser<'_> {
             bail!("expected string argument in tz()")
         };
         if name.is_empty() {
-            return Ok(Some(TimeZone::UTC));
+            return Ok(Some(Zone::Named(TimeZone::UTC)));
+        }
+        if &**name == "Local" {
+            return Ok(Some(Zone::Local));
         }
         match TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)) {
-            Ok(zone) if !zone.is_unknown() => Ok(Some(zone)),
+            Ok(zone) if !zone.is_unknown() => Ok(Some(Zone::Named(zone))),
             _ => bail!("unable to find time zone {name:.64}"),
         }
     }

@@ -4,9 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use jiff::tz::TimeZone;
+
+use crate::policy::{DatabaseChange, PolicyNames};
 use crate::storage::{
-    Block, BlockCursor, Column, Direction, FieldKey, FieldSummary, FieldType, PointBlock, Result, ScanRequest,
-    SeriesKey, Storage, SummaryBlock, bail,
+    Block, BlockCursor, Column, Direction, FieldKey, FieldSummary, FieldType, PointBlock, QueryError, Result,
+    ScanRequest, SeriesKey, Storage, SummaryBlock, bail,
 };
 use crate::value::Value;
 
@@ -22,7 +25,8 @@ struct Measurement {
 #[derive(Default)]
 pub(super) struct MemoryStorage {
     measurements: BTreeMap<String, Measurement>,
-    created: RefCell<Vec<String>>,
+    /// Only `d` has points.
+    databases: RefCell<BTreeMap<String, PolicyNames>>,
     pub(super) block_rows: usize,
     pub(super) scans: Cell<usize>,
     pub(super) points_read: Cell<usize>,
@@ -32,7 +36,8 @@ pub(super) struct MemoryStorage {
 
 impl MemoryStorage {
     pub(super) fn new(block_rows: usize) -> Self {
-        Self { block_rows, ..Self::default() }
+        let databases = RefCell::new([("d".to_owned(), PolicyNames::default())].into());
+        Self { databases, block_rows, ..Self::default() }
     }
 
     /// The tags must be sorted.
@@ -46,12 +51,27 @@ impl MemoryStorage {
 
 impl Storage for MemoryStorage {
     fn databases(&self) -> Result<Vec<String>> {
-        Ok([&["d".to_owned()], self.created.borrow().as_slice()].concat())
+        Ok(self.databases.borrow().keys().cloned().collect())
     }
 
-    fn create_database(&self, name: &str) -> Result<()> {
-        self.created.borrow_mut().push(name.to_owned());
+    fn policy_names(&self, database: &str) -> Option<PolicyNames> {
+        self.databases.borrow().get(database).cloned()
+    }
+
+    fn change_database(&self, change: &DatabaseChange) -> Result<()> {
+        let current = self.policy_names(&change.database);
+        if let Some(names) = change.apply(current.as_ref(), change.database == "d").map_err(QueryError)? {
+            self.databases.borrow_mut().insert(change.database.clone(), names);
+        }
         Ok(())
+    }
+
+    fn retention_days(&self) -> u64 {
+        730
+    }
+
+    fn local_zone(&self) -> Result<TimeZone> {
+        Ok(TimeZone::fixed(jiff::tz::offset(9)))
     }
 
     fn measurements(&self, _: &str) -> Result<Vec<String>> {

@@ -3,6 +3,7 @@
 mod formats;
 mod limits;
 mod memory;
+mod policies;
 mod properties;
 mod results;
 

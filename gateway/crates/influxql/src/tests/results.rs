@@ -1,7 +1,8 @@
 //! The results of statements.
 
 use super::memory::MemoryStorage;
-use super::{SECOND, assert_error, outcome, sample};
+use super::{SECOND, assert_error, options, outcome, outcome_with, sample};
+use crate::QueryOptions;
 use crate::value::Value;
 
 #[track_caller]
@@ -88,6 +89,11 @@ fn regular_expressions_follow_go() {
         (r"(?i)^küche$", "KÜCHE", "KUCHE"),
         (r"^[]([&&]+$", "]([&", "?"),
         (r"^(?P<n>[[:digit:](]|\x{e9})$", "é", ":"),
+        (r"^[\w-.]+$", "a-b.c", "a,b"),
+        (r"^[[:alpha:]-.\d-]+$", "a-1.", "a,"),
+        (r"^[--0+--]+$", "+,-.0", "1"),
+        (r"^[^]\x41-\x43-~~]$", "D", "B"),
+        (r"^\Q[a.\E+$", "[a..", "[ab"),
     ];
     for (pattern, matching, other) in cases {
         let mut storage = MemoryStorage::new(1);
@@ -98,12 +104,67 @@ fn regular_expressions_follow_go() {
 }
 
 #[test]
-fn databases_are_created_only_with_the_default_policy() {
-    let storage = sample();
-    assert_error(&storage, "CREATE DATABASE x WITH DURATION 7d", "retention policy is not supported");
-    assert_error(&storage, "CREATE DATABASE x WITH NAME week", "retention policy is not supported");
-    let cases = [("CREATE DATABASE y WITH DURATION INF NAME autogen", ""), ("SHOW DATABASES", r#"[["d"],["y"]]"#)];
+fn the_local_zone_is_that_of_the_storage() {
+    let as_text = QueryOptions { epoch: None, ..options() };
+    let text = "SELECT count(f) FROM m WHERE time >= '1970-01-01' GROUP BY time(1d) tz('Local')";
+    assert_eq!(outcome_with(&sample(), &as_text, text), r#"[["1970-01-01T00:00:00+09:00",4]]"#);
+}
+
+#[test]
+fn lists_ignore_conditions_on_fields() {
+    for condition in ["s::field = 'x'", "f::field > '5'", "s::string =~ /x/", "f::field < 0"] {
+        for (list, expected) in [
+            ("TAG VALUES WITH KEY = h", r#"[["h","b"]]"#),
+            ("TAG KEYS", r#"[["h"]]"#),
+            ("SERIES", r#"[["m,h=b"]]"#),
+            ("MEASUREMENTS", r#"[["m"]]"#),
+        ] {
+            let text = format!("SHOW {list} WHERE {condition} AND h::tag = 'b'");
+            assert_eq!(outcome(&sample(), &text), expected, "{text}");
+        }
+    }
+}
+
+#[test]
+fn value_is_the_listed_value_unless_a_tag_has_that_name() {
+    let mut storage = sample();
+    storage.insert("n", &[("h", "b"), ("value", "c")], 0, "f", Value::Float(1.0));
+    let cases = [
+        ("SHOW TAG VALUES WITH KEY = h WHERE value = 'b'", r#"[["h","b"]]"#),
+        ("SHOW TAG VALUES FROM m WITH KEY = h WHERE value !~ /b/ AND h != ''", r#"[["h","a"]]"#),
+        ("SHOW TAG VALUES FROM n WITH KEY = h WHERE value = 'c'", r#"[["h","b"]]"#),
+    ];
     assert_outcomes(&storage, &cases);
+}
+
+#[test]
+fn each_refusal_names_another_way() {
+    let cases = [
+        ("CREATE CONTINUOUS QUERY c ON d BEGIN SELECT f INTO n FROM m END", "`store` action"),
+        ("SELECT f INTO n FROM m", "GROUP BY time()"),
+        ("CREATE SUBSCRIPTION s ON d.autogen DESTINATIONS ALL 'udp://h:1'", "tidegate output create"),
+        ("SHOW SUBSCRIPTIONS", "tidegate output list"),
+        ("GRANT ALL PRIVILEGES TO u", "tidegate user"),
+        ("SHOW GRANTS FOR u", "tidegate user"),
+        ("SET PASSWORD FOR u = 'secret'", "tidegate user"),
+        ("DELETE WHERE time < 0", "tidegate device delete-readings"),
+        ("DROP SERIES FROM year.m", "tidegate device delete`"),
+        ("DROP DATABASE d", "The empty database stays"),
+        ("SHOW SHARD GROUPS", "tidegate retention"),
+        ("SHOW TAG VALUES EXACT CARDINALITY WITH KEY = h", "count the rows"),
+        ("SHOW MEASUREMENT CARDINALITY", "count the rows"),
+        ("SHOW DIAGNOSTICS", "tidegate status"),
+        ("KILL QUERY 1", "influx.query_seconds"),
+        ("EXPLAIN ANALYZE SELECT f FROM m", "the SELECT itself"),
+        ("SELECT sample(f, 2) FROM m", "first()"),
+        ("SELECT exponential_moving_average(f, 2) FROM m", "with moving_average()"),
+        (r"SELECT f FROM /\pL/", "in brackets"),
+        ("from(bucket: \"d\") |> range(start: -1h)", "choose InfluxQL"),
+    ];
+    for (text, way) in cases {
+        assert_error(&sample(), text, "is not supported; ");
+        assert_error(&sample(), text, way);
+    }
 }
 
 #[test]

@@ -140,8 +140,12 @@ pub(super) const TABLES: [TableSpec; 95] = [
         advice: "Set lost settings of devices again, for example by applying your site file.",
         ..table("device_settings", "settings of devices", JSON_BODY)
     },
-    // Indistinguishable from several indexes. A database that has series does not need its row.
-    TableSpec { recognizes: |_| false, ..table("influx_database", "InfluxDB databases", ANY) },
+    TableSpec {
+        // Indistinguishable from several indexes. A database that has series exists without its row.
+        recognizes: |_| false,
+        advice: "A lost database's retention policy is called autogen again. Name it with ALTER RETENTION POLICY.",
+        ..table("influx_database", "InfluxDB databases", ANY)
+    },
     TableSpec {
         recognizes: |values| starts_with(&values[4], "[[\"") || starts_with(&values[4], "[]"),
         advice: "InfluxQL no longer finds the points of a lost series, but its device still has them.",

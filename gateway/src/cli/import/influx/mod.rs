@@ -1,7 +1,7 @@
 //! `tidegate import influx`: copies the history of a running InfluxDB 1, or of an export.
 //!
 //! ```text
-//! source (list the series) ─▶ plan (types, --map) ─▶ capacity (retention, size) ─▶ upload (with a journal)
+//! source (list the series) ─▶ plan (types, policy, --map) ─▶ capacity (retention, size) ─▶ upload (with a journal)
 //! ```
 
 mod capacity;
@@ -9,6 +9,7 @@ mod journal;
 pub(super) mod options;
 mod plan;
 mod points;
+mod policy;
 mod progress;
 mod source;
 mod upload;
@@ -26,8 +27,9 @@ use tidegate_influx::import::document::MAX_COPIES;
 use self::journal::Journal;
 use self::options::{InfluxImportOptions, NS_PER_MS};
 use self::plan::SeriesPlan;
+use self::policy::TargetDatabase;
 use self::source::ImportSource;
-use self::source::survey::{ErrorTally, SourceSeries, Survey};
+use self::source::survey::{ErrorTally, SourcePolicy, SourceSeries, Survey};
 use self::upload::{PointUploader, UploadTotals};
 use super::csv::targets::{Target, look_up, parse_address};
 use super::login;
@@ -60,7 +62,8 @@ async fn import(gateway: &ClientArgs, options: &InfluxImportOptions) -> anyhow::
     let mut survey = Survey::new(get_limits(client, "").await?.series);
     let source = ImportSource::open(options, &mut survey).await.context(NOTHING_IMPORTED)?;
     check_survey(&survey, options).context(NOTHING_IMPORTED)?;
-    let mut plans = plan_all(client, survey.series, options).await.context(NOTHING_IMPORTED)?;
+    let ImportPlan { series: mut plans, statements } =
+        plan_all(client, survey.series, &survey.policies, options).await.context(NOTHING_IMPORTED)?;
     print(&describe(&plans))?;
     for warning in BTreeSet::from_iter(plans.iter().flat_map(SeriesPlan::type_warnings)) {
         eprint(&format!("warning: {warning}"));
@@ -72,6 +75,7 @@ async fn import(gateway: &ClientArgs, options: &InfluxImportOptions) -> anyhow::
     if options.dry_run {
         return Ok(());
     }
+    policy::run_statements(client, &statements).await.context(NOTHING_IMPORTED)?;
     let totals = PointUploader::new(client, journal, limits.request_bytes).run(&source, &plans).await;
     report(&totals.context("the import is incomplete; the same command continues it")?, &survey.bad_lines)
 }
@@ -85,6 +89,9 @@ async fn get_limits(client: &GatewayClient, database: &str) -> anyhow::Result<Po
 fn check_survey(survey: &Survey, options: &InfluxImportOptions) -> anyhow::Result<()> {
     if let ErrorTally { count, first: Some(first) } = &survey.bad_lines {
         eprint(&format!("warning: skipping bad lines: {count}; the first is {first}"));
+    }
+    if let ErrorTally { count, first: Some(first) } = &survey.skipped_statements {
+        eprint(&format!("warning: skipping statements: {count}; the first is {first}"));
     }
     for (database, policy) in &survey.other_policies {
         eprint(&format!(
@@ -106,23 +113,36 @@ fn check_survey(survey: &Survey, options: &InfluxImportOptions) -> anyhow::Resul
     Ok(())
 }
 
+#[derive(Default)]
+struct ImportPlan {
+    series: Vec<SeriesPlan>,
+    /// The InfluxQL that names the retention policies.
+    statements: Vec<String>,
+}
+
 async fn plan_all(
     client: &GatewayClient,
     all: Vec<SourceSeries>,
+    policies: &BTreeMap<String, SourcePolicy>,
     options: &InfluxImportOptions,
-) -> anyhow::Result<Vec<SeriesPlan>> {
+) -> anyhow::Result<ImportPlan> {
     let mut databases: BTreeMap<String, Vec<SourceSeries>> = BTreeMap::new();
     for series in all {
         databases.entry(series.database.clone()).or_default().push(series);
     }
     ensure!(options.into.is_none() || databases.len() == 1, "--into renames one database; choose it with --database");
-    let mut plans = Vec::new();
+    let mut import = ImportPlan::default();
     for (name, series) in databases {
         let database = options.into.as_ref().unwrap_or(&name);
-        let types = get_limits(client, database).await?.field_types;
-        plans.extend(plan::plan_database(series, database, types));
+        let limits = get_limits(client, database).await?;
+        if let Some(policy) = policies.get(&name) {
+            let target = TargetDatabase::read(client, database, !limits.field_types.is_empty()).await?;
+            import.statements.extend(target.plan(&name, policy, options)?);
+            policy::describe(database, policy, limits.retention_days)?;
+        }
+        import.series.extend(plan::plan_database(series, database, limits.field_types));
     }
-    Ok(plans)
+    Ok(import)
 }
 
 fn describe(plans: &[SeriesPlan]) -> Vec<String> {

@@ -1,22 +1,22 @@
 //! Reads the line protocol that `influx_inspect export` and `influxd inspect export-lp` write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::ops::Range;
 
 use anyhow::{Context as _, ensure};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_influx::import::document::ImportedType;
+use tidegate_influx::influxql::{self, AUTOGEN};
 use tidegate_influx::line_protocol::{Line, name_length, parse_line, series_key};
 
+use super::declarations::PolicyDeclarations;
 use super::line_reader::{LineReader, UNREADABLE};
 use super::spool::Spool;
 use super::survey::{SourceColumn, SourceSeries, Survey};
 use crate::cli::import::influx::options::InfluxImportOptions;
 use crate::cli::import::influx::progress::Progress;
 
-/// An export does not say which policy is the default one.
-const USUAL_POLICY: &str = "autogen";
 const LINES_PER_PROGRESS: usize = 100_000;
 const EXCERPT_BYTES: usize = 100;
 
@@ -28,8 +28,10 @@ pub(super) fn read(input: Box<dyn Read>, options: &InfluxImportOptions, survey: 
         survey,
         spool: Spool::create(&options.create_work_dir()?)?,
         database: options.databases.first().or(options.into.as_ref()).cloned(),
-        policy: options.retention_policy.clone().unwrap_or_else(|| USUAL_POLICY.to_owned()),
-        policies: BTreeMap::new(),
+        context_policy: None,
+        policy: options.retention_policy.clone(),
+        declarations: PolicyDeclarations::default(),
+        named_databases: BTreeSet::new(),
         series_indexes: FastHashMap::default(),
         last_series: None,
         last_column: 0,
@@ -39,10 +41,11 @@ pub(super) fn read(input: Box<dyn Read>, options: &InfluxImportOptions, survey: 
     let mut shortened = Vec::new();
     while let Some(line) = lines.next().context(UNREADABLE)? {
         if let Some(comment) = line.strip_prefix(b"#") {
-            reader.read_comment(&String::from_utf8_lossy(comment));
-        } else if let Err(reason) = reader.read_point(line, &mut shortened)?
-            && !line.starts_with(b"CREATE ")
-        {
+            reader.read_comment(&String::from_utf8_lossy(comment))?;
+        } else if line.starts_with(b"CREATE ") && parse_line(line, options.precision).is_err() {
+            let statement = String::from_utf8_lossy(line).into_owned();
+            reader.read_statement(&statement, lines.number)?;
+        } else if let Err(reason) = reader.read_point(line, &mut shortened)? {
             let excerpt = String::from_utf8_lossy(&line[..line.len().min(EXCERPT_BYTES)]).replace('\n', "\\n");
             reader
                 .survey
@@ -65,9 +68,13 @@ struct ExportReader<'a> {
     survey: &'a mut Survey,
     spool: Spool,
     database: Option<String>,
-    policy: String,
-    /// The policies that have selected points, by database.
-    policies: BTreeMap<String, BTreeSet<String>>,
+    /// The policy that the last comment has named.
+    context_policy: Option<String>,
+    /// The policy of the next points, if the file or an option names it. Otherwise they count as `autogen`.
+    policy: Option<String>,
+    declarations: PolicyDeclarations,
+    /// The databases that have selected points in a named policy.
+    named_databases: BTreeSet<String>,
     /// By database, policy and series key, on a line each.
     series_indexes: FastHashMap<String, usize>,
     /// The start of the last point's line up to its fields, and its series. The next line usually starts the same.
@@ -76,12 +83,37 @@ struct ExportReader<'a> {
 }
 
 impl ExportReader<'_> {
-    fn read_comment(&mut self, comment: &str) {
-        match comment.split_once(':').map(|(key, name)| (key.trim(), name.trim().to_owned())) {
-            Some(("CONTEXT-DATABASE", name)) => self.database = Some(name),
-            Some(("CONTEXT-RETENTION-POLICY", name)) => self.policy = name,
-            _ => return,
+    fn read_comment(&mut self, comment: &str) -> anyhow::Result<()> {
+        match comment.split_once(':').map(|(key, name)| (key.trim(), name.trim())) {
+            Some(("CONTEXT-DATABASE", name)) => self.database = Some(name.to_owned()),
+            Some(("CONTEXT-RETENTION-POLICY", name)) => {
+                self.context_policy = (!name.is_empty()).then(|| name.to_owned());
+                if let Some(database) = self.database.as_ref().filter(|name| self.options.selects_database(name)) {
+                    self.declarations.add_section(database, name)?;
+                }
+            }
+            _ => return Ok(()),
         }
+        self.update_policy();
+        Ok(())
+    }
+
+    fn read_statement(&mut self, text: &str, line_number: usize) -> anyhow::Result<()> {
+        match influxql::parse(text, None) {
+            Ok(query) => {
+                for change in query.changes().filter(|change| self.options.selects_database(&change.database)) {
+                    self.declarations.add_statement(change)?;
+                }
+                self.update_policy();
+            }
+            Err(error) => self.survey.skipped_statements.add(1, || format!("line {line_number}: {error}")),
+        }
+        Ok(())
+    }
+
+    fn update_policy(&mut self) {
+        let declared = || self.declarations.default_policy(self.database.as_ref()?).map(str::to_owned);
+        self.policy = self.context_policy.clone().or_else(declared).or_else(|| self.options.retention_policy.clone());
         self.last_series = None;
     }
 
@@ -89,7 +121,7 @@ impl ExportReader<'_> {
     fn read_point(&mut self, text: &[u8], shortened: &mut Vec<u8>) -> anyhow::Result<Result<(), &'static str>> {
         let options = self.options;
         let is_selected = self.database.as_ref().is_none_or(|database| options.selects_database(database))
-            && options.retention_policy.as_ref().is_none_or(|policy| *policy == self.policy);
+            && (options.retention_policy.is_none() || options.retention_policy == self.policy);
         if text.is_empty() || !is_selected {
             return Ok(Ok(()));
         }
@@ -117,12 +149,15 @@ impl ExportReader<'_> {
 
     fn find_series(&mut self, text: &[u8], line: &Line<'_>) -> anyhow::Result<usize> {
         let database = self.database.as_deref().context("it names no database; add --into NAME")?;
-        let key = [database, &self.policy, &series_key(&line.measurement, &line.tags)].join("\n");
+        let policy = self.policy.as_deref().unwrap_or(AUTOGEN);
+        let key = [database, policy, &series_key(&line.measurement, &line.tags)].join("\n");
         let next_index = self.survey.series.len();
         let index = *self.series_indexes.entry(key).or_insert(next_index);
         if index == next_index {
-            self.survey.add_series(SourceSeries::new(index, database, &self.policy, line))?;
-            self.policies.entry(database.to_owned()).or_default().insert(self.policy.clone());
+            self.survey.add_series(SourceSeries::new(index, database, policy, line))?;
+            if self.policy.is_some() {
+                self.named_databases.insert(database.to_owned());
+            }
         }
         self.last_series = Some((text[..=name_length(text, |byte| byte == b' ')].to_vec(), index));
         Ok(index)
@@ -164,14 +199,19 @@ impl ExportReader<'_> {
 
     /// Keeps one policy of each database. Averages from another one would mix with the raw points.
     fn choose_policies(&mut self) -> anyhow::Result<()> {
-        for (database, policies) in self.policies.iter_mut().filter(|(_, policies)| policies.len() > 1) {
+        for database in &self.named_databases {
+            let of_database = self.survey.series.iter().filter(|series| series.database == *database);
+            let mut policies = BTreeSet::from_iter(of_database.map(|series| series.policy.clone()));
+            let only = policies.first().filter(|_| policies.len() == 1).map(String::as_str);
+            let chosen = only.or(self.declarations.default_policy(database)).unwrap_or(AUTOGEN).to_owned();
             ensure!(
-                policies.remove(USUAL_POLICY),
+                policies.remove(&chosen),
                 "the database {database} has the retention policies {}; choose one with --retention-policy",
                 Vec::from_iter(policies.iter().map(String::as_str)).join(", ")
             );
-            self.survey.series.retain(|series| series.database != *database || series.policy == USUAL_POLICY);
-            self.survey.other_policies.extend(policies.iter().map(|policy| (database.clone(), policy.clone())));
+            self.survey.series.retain(|series| series.database != *database || series.policy == chosen);
+            self.survey.other_policies.extend(policies.into_iter().map(|policy| (database.clone(), policy)));
+            self.survey.policies.insert(database.clone(), self.declarations.describe(database, &chosen));
         }
         Ok(())
     }

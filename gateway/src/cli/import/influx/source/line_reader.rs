@@ -6,7 +6,10 @@ use anyhow::{Context as _, bail};
 use flate2::CrcReader;
 use flate2::read::MultiGzDecoder;
 use memchr::{memchr, memchr_iter};
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use tidegate_influx::line_protocol::line_length;
+
+use super::wrong_kind;
 
 /// More than the parser accepts in a line.
 const LOOKAHEAD_BYTES: usize = 256 << 10;
@@ -37,14 +40,12 @@ impl LineReader {
         let input = CrcReader::new(input);
         let mut reader = Self { input, buffer: Vec::new(), start: 0, end: 0, is_at_end: false, number: 1 };
         reader.fill().context(UNREADABLE)?;
-        match reader.buffer[..] {
-            [0xef, 0xbb, 0xbf, ..] => reader.end = 3,
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
-                bail!("it is UTF-16 or binary; save it as UTF-8")
-            }
-            _ => {}
+        if reader.buffer.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+            reader.end = BYTE_ORDER_MARK.len();
         }
-        if !reader.buffer.contains(&b'\n') && reader.buffer.trim_ascii().contains(&b'\r') {
+        wrong_kind::check(&reader.buffer[reader.end..])?;
+        let text = reader.buffer.trim_ascii();
+        if !text.contains(&b'\n') && text.contains(&b'\r') {
             bail!("its lines end with CR; save it with LF or CRLF");
         }
         Ok(reader)
@@ -93,6 +94,10 @@ impl LineReader {
             self.buffer.drain(..self.end);
             self.end = 0;
             self.is_at_end = self.input.by_ref().take(READ_BYTES as u64).read_to_end(&mut self.buffer)? < READ_BYTES;
+            // Without it, a line break in a string of the last line would count as that line's end.
+            if self.is_at_end && !self.buffer.ends_with(b"\n") {
+                self.buffer.push(b'\n');
+            }
         }
         Ok(())
     }

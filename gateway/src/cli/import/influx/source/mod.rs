@@ -1,5 +1,6 @@
 //! Where points come from. Both kinds of source first list their series, and then return each in the order of time.
 
+mod declarations;
 mod export;
 mod line_reader;
 mod query_client;
@@ -8,11 +9,13 @@ mod spool;
 pub(super) mod survey;
 #[cfg(test)]
 mod tests;
+mod wrong_kind;
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 
 use self::server::{InfluxServer, ServerReader};
 use self::spool::{Spool, SpoolReader};
@@ -31,6 +34,7 @@ impl ImportSource {
         if name.contains("://") {
             return Ok(Self::Server(Box::new(InfluxServer::open(options, survey).await?)));
         }
+        ensure!(name == "-" || !Path::new(name).is_dir(), wrong_kind::directory_error(name));
         let explain = || format!("{name} is neither a readable file nor a URL like http://127.0.0.1:8086");
         let input: Box<dyn Read> =
             if name == "-" { Box::new(io::stdin()) } else { Box::new(File::open(name).with_context(explain)?) };

@@ -101,12 +101,6 @@ pub(super) fn cell<T: DeserializeOwned>(row: &Row, index: usize) -> anyhow::Resu
     row.get(index).and_then(|cell| serde_json::from_str(cell.get()).ok()).context(UNEXPECTED_RESPONSE)
 }
 
-/// Writes an identifier between double quotes, or a string between single quotes.
-pub(super) fn quote(text: &str, mark: char) -> String {
-    let escaped = text.replace('\\', "\\\\").replace('\n', "\\n").replace(mark, &format!("\\{mark}"));
-    format!("{mark}{escaped}{mark}")
-}
-
 /// The client's own messages and hints are about the gateway.
 fn explain(error: client::Error) -> anyhow::Error {
     match error {

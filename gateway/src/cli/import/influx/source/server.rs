@@ -8,10 +8,11 @@ use std::ops::Range;
 
 use anyhow::{anyhow, ensure};
 use tidegate_influx::import::document::ImportedType;
+use tidegate_influx::influxql::{AUTOGEN, parse_duration, quote};
 use tidegate_influx::line_protocol::{Precision, parse_line};
 
-use super::query_client::{QueryClient, ResponseTooLarge, Row, cell, quote};
-use super::survey::{SourceColumn, SourceSeries, Survey, ValueVisitor};
+use super::query_client::{QueryClient, ResponseTooLarge, Row, cell};
+use super::survey::{SourceColumn, SourcePolicy, SourceSeries, Survey, ValueVisitor};
 use crate::cli::import::influx::options::InfluxImportOptions;
 use crate::cli::import::influx::progress::Progress;
 use crate::cli::terminal::eprint;
@@ -47,12 +48,14 @@ impl InfluxServer {
         }
         let mut progress = Progress::start();
         for database in databases.iter().filter(|name| options.selects_database(name)) {
-            let Some(policy) = &server.choose_policy(database, options, survey).await? else { continue };
+            let Some(chosen) = server.choose_policy(database, options, survey).await? else { continue };
+            let policy = &chosen.name;
             let names = server.client.names(database, "SHOW MEASUREMENTS").await?;
             for name in names.iter().filter(|name| options.selects_measurement(name)) {
                 let from = format!("FROM {}.{}", quote(policy, '"'), quote(name, '"'));
                 server.survey_measurement(&Measurement { database, policy, name, from }, survey, &mut progress).await?;
             }
+            survey.policies.insert(database.clone(), chosen);
         }
         Ok(server)
     }
@@ -62,15 +65,21 @@ impl InfluxServer {
         database: &str,
         options: &InfluxImportOptions,
         survey: &mut Survey,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<Option<SourcePolicy>> {
         let mut chosen = None;
+        let mut has_separate_autogen = false;
         for row in self.client.query(database, "SHOW RETENTION POLICIES").await? {
             let name: String = cell(&row, 0)?;
             let is_default: bool = cell(&row, row.len() - 1)?;
             if options.retention_policy.as_ref().map_or(is_default, |wanted| *wanted == name) {
-                chosen = Some(name);
-            } else if options.retention_policy.is_none() {
-                survey.other_policies.insert((database.to_owned(), name));
+                let duration_ns = parse_duration(&cell::<String>(&row, 1)?);
+                chosen =
+                    Some(SourcePolicy { name, duration_ns, is_known_default: is_default, ..SourcePolicy::default() });
+            } else if self.has_points(database, &name).await? {
+                has_separate_autogen |= name == AUTOGEN;
+                if options.retention_policy.is_none() {
+                    survey.other_policies.insert((database.to_owned(), name));
+                }
             }
         }
         if let (None, Some(wanted)) = (&chosen, &options.retention_policy) {
@@ -78,7 +87,13 @@ impl InfluxServer {
                 "warning: leaving out the database '{database}', which has no retention policy '{wanted}'"
             ));
         }
-        Ok(chosen)
+        Ok(chosen.map(|chosen| SourcePolicy { has_separate_autogen, ..chosen }))
+    }
+
+    /// Unlike series, fields are listed by policy.
+    async fn has_points(&self, database: &str, policy: &str) -> anyhow::Result<bool> {
+        let statement = format!("SHOW FIELD KEYS FROM {}./.*/ LIMIT 1", quote(policy, '"'));
+        Ok(!self.client.query(database, &statement).await?.is_empty())
     }
 
     async fn survey_measurement(

@@ -54,6 +54,18 @@ impl SourceSeries {
     }
 }
 
+/// The retention policy of a database that is imported.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct SourcePolicy {
+    pub(crate) name: String,
+    /// If the source gives it. 0 means forever.
+    pub(crate) duration_ns: Option<i64>,
+    /// Whether a server has said that it is the default. An export's only policy may be any.
+    pub(crate) is_known_default: bool,
+    /// Whether the database also has points in another policy that is called `autogen`.
+    pub(crate) has_separate_autogen: bool,
+}
+
 /// What was left out because it is faulty.
 #[derive(Default)]
 pub(crate) struct ErrorTally {
@@ -73,6 +85,10 @@ impl ErrorTally {
 pub(crate) struct Survey {
     pub(crate) series: Vec<SourceSeries>,
     pub(crate) bad_lines: ErrorTally,
+    /// The statements in an export that have no effect here.
+    pub(crate) skipped_statements: ErrorTally,
+    /// By database. Plain line protocol names none, and fits any.
+    pub(crate) policies: BTreeMap<String, SourcePolicy>,
     /// The retention policies that are left out without the user's choice, each after its database.
     pub(crate) other_policies: BTreeSet<(String, String)>,
     /// Tells an export from another one of the same name.

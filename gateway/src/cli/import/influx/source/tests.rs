@@ -7,7 +7,7 @@ use clap::{Args as _, Command, FromArgMatches as _};
 
 use super::export;
 use super::spool::Spool;
-use super::survey::Survey;
+use super::survey::{SourcePolicy, Survey};
 use crate::cli::import::influx::options::InfluxImportOptions;
 
 /// The values by time and column.
@@ -26,12 +26,12 @@ fn read_all(spool: &Spool, series: usize, from_ns: i64) -> anyhow::Result<BTreeM
     Ok(values)
 }
 
-fn read_export(text: &str, arguments: &[&str]) -> anyhow::Result<(Survey, Spool)> {
+fn read_export(text: impl AsRef<[u8]>, arguments: &[&str]) -> anyhow::Result<(Survey, Spool)> {
     let dir = tempfile::tempdir()?;
     let arguments = [&["import", "-", "--work-dir", dir.path().to_str().unwrap()], arguments].concat();
     let matches = InfluxImportOptions::augment_args(Command::new("import")).get_matches_from(arguments);
     let mut survey = Survey::new(3);
-    let input = Box::new(Cursor::new(text.to_owned()));
+    let input = Box::new(Cursor::new(text.as_ref().to_vec()));
     let spool = export::read(input, &InfluxImportOptions::from_arg_matches(&matches)?, &mut survey)?;
     Ok((survey, spool))
 }
@@ -94,5 +94,77 @@ fn one_policy_of_each_database_is_read() {
         (text.replace('\n', "\r"), "end with CR"),
     ] {
         assert!(read_export(&text, &[]).err().unwrap().to_string().contains(reason), "{reason}");
+    }
+}
+
+#[test]
+fn the_policy_comes_from_comments_or_statements() {
+    let section = |policy| format!("# CONTEXT-DATABASE:a\n# CONTEXT-RETENTION-POLICY:{policy}\nm f=1 1\n");
+    let both = section("autogen") + &section("year");
+    let named = |name: &str| SourcePolicy { name: name.to_owned(), ..SourcePolicy::default() };
+    let day_ns = Some(86_400_000_000_000);
+    for (text, expected) in [
+        (section(""), None),
+        (section("year"), Some(named("year"))),
+        (
+            "CREATE DATABASE a WITH DURATION 1d NAME \"2 y\"\n".to_owned() + &section(""),
+            Some(SourcePolicy { duration_ns: day_ns, ..named("2 y") }),
+        ),
+        (
+            format!("CREATE DATABASE a WITH NAME year\nCREATE DATABASE a WITH NAME autogen\n{both}"),
+            Some(named("autogen")),
+        ),
+        (
+            format!("CREATE DATABASE a\nCREATE RETENTION POLICY year ON a DURATION 0s REPLICATION 1 DEFAULT\n{both}"),
+            Some(SourcePolicy { has_separate_autogen: true, ..named("year") }),
+        ),
+    ] {
+        let (mut survey, _) = read_export(&text, &[]).unwrap();
+        assert_eq!(survey.series.len(), 1, "{text}");
+        assert_eq!(survey.policies.remove("a"), expected, "{text}");
+    }
+    let (survey, _) = read_export(&both, &["--retention-policy", "year"]).unwrap();
+    assert!(survey.policies["a"].has_separate_autogen);
+
+    let error = read_export("CREATE DATABASE a\n".repeat(2001), &[]).err().unwrap();
+    assert!(error.to_string().contains("over 2000 databases"), "{error}");
+}
+
+#[test]
+fn other_statements_are_reported_without_their_text() {
+    let (survey, _) = read_export("CREATE USER u WITH PASSWORD 'secret'\nCREATE f=1 1", &["--into", "a"]).unwrap();
+    let reason = survey.skipped_statements.first.unwrap();
+    assert!(reason.contains("`tidegate user`") && !reason.contains("secret"), "{reason}");
+    assert_eq!(survey.series[0].measurement, "CREATE");
+}
+
+#[test]
+fn a_wrong_kind_of_file_is_named_with_a_way_to_convert_it() {
+    let tar = |name: &str| format!("{name:\0<257}ustar\0").into_bytes();
+    let cases: [(&[u8], &str, &str); 17] = [
+        (&tar("db/autogen/1/000000001-000000001.tsm"), "a shard", "influxd restore"),
+        (b"{\n  \"meta\": {\n    \"fileName\": \"20270104T160112Z.meta\",\n", "the manifest", "influxd restore"),
+        (b"\n\x92\x02\x08\0\x10\x09\x18", "the metadata of an InfluxDB backup", "influxd restore"),
+        (b"\0\0\0\0YY\x01\x01\0", "the metadata of an InfluxDB backup", "influxd restore"),
+        (b"\x08\0\x10\x09\x18", "the metadata of InfluxDB", "influx_inspect export"),
+        (b"\x16\xd1\x16\xd1\x01", "a TSM file", "influx_inspect export"),
+        (b"\x01\0\0\0\x2a", "a WAL file", "influx_inspect export"),
+        (b"SSEG\x01\0\0\0", "binary", "influx_inspect export"),
+        (b"SQLite format 3\0", "an SQLite database", "influx_inspect export"),
+        (&tar("export.lp"), "a tar archive", "unpack"),
+        (b"PK\x03\x04\x14\0\nm f=1 1\n", "a ZIP archive", "unpack"),
+        (b"#group,false,false\r\n#datatype,string,long\r\n,result,table\r\n,,0\r\n", "CSV", "tidegate import csv"),
+        (b"\xef\xbb\xbfname,tags,time,f\nm,host=a,1,2\n", "CSV", "tidegate import csv"),
+        (b"name: m\ntime f\n---- -\n1    2\n", "a table", "-format csv"),
+        (br#"{"results":[{"statement_id":0}]}"#, "JSON", "InfluxDB's URL"),
+        (b"<!DOCTYPE html>\n", "a web page", "download"),
+        (b"\xff\xfem\0", "UTF-16", "save it in UTF-8"),
+    ];
+    for (bytes, kind, way) in cases {
+        let error = read_export(bytes, &["--into", "a"]).err().unwrap().to_string();
+        assert!(error.starts_with(&format!("the file is {kind}")) && error.contains(way), "{kind}: {error}");
+    }
+    for text in ["{a} f=1 1", "Sensors, hall\nm f=1 1", "m s=\"\0\" 1", "m s=\"a\nb\" 1"] {
+        assert_eq!(read_export(text, &["--into", "a"]).unwrap().0.series.len(), 1, "{text}");
     }
 }
