@@ -38,9 +38,11 @@ async fn a_month_has_each_local_day_with_units_gaps_and_excursions() {
         ("2026-10-01T23:59+02:00", 4.05),
         // The clocks go back on 25 October.
         ("2026-10-24T23:30+02:00", 9.5),
-        ("2026-10-26T00:10+01:00", 5.0),
+        ("2026-10-26T00:09:10+01:00", 5.0),
         ("2026-11-01T00:00+01:00", 1.0),
         ("2026-12-01T00:00+01:00", 1.0),
+        // A forecast.
+        ("2026-12-03T18:00+01:00", 50.0),
     ];
     store(&gateway, &room, "t", &temperatures).await;
     let totals =
@@ -63,6 +65,7 @@ async fn a_month_has_each_local_day_with_units_gaps_and_excursions() {
         (35, "Month|4.00|5.31|9.50|5|0 min|25 h 40 min"),
         (36, "There are no readings on 28 days."),
         (37, "The time beyond a limit on such days assumes that the last reading still held."),
+        (38, "The longest time without a reading is 551 h 31 min, from 2026-10-01."),
     ];
     assert_eq!(expected.map(|(index, _)| (index, lines[index].as_str())), expected);
     compact(&gateway).await;
@@ -77,6 +80,12 @@ async fn a_month_has_each_local_day_with_units_gaps_and_excursions() {
     let this_month = print(&gateway, "history room/t --month this --aggregate max");
     assert_eq!(this_month[4..8], ["2026-12-01|1", "2026-12-02|no readings", "2026-12-03|no readings", "Month|1"]);
     assert_eq!(this_month.last().unwrap(), "The last day has not ended yet.");
+
+    gateway.put("/tidegate/v1/device-settings/room", &json!({"values": {"t": {"maxAge": "1h"}}})).await;
+    let with_gaps = print(&gateway, "history room/t --month 2026-10 --above 8 --aggregate max");
+    assert_eq!(with_gaps[3], "Day|Maximum|Above 8|Unknown");
+    assert_eq!(with_gaps[27..29], ["2026-10-24|9.50|30 min|23 h 30 min", "2026-10-25|no readings|30 min|24 h 30 min"]);
+    assert!(with_gaps.last().unwrap().contains("at most 1 h"), "{with_gaps:?}");
 
     let sql = "UPDATE measurement_chunk SET data = x'00'";
     sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();

@@ -158,6 +158,16 @@ impl AverageStep {
         self.counted_until_ms = self.counted_until_ms.max(time_ms);
     }
 
+    /// For how long a number has held in the step.
+    pub(super) fn known_ms(&self) -> i64 {
+        self.known_ms
+    }
+
+    /// The sum of each number times the milliseconds for which it has held.
+    pub(super) fn area(&self) -> f64 {
+        self.area.total()
+    }
+
     /// The average, and the magnitude of its operands. A reading that has not held for any time is still shown.
     pub(super) fn get(&self) -> Option<(f64, f64)> {
         let average = if self.known_ms > 0 { self.area.total() / self.known_ms as f64 } else { self.latest? };

@@ -13,6 +13,7 @@
 pub mod aggregate;
 pub mod average;
 mod changes;
+pub mod excursions;
 mod increases;
 pub mod latest;
 mod numbers;

@@ -119,6 +119,11 @@ pub(super) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Ur
     Ok(response)
 }
 
+/// A long query must not delay the gateway's stop.
+pub(super) fn check_running(app: &AdminState) -> Result<(), ApiError> {
+    if app.stopping.is_cancelled() { Err(Problem::unavailable("The gateway is stopping.").into()) } else { Ok(()) }
+}
+
 fn streamed_response(app: Arc<AdminState>, first: Bytes, state: ExportState) -> Response {
     let rest = stream::try_unfold(state, move |state| state.advance(app.clone()));
     EndlessResponse::with_body(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
@@ -161,9 +166,7 @@ impl HistoryExport {
     async fn next_part(mut self: Box<Self>, app: &AdminState) -> Result<(Bytes, ExportState), ApiError> {
         let started = Instant::now();
         loop {
-            if app.stopping.is_cancelled() {
-                return Err(Problem::unavailable("The gateway is stopping.").into());
-            }
+            check_running(app)?;
             let is_finished;
             (is_finished, self) =
                 app.long_reads.read_step(move |snapshot| Ok((self.write_rows(snapshot), self))).await?;

@@ -5,14 +5,17 @@ use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::history_query::aggregate::Aggregate::{
     self, Average, Count, First, Increase, Last, Max, Mean, Min, Sum,
 };
+use tidegate_core::history_query::excursions::Limit;
+use tidegate_plugin::DeviceValue;
 
 use crate::api::history_query::response::ValueKind;
 use crate::api::history_query::values::ResolvedValue;
 
 /// Of a typical number in a column, unless the value has a setting for its decimals.
 const SIGNIFICANT_DIGITS: f64 = 3.0;
+/// A column that would need this many gets exponents.
 const MAX_DECIMALS: f64 = 12.0;
-/// From here on, a float has no exact last digit.
+/// Numbers this large get an exponent, because their last digits are inexact.
 const MIN_WITH_EXPONENT: f64 = 1e15;
 
 #[derive(Clone, Debug)]
@@ -24,21 +27,9 @@ pub(super) enum Cell {
 /// A cell for each day, and then one for the month.
 pub(super) type Column = (Aggregate, Vec<Option<Cell>>);
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limit {
-    pub(super) number: f64,
-    pub(super) is_upper: bool,
-}
-
-impl Limit {
-    pub(super) fn is_exceeded_by(self, number: f64) -> bool {
-        if self.is_upper { number > self.number } else { number < self.number }
-    }
-
-    pub(super) fn heading(self, unit: &str) -> String {
-        let side = if self.is_upper { "Above" } else { "Below" };
-        format!("{side} {} {unit}", self.number).trim_end().to_owned()
-    }
+pub(super) fn limit_heading(limit: Limit, unit: &str) -> String {
+    let side = if limit.is_upper { "Above" } else { "Below" };
+    format!("{side} {} {unit}", serde_json::json!(DeviceValue::Number(limit.number))).trim_end().to_owned()
 }
 
 pub(super) fn default_aggregates(value: &ResolvedValue) -> &'static [Aggregate] {
@@ -104,14 +95,17 @@ fn choose_decimals(numbers: &[f64]) -> usize {
     let mut sizes: Vec<f64> = numbers.iter().map(|number| number.abs()).filter(|size| *size > 0.0).collect();
     sizes.sort_by(f64::total_cmp);
     let Some(median) = sizes.get(sizes.len().saturating_sub(1) / 2) else { return 0 };
-    let most = (SIGNIFICANT_DIGITS - 1.0 - median.log10().floor()).clamp(1.0, MAX_DECIMALS) as usize;
-    let zeros = |size: &f64| format!("{size:.most$}").bytes().rev().take_while(|digit| *digit == b'0').count();
-    most - sizes.iter().map(zeros).min().unwrap_or(most)
+    let max_decimals = (SIGNIFICANT_DIGITS - 1.0 - median.log10().floor()).clamp(1.0, MAX_DECIMALS) as usize;
+    if max_decimals == MAX_DECIMALS as usize {
+        return max_decimals;
+    }
+    let zeros = |size: &f64| format!("{size:.max_decimals$}").bytes().rev().take_while(|digit| *digit == b'0').count();
+    max_decimals - sizes.iter().map(zeros).min().unwrap_or(max_decimals)
 }
 
 fn format_number(number: f64, decimals: usize) -> String {
-    if number.abs() >= MIN_WITH_EXPONENT {
-        return format!("{number:.3e}");
+    if number.abs() >= MIN_WITH_EXPONENT || decimals >= MAX_DECIMALS as usize {
+        return if number == 0.0 { "0".to_owned() } else { format!("{number:.3e}") };
     }
     let text = format!("{number:.decimals$}");
     match text.strip_prefix('-') {
@@ -120,7 +114,9 @@ fn format_number(number: f64, decimals: usize) -> String {
     }
 }
 
-pub(super) fn format_minutes(minutes: u32) -> String {
+/// Rounds up, so that no excursion looks like none.
+pub(super) fn format_minutes(duration_ms: u64) -> String {
+    let minutes = duration_ms.div_ceil(60_000);
     match minutes {
         0..60 => format!("{minutes} min"),
         _ => format!("{} h {:02} min", minutes / 60, minutes % 60),
@@ -145,6 +141,7 @@ mod tests {
         assert_eq!(column(&[12_345.678, 12_350.0], None), "12345.7 12350.0");
         assert_eq!(column(&[0.001_234, 0.002, 500.0], None), "0.00123 0.00200 500.00000");
         assert_eq!(column(&[0.0], None), "0");
+        assert_eq!(column(&[1.2e-14, 0.0], None), "1.200e-14 0");
         assert_eq!(column(&[1.5e300], None), "1.500e300");
         assert_eq!(column(&[4.016, 3.0], Some(1)), "4.0 3.0");
     }

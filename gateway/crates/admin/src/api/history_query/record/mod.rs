@@ -2,8 +2,8 @@
 //!
 //! The cells are texts, so that the command and the console show the same record.
 
+mod builder;
 mod columns;
-mod reading;
 mod request;
 
 use axum::extract::State;
@@ -104,6 +104,6 @@ pub(super) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Ur
         month: request.first_day.strftime("%Y-%m").to_string(),
         time_zone: request.history.zone.iana_name().unwrap_or("UTC").to_owned(),
         created: request.now.strftime("%Y-%m-%d %H:%M").to_string(),
-        values: reading::read_values(&app, &caller, &request).await?,
+        values: builder::build_tables(&app, &caller, &request).await?,
     }))
 }

@@ -8,6 +8,7 @@ use tidegate_base::time::time_zones;
 use tidegate_core::devices::listing;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::Aggregate;
+use tidegate_core::history_query::excursions::Limit;
 use tidegate_core::history_query::steps::Steps;
 use tidegate_core::parameters::QueryParameters;
 use tidegate_core::site;
@@ -15,13 +16,12 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::parameter;
 
-use super::columns::Limit;
 use crate::AdminState;
 use crate::api::history_query::parameters::{
     HistoryRequest, RequestedValue, check_parameter_names, parse_values, per_value,
 };
 
-/// A limit makes the gateway read each minute of the month.
+/// It is low, because `above` and `below` scan every reading of the month.
 pub(super) const MAX_VALUES: usize = 20;
 
 pub(super) struct RecordRequest {
@@ -64,7 +64,8 @@ impl RecordRequest {
         let history = HistoryRequest {
             values,
             from_ms: Some(start_of(first_day)),
-            to_ms: Some(start_of(end_day)),
+            // Forecasts are no part of a record.
+            to_ms: Some(start_of(end_day).min(now_ms + 1)),
             step_text: None,
             steps: Steps::parse("1d", &zone).ok(),
             zone,

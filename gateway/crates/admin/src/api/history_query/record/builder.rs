@@ -1,21 +1,24 @@
-//! Reads the history of a month by day, as a whole, and for limits by minute, and builds the tables of a record.
+//! Reads the history of a month by day and as a whole, and builds the tables of a record.
 
+use std::ops::Range;
 use std::time::Instant;
 
 use tidegate_base::text::pluralize;
+use tidegate_base::time::timestamps::format_duration;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
+use tidegate_core::history_query::excursions::{Excursions, Limit};
 use tidegate_core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::steps::Steps;
 use tidegate_core::history_query::table::{HistoryTable, TableEvent};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::problem::Problem;
 use tidegate_store::Snapshot;
 
-use super::columns::{Cell, Column, Limit, default_aggregates, format_columns, format_minutes, heading};
+use super::columns::{Cell, Column, default_aggregates, format_columns, format_minutes, heading, limit_heading};
 use super::request::RecordRequest;
 use super::{RecordDay, ValueRecord};
 use crate::AdminState;
+use crate::api::history_query::export::check_running;
 use crate::api::history_query::notices::Notices;
 use crate::api::history_query::response::{ValueKind, local_text};
 use crate::api::history_query::values::{self, ResolvedValue, check_aggregates};
@@ -26,22 +29,24 @@ struct MonthOfValue {
     is_number: bool,
     has_readings: Vec<bool>,
     columns: Vec<Column>,
-    /// The minutes beyond each limit.
-    excursions: Vec<(Limit, Vec<u32>)>,
+    /// The milliseconds beyond each limit.
+    excursions: Vec<(Limit, Vec<u64>)>,
+    /// The milliseconds in gaps. Like the next field, it is only measured together with limits.
+    unknown_ms: Vec<u64>,
+    longest_silence: Option<Range<i64>>,
     notices: Notices,
     /// From the first to the last measurement in damaged chunks.
     damage: Option<(i64, i64)>,
 }
 
-/// One reading of the month.
+/// One pass over the month's history.
 #[derive(Clone, Copy, PartialEq)]
 enum Pass {
     Days,
     Month,
-    Minutes,
 }
 
-pub(super) async fn read_values(
+pub(super) async fn build_tables(
     app: &AdminState,
     caller: &Caller,
     request: &RecordRequest,
@@ -64,14 +69,16 @@ pub(super) async fn read_values(
                 return Err(ApiError::unprocessable(message));
             }
         }
-        let mut month = MonthOfValue::new(request, value.kind, aggregates, limits);
-        for (pass, step) in [(Pass::Days, "1d"), (Pass::Month, "1mo"), (Pass::Minutes, "1m")] {
-            if pass != Pass::Minutes || !limits.is_empty() {
-                let steps = Steps::parse(step, &request.history.zone).ok();
-                let period = request.history.period();
-                let table = HistoryTable::new(vec![value.stored.clone()], &period, steps, request.now_ms);
-                month = month.read(app, table, pass).await?;
-            }
+        let mut month = MonthOfValue::new(request, value.kind, aggregates);
+        let period = request.history.period();
+        for (pass, step) in [(Pass::Days, "1d"), (Pass::Month, "1mo")] {
+            let steps = Steps::parse(step, &request.history.zone).ok();
+            let table = HistoryTable::new(vec![value.stored.clone()], &period, steps, request.now_ms);
+            month = month.read(app, table, pass).await?;
+        }
+        let excursions = Excursions::new(value.stored.clone(), limits, &period, &month.day_starts);
+        if let Some(excursions) = excursions.filter(|_| !limits.is_empty()) {
+            month.read_excursions(app, excursions, limits).await?;
         }
         records.push(month.into_record(request, value));
     }
@@ -79,14 +86,16 @@ pub(super) async fn read_values(
 }
 
 impl MonthOfValue {
-    fn new(request: &RecordRequest, kind: ValueKind, aggregates: &[Aggregate], limits: &[Limit]) -> Self {
+    fn new(request: &RecordRequest, kind: ValueKind, aggregates: &[Aggregate]) -> Self {
         let rows = request.days.len() + 1;
         Self {
             day_starts: request.days.iter().map(|(_, start_ms)| *start_ms).collect(),
             is_number: kind == ValueKind::Number,
             has_readings: vec![false; rows],
             columns: aggregates.iter().map(|aggregate| (*aggregate, vec![None; rows])).collect(),
-            excursions: limits.iter().map(|limit| (*limit, vec![0; rows])).collect(),
+            excursions: Vec::new(),
+            unknown_ms: Vec::new(),
+            longest_silence: None,
             notices: Notices::default(),
             damage: None,
         }
@@ -95,12 +104,10 @@ impl MonthOfValue {
     async fn read(mut self, app: &AdminState, mut table: HistoryTable, pass: Pass) -> Result<Self, ApiError> {
         let mut is_finished = false;
         while !is_finished {
-            if app.stopping.is_cancelled() {
-                return Err(Problem::unavailable("The gateway is stopping.").into());
-            }
+            check_running(app)?;
             let advance = move |snapshot: &Snapshot| {
                 let deadline = Instant::now() + SNAPSHOT_TIME;
-                // Rows that only hold a reading need no read, so the table does not pause for them.
+                // Rows that repeat the last value need no I/O, so `advance` never pauses for them.
                 while Instant::now() < deadline {
                     match table.advance(snapshot, deadline)? {
                         TableEvent::End => return Ok((true, table, self)),
@@ -114,6 +121,31 @@ impl MonthOfValue {
         Ok(self)
     }
 
+    async fn read_excursions(
+        &mut self,
+        app: &AdminState,
+        mut found: Excursions,
+        limits: &[Limit],
+    ) -> Result<(), ApiError> {
+        let mut is_finished = false;
+        while !is_finished {
+            check_running(app)?;
+            let advance =
+                move |snapshot: &Snapshot| Ok((found.advance(snapshot, Instant::now() + SNAPSHOT_TIME)?, found));
+            (is_finished, found) = app.long_reads.read_step(advance).await?;
+        }
+        let with_total = |mut durations_ms: Vec<u64>| {
+            durations_ms.push(durations_ms.iter().sum());
+            durations_ms
+        };
+        for (index, limit) in limits.iter().enumerate() {
+            self.excursions.push((*limit, with_total(found.periods.iter().map(|day| day.beyond_ms[index]).collect())));
+        }
+        self.unknown_ms = with_total(found.periods.iter().map(|day| day.unknown_ms).collect());
+        self.longest_silence = Some(found.longest_silence);
+        Ok(())
+    }
+
     fn add(&mut self, event: TableEvent, table: &HistoryTable, pass: Pass) {
         let month_row = self.day_starts.len();
         match event {
@@ -122,7 +154,6 @@ impl MonthOfValue {
                 match pass {
                     Pass::Days => self.add_cells(day, table),
                     Pass::Month => self.add_cells(month_row, table),
-                    Pass::Minutes => self.add_minute([day, month_row], table),
                 }
             }
             TableEvent::Damaged { first_ms, last_ms, .. } => {
@@ -149,36 +180,27 @@ impl MonthOfValue {
         }
     }
 
-    /// The average is the reading that still holds in a minute without one.
-    fn add_minute(&mut self, rows: [usize; 2], table: &HistoryTable) {
-        let cells = [Aggregate::Min, Aggregate::Max, Aggregate::Average].map(|it| table.cell(0, Some(it)));
-        for (limit, minutes) in &mut self.excursions {
-            if cells.iter().any(|cell| matches!(cell, Some(TableCell::Number(number)) if limit.is_exceeded_by(*number)))
-            {
-                for row in rows {
-                    minutes[row] += 1;
-                }
-            }
-        }
-    }
-
     fn into_record(self, request: &RecordRequest, value: ResolvedValue) -> ValueRecord {
         let mut headings = Vec::from_iter(self.columns.iter().map(|(it, _)| heading(*it, value.kind, &value.unit)));
         let mut columns = format_columns(&self.columns, value.kind, &value.description);
-        for (limit, minutes) in &self.excursions {
+        for (limit, durations) in &self.excursions {
             // Without readings, nobody knows that the value has kept the limit.
-            let format = |(minutes, has_readings): (&u32, &bool)| {
-                if *minutes > 0 || *has_readings { format_minutes(*minutes) } else { String::new() }
+            let format = |(duration_ms, has_readings): (&u64, &bool)| {
+                if *duration_ms > 0 || *has_readings { format_minutes(*duration_ms) } else { String::new() }
             };
-            headings.push(limit.heading(&value.unit));
-            columns.push(minutes.iter().zip(&self.has_readings).map(format).collect());
+            headings.push(limit_heading(*limit, &value.unit));
+            columns.push(durations.iter().zip(&self.has_readings).map(format).collect());
+        }
+        if self.unknown_ms.iter().any(|unknown_ms| *unknown_ms > 0) {
+            headings.push("Unknown".to_owned());
+            columns.push(self.unknown_ms.iter().copied().map(format_minutes).collect());
         }
         let cells_of = |row: usize| columns.iter().map(|column| column[row].clone()).collect();
         let days = request.days.iter().enumerate().map(|(row, (date, _))| RecordDay {
             date: date.to_string(),
             cells: cells_of(row),
             has_readings: self.has_readings[row],
-            exceeds_limit: self.excursions.iter().any(|(_, minutes)| minutes[row] > 0),
+            exceeds_limit: self.excursions.iter().any(|(_, durations)| durations[row] > 0),
         });
         ValueRecord {
             days: days.collect(),
@@ -201,9 +223,22 @@ impl MonthOfValue {
                 notes.push("The consumption of such days counts on the day of the next reading.".to_owned());
             }
         }
-        let is_assumed = |(minutes, has_readings): (&u32, &bool)| *minutes > 0 && !has_readings;
-        if self.excursions.iter().any(|(_, minutes)| minutes.iter().zip(&self.has_readings).any(is_assumed)) {
+        let is_assumed = |(duration_ms, has_readings): (&u64, &bool)| *duration_ms > 0 && !has_readings;
+        if self.excursions.iter().any(|(_, durations)| durations.iter().zip(&self.has_readings).any(is_assumed)) {
             notes.push("The time beyond a limit on such days assumes that the last reading still held.".to_owned());
+        }
+        if let Some(Range { start, end }) = self.longest_silence {
+            let duration = format_minutes(end.abs_diff(start));
+            notes.push(format!(
+                "The longest time without a reading is {duration}, from {}.",
+                date_of(&local_text(start, zone))
+            ));
+        }
+        if self.unknown_ms.iter().any(|unknown_ms| *unknown_ms > 0) {
+            let max_age = value.description.max_age_seconds.map(|seconds| format_duration(seconds.into()));
+            let expiry = max_age.map(|age| format!(" A reading counts for at most {age}, which is its maxAge."));
+            notes
+                .push(format!("Time in which the value is unknown counts for no limit.{}", expiry.unwrap_or_default()));
         }
         if request.now_ms < request.history.period().end {
             notes.push("The last day has not ended yet.".to_owned());
