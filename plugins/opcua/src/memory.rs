@@ -7,14 +7,14 @@ pub(crate) const MAX_MEMORY_BYTES: usize = 8 << 10;
 const SERVER_PREFIX: &str = "server ";
 
 #[derive(Default)]
-pub(crate) struct Memory {
+pub(crate) struct StoredState {
     /// Whole lines.
     pub(crate) pins: String,
     /// The policy and the certificate of the last secure channel, without a line break.
     pub(crate) server: Option<String>,
 }
 
-impl Memory {
+impl StoredState {
     pub(crate) fn load(host: &dyn Host) -> Self {
         let mut memory = Self::default();
         for line in host.recall().lines() {

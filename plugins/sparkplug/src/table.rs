@@ -34,6 +34,9 @@ const MAX_UNIT_BYTES: usize = 64;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 /// The gateway's limit for an announcement.
 const MAX_UNUSABLE: usize = 512;
+/// The gateway keeps the first 100 on/off and text values of a device. Members must not take the places of top-level
+/// metrics, also of those that a later birth adds.
+const MAX_DISCRETE_WITH_MEMBERS: usize = 80;
 
 /// A metric that is read.
 pub(crate) struct Definition<'a> {
@@ -201,6 +204,8 @@ struct Entry<'a> {
 pub(crate) struct MetricTable {
     pub(crate) text: String,
     pub(crate) unusable: Vec<UnusableEntity>,
+    /// The on/off and text values of all top-level metrics, and of the members so far.
+    discrete_count: usize,
 }
 
 impl MetricTable {
@@ -223,6 +228,10 @@ impl MetricTable {
         });
         // A birth can repeat a metric, with historical values.
         let by_path: Vec<_> = entries.chunk_by(|left, right| left.path == right.path).collect();
+        let is_top_level_discrete = |Entry { path, metric, .. }: &Entry<'_>| {
+            metric.instance.is_none() && metric.datatype.is_some_and(datatype::is_discrete) && !is_control(path)
+        };
+        table.discrete_count = by_path.iter().filter(|same| is_top_level_discrete(&same[0])).count();
         let mut offsets = vec![None; entries.len()];
         let mut aliases = Vec::new();
         for (same, needs_suffix) in by_path.iter().zip(find_collisions(&by_path)) {
@@ -253,11 +262,14 @@ impl MetricTable {
             return None;
         }
         let datatype = metric.datatype.unwrap_or_default();
+        let is_discrete_member = metric.instance.is_some() && datatype::is_discrete(datatype);
         let mut readable = same.iter().map(|entry| entry.metric).filter(|other| !other.template.is_definition);
         let checked = if readable.any(|other| other.datatype.is_some_and(|own| own != datatype)) {
             Err("the birth gives it several types".to_owned())
         } else if datatype == TEMPLATE && metric.depth == MAX_DEPTH {
             Err(format!("templates can be nested {MAX_DEPTH} levels deep"))
+        } else if is_discrete_member && self.discrete_count >= MAX_DISCRETE_WITH_MEMBERS {
+            Err(format!("the device already has {MAX_DISCRETE_WITH_MEMBERS} on/off and text values; use more devices"))
         } else {
             datatype::check(datatype).map_err(str::to_owned)
         };
@@ -268,6 +280,7 @@ impl MetricTable {
             self.text.extend(["n", path, "\t\t\t\n"]);
             return None;
         }
+        self.discrete_count += usize::from(is_discrete_member);
         // A counter would give one metric the history of another when the birth changes.
         let suffix = if needs_suffix { format!("_{:08x}", hash(path) as u32) } else { String::new() };
         let unit = if is_storable(metric.unit, MAX_UNIT_BYTES) { metric.unit } else { "" };
@@ -313,8 +326,8 @@ fn within_limit<'a>(metrics: &'a [Metric<'a>]) -> Vec<Entry<'a>> {
     entries
 }
 
-/// Whether the value of each path needs a suffix. A member never gives a top-level metric one, because rules and
-/// history may have used that metric's name since before members were read.
+/// Whether the value of each path needs a suffix. A collision with a member never renames a top-level metric, because
+/// rules and history may use its name.
 fn find_collisions(by_path: &[&[Entry<'_>]]) -> Vec<bool> {
     let named: Vec<_> = by_path.iter().map(|same| (same[0].metric, hash(&value_name(&same[0].path, "")))).collect();
     let shared_among = |is_counted: fn(&Metric<'_>) -> bool| {

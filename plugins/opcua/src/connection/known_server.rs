@@ -10,7 +10,7 @@ use super::policy::{POLICIES, Policy, SecurityChoice};
 use super::security::Security;
 use crate::binary::{Error, Result, Status, status};
 use crate::host::Host;
-use crate::memory::Memory;
+use crate::memory::StoredState;
 
 const POLICY_REFUSALS: [Status; 3] =
     [status::SECURITY_POLICY_REJECTED, status::SECURITY_MODE_REJECTED, status::SECURITY_MODE_INSUFFICIENT];
@@ -19,11 +19,11 @@ pub(crate) const CERTIFICATE_ADVICE: &str =
 
 pub(super) fn remember(host: &dyn Host, policy: &Policy, certificate: &[u8]) {
     let server = Some(format!("{} {}", policy.name, BASE64.encode(certificate)));
-    Memory { server, ..Memory::load(host) }.save(host);
+    StoredState { server, ..StoredState::load(host) }.save(host);
 }
 
 fn recall(host: &dyn Host) -> Option<(&'static Policy, Vec<u8>)> {
-    let server = Memory::load(host).server?;
+    let server = StoredState::load(host).server?;
     let (policy, certificate) = server.split_once(' ')?;
     Some((Policy::find(policy)?, BASE64.decode(certificate).ok()?))
 }

@@ -55,7 +55,7 @@ pub(crate) struct TaskContext {
     pub(crate) answers: RefCell<Vec<Answer>>,
     pub(crate) results: RefCell<Vec<CommandResult>>,
     /// Whether a recent write holds back all others.
-    pub(super) is_writing: Cell<bool>,
+    pub(super) blocks_next_write: Cell<bool>,
     /// The devices with a write that the server has not answered.
     pub(super) busy_devices: RefCell<Vec<usize>>,
     /// Tasks that another task has started. The driver takes them over at once.
@@ -77,7 +77,7 @@ impl TaskContext {
             queries: RefCell::default(),
             answers: RefCell::default(),
             results: RefCell::default(),
-            is_writing: Cell::new(false),
+            blocks_next_write: Cell::new(false),
             busy_devices: RefCell::default(),
             spawned: RefCell::default(),
         }

@@ -14,7 +14,7 @@ use crate::connection::operations::{Attribute, ValueSource, WORTH_SPLITTING, rea
 use crate::connection::service::Service;
 use crate::connection::{endpoints, session};
 use crate::values::namespaces::Namespaces;
-use crate::values::nodes::{Health, check_type};
+use crate::values::nodes::{Responsiveness, check_type};
 use crate::values::problems::Subject;
 use crate::values::run_state::{RunState, SERVER_STATE};
 
@@ -124,7 +124,7 @@ async fn add_missing_nodes(context: &TaskContext) -> Result<()> {
         // Only a value shows whether it is too large. All other nodes are monitored without waiting for their
         // equipment.
         let is_needed = |position: usize, variable: &Variable| {
-            let is_responsive = context.nodes.borrow().states[indexes[position]].health == Health::Responsive;
+            let is_responsive = context.nodes.borrow().states[indexes[position]].health == Responsiveness::Responsive;
             !variable.exists || (!variable.has_fixed_size && is_responsive)
         };
         add_samples(context, &mut reader, ids, &mut variables, &is_needed).await?;
@@ -151,7 +151,7 @@ fn activate<'a>(
     let mut found = Vec::new();
     for ((&index, id), Variable { exists, sample, is_array, unit, .. }) in indexes.iter().zip(ids).zip(variables) {
         if sample.status == status::TIMEOUT {
-            nodes.states[index].health = Health::Suspect;
+            nodes.states[index].health = Responsiveness::Suspect;
         }
         if nodes.states[index].id.is_some() {
             if exists && nodes.states[index].has_vanished && !context.settings.polls {

@@ -41,14 +41,14 @@ pub(crate) struct StartedWrite {
 
 /// Sends the oldest command that is possible, and fails those before it.
 pub(crate) fn start(context: &TaskContext, commands: &[WaitingCommand]) -> Option<StartedWrite> {
-    if context.stage.get() != Stage::Ready || context.is_writing.get() || !context.client.can_send_now() {
+    if context.stage.get() != Stage::Ready || context.blocks_next_write.get() || !context.client.can_send_now() {
         return None;
     }
     for command in commands {
         match send(context, command) {
             Ok(None) => {}
             Ok(Some(write)) => {
-                context.is_writing.set(true);
+                context.blocks_next_write.set(true);
                 context.busy_devices.borrow_mut().push(context.settings.nodes[write.index].device);
                 context.nodes.borrow_mut().states[write.index].last_write = write.call;
                 return Some(write);
@@ -128,7 +128,7 @@ pub(crate) async fn finish(context: Rc<TaskContext>, write: StartedWrite) -> Res
     context.nodes.borrow_mut().states[write.index].refresh_at = None;
     let mut verification = pin!(verify_write(&context, &write));
     let early_outcome = context.client.within(MAX_HOLD_MS, verification.as_mut()).await;
-    context.is_writing.set(false);
+    context.blocks_next_write.set(false);
     let failure = match early_outcome {
         Some(outcome) => outcome?,
         None => verification.await?,
@@ -174,8 +174,8 @@ async fn verify_write(context: &TaskContext, write: &StartedWrite) -> Result<Opt
     };
     let found = match wait_for_value(context, write, status).await? {
         ReadBack::Written => return Ok(None),
-        ReadBack::Void(reason) => return Ok(Some(format!("it may have been written, but {reason}"))),
-        ReadBack::Other(found) => found,
+        ReadBack::Inconclusive(reason) => return Ok(Some(format!("it may have been written, but {reason}"))),
+        ReadBack::Mismatch(found) => found,
     };
     if status.is_bad() {
         return Ok(Some(format!("it may have been written, but reads back as {found} after {}", status.explain())));
@@ -191,16 +191,16 @@ async fn verify_write(context: &TaskContext, write: &StartedWrite) -> Result<Opt
 enum ReadBack {
     Written,
     /// The node's value or status.
-    Other(String),
+    Mismatch(String),
     /// The node's value proves nothing, for this reason.
-    Void(String),
+    Inconclusive(String),
 }
 
 /// Reports the written value as soon as the node has it. `status` is the server's answer to the write.
 async fn wait_for_value(context: &TaskContext, write: &StartedWrite, status: Status) -> Result<ReadBack> {
     let is_absolute = context.settings.nodes[write.index].is_absolute;
-    let is_announced = is_absolute && status == status::COMPLETES_ASYNCHRONOUSLY;
-    let wait_ms = if is_announced {
+    let completes_asynchronously = is_absolute && status == status::COMPLETES_ASYNCHRONOUSLY;
+    let wait_ms = if completes_asynchronously {
         ASYNCHRONOUS_WAIT_MS.max(context.settings.timeout_ms)
     } else if is_absolute || status.is_bad() {
         FORWARDING_WAIT_MS
@@ -211,10 +211,10 @@ async fn wait_for_value(context: &TaskContext, write: &StartedWrite, status: Sta
     loop {
         let (data, run_state) = read_with_run_state(context, write).await?;
         if is_replaced(context, write) {
-            return Ok(ReadBack::Void("a newer command has set the value".to_owned()));
+            return Ok(ReadBack::Inconclusive("a newer command has set the value".to_owned()));
         }
         if let RunState::Stopped(reason) = run_state {
-            return Ok(ReadBack::Void(reason));
+            return Ok(ReadBack::Inconclusive(reason));
         }
         if !data.status.is_bad() && data.value == write.value {
             context.nodes.borrow_mut().report_written(write.index, &write.value, context.client.host.now());
@@ -222,11 +222,11 @@ async fn wait_for_value(context: &TaskContext, write: &StartedWrite, status: Sta
         }
         let waited_ms = context.client.now() - started;
         // Only an announced completion is worth further reads of equipment that may be dead.
-        if data.status.is_bad() && (!is_announced || waited_ms >= wait_ms) {
-            return Ok(ReadBack::Other(data.status.to_string()));
+        if data.status.is_bad() && (!completes_asynchronously || waited_ms >= wait_ms) {
+            return Ok(ReadBack::Mismatch(data.status.to_string()));
         }
         if waited_ms >= wait_ms {
-            return Ok(ReadBack::Other(data.value.to_json()));
+            return Ok(ReadBack::Mismatch(data.value.to_json()));
         }
         context.client.sleep(READ_BACK_DELAY_MS.max(waited_ms / 10)).await;
     }

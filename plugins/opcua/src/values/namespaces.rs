@@ -7,7 +7,7 @@
 use super::hash::stable_hash;
 use crate::binary::{Namespace, NodeAddress, NodeId};
 use crate::host::Host;
-use crate::memory::{MAX_MEMORY_BYTES, Memory};
+use crate::memory::{MAX_MEMORY_BYTES, StoredState};
 use crate::settings::NodeSettings;
 
 struct NamespacePin {
@@ -42,7 +42,7 @@ fn used_indexes(nodes: &[NodeSettings]) -> Vec<(u16, u64)> {
 impl Namespaces {
     /// Pins the indexes that `nodes` use, and forgets all others.
     pub(crate) fn new(uris: Vec<String>, nodes: &[NodeSettings], host: &dyn Host) -> Result<Self, String> {
-        let memory = Memory::load(host);
+        let memory = StoredState::load(host);
         let mut namespaces = Self { uris, pins: Vec::new() };
         let mut text = String::new();
         for (index, digest) in used_indexes(nodes) {
@@ -60,7 +60,7 @@ impl Namespaces {
         if text.len() > MAX_MEMORY_BYTES {
             return Err("the nodes use too many namespace indexes; write them with `nsu=`".to_owned());
         }
-        Memory { pins: text, ..memory }.save(host);
+        StoredState { pins: text, ..memory }.save(host);
         Ok(namespaces)
     }
 

@@ -22,12 +22,12 @@ const MAX_TOTAL_ELEMENTS: usize = 10_000;
 
 /// Whether reading a node can hold up other nodes. It outlives connections, because such a read may have ended one.
 #[derive(Default, Clone, Copy, PartialEq)]
-pub(crate) enum Health {
+pub(crate) enum Responsiveness {
     #[default]
     Responsive,
     /// It was part of a read that the server did not answer in time.
     Suspect,
-    /// The server has needed long to say that it has no value.
+    /// A slow read of it has returned a bad status.
     Dead,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct NodeState {
     pub(crate) id: Option<NodeId>,
     /// Whether the server has deleted it since.
     pub(crate) has_vanished: bool,
-    pub(crate) health: Health,
+    pub(crate) health: Responsiveness,
     pub(crate) data_type: DataType,
     pub(crate) is_array: bool,
     /// What the server has granted the subscription.
@@ -108,8 +108,8 @@ impl Nodes {
             state.has_vanished = false;
             state.value = None;
             state.withheld = None;
-            if state.health == Health::Dead {
-                state.health = Health::Suspect;
+            if state.health == Responsiveness::Dead {
+                state.health = Responsiveness::Suspect;
             }
         }
         self.run_states = RunStates::new(&self.settings);
@@ -184,7 +184,7 @@ impl Nodes {
         let is_write_only = node.is_writable && status == status::NOT_READABLE;
         self.states[index].has_vanished = status == status::NODE_ID_UNKNOWN;
         if !status.is_bad() {
-            self.states[index].health = Health::Responsive;
+            self.states[index].health = Responsiveness::Responsive;
         }
         if let Err(problem) = self.check(index, &data) {
             self.problems.set_for_node(index, Some(problem).filter(|_| !is_write_only));

@@ -49,6 +49,11 @@ pub(crate) fn check(datatype: u64) -> Result<(), &'static str> {
     }
 }
 
+/// Whether the type gives an on/off or a text value.
+pub(crate) fn is_discrete(datatype: u64) -> bool {
+    (BOOLEAN..=UUID).contains(&datatype)
+}
+
 /// Returns `None` if the value does not fit the type.
 pub(crate) fn read(datatype: u64, value: Field<'_>) -> Option<Reading> {
     Some(match (datatype, value) {

@@ -49,7 +49,7 @@ pub(crate) struct Payload<'a> {
     pub(crate) timestamp: Option<u64>,
     /// Some encoders omit a zero.
     pub(crate) seq: u8,
-    /// The top-level metrics, followed by the members of template instances, level by level. So a limit costs members
+    /// The top-level metrics, followed by the members of template instances, level by level. So a limit drops members
     /// first, and each member comes after its instance.
     pub(crate) metrics: Vec<Metric<'a>>,
     /// Whether it has more than [`MAX_METRICS`].

@@ -146,17 +146,25 @@ fn what_an_instance_leaves_out_is_named() {
 fn limits_cost_members_before_top_level_metrics() {
     // These names, aliases and suffixes give about the largest table.
     let name = |index: u64| format!("{:046}{}", index / 2, [" a", ".a"][index as usize % 2]);
-    let members: Vec<_> =
-        (0..6000).map(|index| named(&name(index), u64::MAX - index, 11, &[(14, Varint(1))])).collect();
+    let members: Vec<_> = (0..6000).map(|index| named(&name(index), u64::MAX - index, INT32, &[int(1)])).collect();
     let metrics = [instance("A", 1, &members), named("z", 2, 11, &[(14, Varint(1))])];
     let mut input = ModelInput::default();
     let birth = input.receive("NBIRTH/n", &payload(0, &metrics));
     assert_eq!(unusable(&birth), ["(further metrics)"]);
-    assert_eq!(birth.reports[1].values[0].name, "z");
+    assert_eq!(values(&birth)["z"], true);
     assert_eq!(values(&birth).as_object().unwrap().len(), 4999);
     let repeated = input.receive("NDATA/n", &payload(1, &vec![aliased(1, &[NULL]); 5000]));
     assert_eq!(values(&repeated).as_object().unwrap().len(), 4998);
     assert_notice(&repeated, "only 5000 members");
+}
+
+#[test]
+fn members_leave_space_for_the_on_off_values_of_top_level_metrics() {
+    let flag = |name: &str, alias| named(name, alias, 11, &[(14, Varint(1))]);
+    let members: Vec<_> = (0..81).map(|index| flag(&format!("m{index:02}"), index)).collect();
+    let birth = ModelInput::default().receive("NBIRTH/n", &payload(0, &[instance("A", 1, &members), flag("z", 2)]));
+    assert_eq!(unusable(&birth), ["A/m79", "A/m80"]);
+    assert_eq!(values(&birth)["z"], true);
 }
 
 /// Earlier versions stored an instance as an ignored metric, like a DataSet. Messages can wait through an upgrade.
