@@ -11,7 +11,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidegate_base::json;
 use tidegate_base::json::{JsonFields, JsonLimits};
-use tidegate_base::text::text_encoding::{decode, has_utf16_mark};
+use tidegate_base::text::file_kind::has_utf16_mark;
+use tidegate_base::text::text_encoding::decode;
 use tidegate_core::api::Api;
 
 /// Size limit for one JSON text.

@@ -1,4 +1,4 @@
-//! Recognizes the kind of a file by its content, so that an error can name a wrong kind and the way out.
+//! Recognizes the kind of a file by its content, so that an error can name the actual kind and a remedy.
 //!
 //! Callers refuse a file before they parse it. So a text format is recognized only if the text cannot be a valid file
 //! of another format, and a text that is in doubt has no kind.
@@ -80,7 +80,7 @@ const SIGNATURES: &[(&[u8], FileKind)] = &[
     (b"{\\rtf1", Document),
     (b"SQLite format 3\0", Sqlite),
     // A tar archive starts with the name of its first entry.
-    (b"manifest.json", Backup),
+    (b"manifest.json\0", Backup),
     (b"age-encryption.org/", Encrypted),
     (b"\0asm\x0d\0\x01\0", Component),
     (b"\0asm\x01\0\0\0", CoreModule),
@@ -168,7 +168,20 @@ fn binary_kind(start: &[u8]) -> Option<FileKind> {
     }
 }
 
+/// A script's opening comments can quote any other format.
+fn without_opening_comments(mut text: &str) -> &str {
+    loop {
+        let start = text.trim_start();
+        let Some((opening, end)) = [("/*", "*/"), ("//", "\n")].into_iter().find(|(it, _)| start.starts_with(it))
+        else {
+            return text;
+        };
+        text = start[opening.len()..].split_once(end).map_or("", |(_, rest)| rest);
+    }
+}
+
 fn text_kind(text: &str) -> Option<FileKind> {
+    let text = without_opening_comments(text);
     let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with(['#', '/', '*']);
     let lines: Vec<_> = text.lines().filter(is_content).map(str::trim_end).collect();
     let first = lines.first()?.trim_start().to_ascii_lowercase();
@@ -185,6 +198,9 @@ fn text_kind(text: &str) -> Option<FileKind> {
         Some(Pem)
     } else if starts_with_any(&["export default ", "export function ", "export const ", "import {", "import type "]) {
         Some(Script)
+    } else if ends_like_table(&lines) {
+        // The title of a table can look like any format.
+        is_csv(&lines).then_some(Csv)
     } else if is_json(text) {
         Some(Json)
     } else if all_entries(is_toml_entry) {
@@ -196,6 +212,18 @@ fn text_kind(text: &str) -> Option<FileKind> {
     } else {
         is_csv(&lines).then_some(Csv)
     }
+}
+
+/// Whether the last two lines have the same number of fields, and nothing that is typical of JSON or TOML.
+fn ends_like_table(lines: &[&str]) -> bool {
+    let [.., previous, last] = lines else { return false };
+    let is_plain =
+        |line: &str| !line.contains(['=', '{', '}', '[', ']']) && !line.contains("\":") && !line.ends_with(',');
+    let has_same_fields = |delimiter: char| {
+        let [first, second] = [previous, last].map(|line| line.trim().matches(delimiter).count());
+        first > 0 && first == second
+    };
+    is_plain(previous) && is_plain(last) && [',', ';', '\t', '|'].into_iter().any(has_same_fields)
 }
 
 fn is_json(text: &str) -> bool {
@@ -232,9 +260,9 @@ fn is_csv(lines: &[&str]) -> bool {
 pub struct ExpectedFile {
     /// Completes the sentence "... is needed".
     pub name: &'static str,
-    /// The kinds that are left to the parser, like files of no known kind.
+    /// The kinds that pass the check. A file of no known kind always passes.
     pub accepts: &'static [FileKind],
-    /// The way out for a kind that has none of its own.
+    /// The remedy for a kind that has none of its own.
     pub advice: &'static str,
 }
 
@@ -320,6 +348,12 @@ mod tests {
             "psk_hint a,b\nciphers c,d",
             "id:\na1",
             "MZ-password",
+            "/* Example:\n<?xml version=\"1.0\"?>\n*/\nconst a = 1",
+            "{\"device\":\"x\"}\ntime,t\n12:00,1",
+            "Logger: 12\n  time,t\n  12:00,1",
+            "[Data]\n time,t\n 12:00,1",
+            "Name: full,site\nRoom: 1,A",
+            "E1: hot\tx\nE2: cold\ty",
         ] {
             assert_eq!(FileKind::of(text.as_bytes()), None, "{text}");
         }

@@ -5,7 +5,6 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::string::FromUtf8Error;
 
-pub use super::file_kind::has_utf16_mark;
 use super::file_kind::{ExpectedFile, FileKind};
 
 /// Maximum size of a file that [`read_small_file`] accepts.

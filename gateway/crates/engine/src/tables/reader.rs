@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use serde::de::IgnoredAny;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
-use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind, has_utf16_mark};
 use tidegate_base::text::suggestion;
-use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet, has_utf16_mark};
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet};
 use tidegate_csv::{PlainNumbers, PlainRows};
 
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};

@@ -35,28 +35,28 @@ impl<'a> TargetDatabase<'a> {
     ) -> anyhow::Result<Vec<String>> {
         let name = policy.name.as_str();
         let current = self.policy_names.as_slice()[0].as_str();
-        let is_requested = options.retention_policy.is_some() && options.into.is_some();
-        // Beside another name, `autogen` may remain only for the sake of clients.
-        if name == current || self.policy_names.contains(name) && (name != AUTOGEN || is_requested) {
+        let is_merge_requested = options.retention_policy.is_some() && options.into.is_some();
+        // If `autogen` is only an alias, the source's `autogen` may hold other points, so it is merged only on request.
+        if name == current || self.policy_names.contains(name) && (name != AUTOGEN || is_merge_requested) {
             return Ok(Vec::new());
         }
         let database = quote(self.name, '"');
         let make_default = |name| format!("ALTER RETENTION POLICY {} ON {database} DEFAULT", quote(name, '"'));
         // Writers that have already moved here have written to the default policy.
-        let continues_points = policy.is_known_default && !policy.has_separate_autogen;
-        if self.policy_names == PolicyNames::default() && (!self.has_points || continues_points) {
+        let is_same_policy = policy.is_known_default && !policy.has_separate_autogen;
+        if self.policy_names == PolicyNames::default() && (!self.has_points || is_same_policy) {
             let mut statements = vec![format!("CREATE DATABASE {database}"), make_default(name)];
-            if policy.has_separate_autogen && !is_requested {
+            if policy.has_separate_autogen && !is_merge_requested {
                 statements.push(format!("DROP RETENTION POLICY {AUTOGEN} ON {database}"));
             }
             return Ok(statements);
         }
         let target = self.name;
-        if !is_requested {
+        if !is_merge_requested {
             bail!(
-                "the database {target} has the retention policy '{current}' here, and the points are of '{name}'. To \
-                 keep them apart, use --database '{source}' --retention-policy '{name}' --into '{target}_{name}'. If \
-                 they belong together, use these options with --into '{target}'"
+                "the database {target} has the retention policy '{current}' here, but the imported points belong to \
+                 '{name}'. To keep them apart, use --database '{source}' --retention-policy '{name}' --into \
+                 '{target}_{name}'. If they belong together, use these options with --into '{target}'"
             );
         }
         eprint(&format!("warning: the retention policies '{current}' and '{name}' of {target} get the same points"));

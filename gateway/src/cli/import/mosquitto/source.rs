@@ -75,7 +75,7 @@ pub(super) fn parse_bool(value: &str) -> Result<bool, String> {
     }
 }
 
-/// Opens a regular file. Opening a pipe could wait forever.
+/// Opens a regular file. Opening a pipe could wait forever. A directory gets its error from `open_file`.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let metadata = fs::metadata(path).map_err(suggest_sudo)?;
     if !metadata.is_file() && !metadata.is_dir() {

@@ -60,7 +60,7 @@ pub(crate) struct SourcePolicy {
     pub(crate) name: String,
     /// If the source gives it. 0 means forever.
     pub(crate) duration_ns: Option<i64>,
-    /// Whether a server has said that it is the default. An export's only policy may be any.
+    /// Whether a server has said that it is the default. An export does not say that.
     pub(crate) is_known_default: bool,
     /// Whether the database also has points in another policy that is called `autogen`.
     pub(crate) has_separate_autogen: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Survey {
     pub(crate) bad_lines: ErrorTally,
     /// The statements in an export that have no effect here.
     pub(crate) skipped_statements: ErrorTally,
-    /// By database. Plain line protocol names none, and fits any.
+    /// By database. Plain line protocol has no entry, and can be imported into any policy.
     pub(crate) policies: BTreeMap<String, SourcePolicy>,
     /// The retention policies that are left out without the user's choice, each after its database.
     pub(crate) other_policies: BTreeSet<(String, String)>,

@@ -1,8 +1,7 @@
 //! Recognizes the files that are mistaken for an export, and says how to get their points.
 
 use anyhow::bail;
-use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
-use tidegate_base::text::text_encoding::has_utf16_mark;
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind, has_utf16_mark};
 use tidegate_influx::line_protocol::{Precision, parse_line};
 
 const RESTORE_BACKUP: &str = "restore the backup into InfluxDB (`influxd restore`, or `influx restore` in version 2), \
