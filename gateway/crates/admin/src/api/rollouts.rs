@@ -94,7 +94,7 @@ pub struct PromotionRequest {
 pub struct RevisionList {
     /// Oldest first.
     pub revisions: Vec<Revision>,
-    /// The numbers of those from which a site has gone back.
+    /// The numbers of those from whose latest roll-out a site has gone back.
     pub failed: BTreeSet<u32>,
 }
 

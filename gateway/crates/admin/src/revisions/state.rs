@@ -15,8 +15,8 @@ use crate::site_file::revision_steps::{ItemHashes, ItemName, ItemNames};
 use crate::site_file::{ItemKind, ShortHash};
 
 /// The kinds that do something by themselves, so that a local addition is worth showing.
-const ACTIVE_KINDS: [ItemKind; 5] =
-    [ItemKind::Input, ItemKind::Rule, ItemKind::Output, ItemKind::Subscription, ItemKind::Bridge];
+const ACTIVE_KINDS: [ItemKind; 6] =
+    [ItemKind::Input, ItemKind::Rule, ItemKind::Output, ItemKind::Subscription, ItemKind::Bridge, ItemKind::Stream];
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -129,7 +129,7 @@ impl StoredRevisions {
             let change = if present.get(&item).is_some() { "changed" } else { "deleted" };
             report.local_edits.push(format!("{} is {change}", describe_item(&item)));
         }
-        for item in present.names().filter(|item| ACTIVE_KINDS.contains(&item.0) || item.0 == ItemKind::Stream) {
+        for item in present.names().filter(|item| ACTIVE_KINDS.contains(&item.0)) {
             if active.removed.contains(item) {
                 report.leftovers.extend(self.trial.is_none().then(|| describe_item(item)));
             } else if active.offer.is_some() && active.described.get(item).is_none() {

@@ -1,5 +1,6 @@
 //! Decides which revision each site is to run, and explains why one does not. It does no I/O.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -103,6 +104,12 @@ impl RolloutPlan {
     /// The roll-out that a site with this report should take now.
     pub(super) fn offer(&self, site: &str, report: &RevisionReport) -> Option<&Rollout> {
         self.target(site).filter(|target| target.id > report.rollout)
+    }
+
+    /// The revisions whose latest roll-out has failed. A later one that succeeds shows that the cause lay elsewhere.
+    pub(super) fn failed_revisions(&self) -> BTreeSet<u32> {
+        let latest = BTreeMap::from_iter(self.0.iter().map(|rollout| (rollout.revision, rollout.has_failed)));
+        latest.into_iter().filter(|(_, has_failed)| *has_failed).map(|(revision, _)| revision).collect()
     }
 
     /// Whether a revision has gone to all sites before, without a failure.
@@ -225,5 +232,12 @@ mod tests {
         assert_eq!(offer("south", 9), None, "a restored centre takes no site back");
         assert_eq!([3, 4, 5].map(|revision| plan.is_proven(revision)), [true, false, false]);
         assert_eq!(Vec::from_iter(plan.in_use().map(|rollout| rollout.id)), [5, 3, 2]);
+    }
+
+    #[test]
+    fn a_revision_counts_as_failed_until_it_is_rolled_out_again() {
+        let mut plan = RolloutPlan(vec![rollout(1, "north", true, true), rollout(2, "north", false, true)]);
+        plan.0.push(Rollout { revision: 1, ..rollout(3, "north", true, false) });
+        assert_eq!(plan.failed_revisions(), BTreeSet::from([2]));
     }
 }

@@ -109,9 +109,9 @@ impl Rollouts {
         self.state.read().revisions.values().cloned().collect()
     }
 
-    /// The revisions from which a site has gone back.
+    /// The revisions from whose latest roll-out a site has gone back.
     pub fn failed_revisions(&self) -> BTreeSet<u32> {
-        self.state.read().plan.0.iter().filter(|rollout| rollout.has_failed).map(|rollout| rollout.revision).collect()
+        self.state.read().plan.failed_revisions()
     }
 
     /// Finds a revision by its number.
