@@ -117,7 +117,10 @@ pub(crate) async fn run(args: SiteArgs) -> anyhow::Result<()> {
         SiteCommand::Create { name, central, replace, output, limits } => {
             let file = output.map(|path| VariablesFile::prepare(path, &name, replace)).transpose()?;
             let keeps_address = file.as_ref().is_some_and(|file| file.previous.is_some());
-            ensure!(!(keeps_address && central.is_some()), "only the key of an existing file changes; omit --central");
+            ensure!(
+                !(keeps_address && central.is_some()),
+                "only the key of an existing file changes; omit --central, and edit `central` in the file"
+            );
             let response = if replace {
                 client.post(&path(&name, "/key"), &json!({})).await?
             } else {
@@ -192,7 +195,8 @@ impl VariablesFile {
         self.temporary.write_all(text.as_bytes())?;
         self.temporary.as_file().sync_all()?;
         self.temporary.persist(&self.path)?;
-        eprint(&format!("wrote {}", self.path.display()));
+        let address = if self.previous.is_none() { format!(", for {}", enrolment.central) } else { String::new() };
+        eprint(&format!("wrote {}{address}", self.path.display()));
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Averages from a second policy would mix with the raw points, so a statement that creates one is refused. Only
 //! `ALTER RETENTION POLICY … DEFAULT` gives the policy a further name. InfluxDB refuses that statement for an unknown
-//! name, so a user who sends it means this. The earlier names stay valid, because clients may still use them.
+//! name, so it can only be a request for an alias. The earlier names stay valid, because clients may still use them.
 
 use crate::quoting::quote;
 
@@ -65,7 +65,7 @@ impl PolicyNames {
         )
     }
 
-    /// Says so if several names would look like several policies.
+    /// Warns that several names are aliases of one policy.
     pub(crate) fn warning(&self) -> Option<String> {
         (self.0.len() > 1).then(|| {
             let names = Vec::from_iter(self.0.iter().map(|name| quote_excerpt(name))).join(", ");
@@ -120,7 +120,7 @@ impl DatabaseChange {
         let Some(current) = current else {
             return match kind {
                 ChangeKind::CreateDatabase if policy.is_empty() => Ok(Some(PolicyNames::default())),
-                ChangeKind::CreateDatabase => self.as_default_before(Vec::new()).map(Some),
+                ChangeKind::CreateDatabase => self.prepend_policy_name(Vec::new()).map(Some),
                 ChangeKind::DropPolicy => Ok(None),
                 ChangeKind::CreatePolicy | ChangeKind::AlterPolicy => Err(format!("database not found: {database}")),
             };
@@ -129,12 +129,12 @@ impl DatabaseChange {
         let names = match kind {
             ChangeKind::CreateDatabase if policy.is_empty() => return Ok(None),
             ChangeKind::CreateDatabase | ChangeKind::CreatePolicy if current.contains(policy) => return Ok(None),
-            ChangeKind::CreatePolicy if is_unused && *is_default => self.as_default_before(Vec::new())?,
+            ChangeKind::CreatePolicy if is_unused && *is_default => self.prepend_policy_name(Vec::new())?,
             ChangeKind::CreateDatabase | ChangeKind::CreatePolicy => {
                 let advice = current.advice(database, policy);
                 return Err(format!("a second retention policy is not supported; {advice}"));
             }
-            ChangeKind::AlterPolicy if *is_default => self.as_default_before(current.without(policy))?,
+            ChangeKind::AlterPolicy if *is_default => self.prepend_policy_name(current.without(policy))?,
             ChangeKind::AlterPolicy => return current.check(database, policy).map(|()| None),
             ChangeKind::DropPolicy if has_points && current.0 == [policy.as_str()] => {
                 let advice = "each series is a device, which `tidegate device delete` deletes with its points";
@@ -145,7 +145,7 @@ impl DatabaseChange {
         Ok((names != *current).then_some(names))
     }
 
-    fn as_default_before(&self, mut others: Vec<String>) -> Result<PolicyNames, String> {
+    fn prepend_policy_name(&self, mut others: Vec<String>) -> Result<PolicyNames, String> {
         // A slash would make the bucket `database/policy` ambiguous.
         if !(1..=MAX_NAME_CHARS).contains(&self.policy.chars().count()) || self.policy.contains(['/', '\0']) {
             return Err(format!(

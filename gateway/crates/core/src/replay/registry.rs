@@ -63,7 +63,7 @@ impl Replays {
         if find_output(app, receiver).is_some_and(|output| output.settings().target.is_site_link()) {
             return Err(ApiError::unprocessable(format!(
                 "History cannot be replayed to {}: a link to a central gateway cannot take a replay on request, because \
-                 it fills its gaps by itself.",
+                 it fills its gaps by itself. To give the central gateway other readings, import them there.",
                 receiver.name
             )));
         }

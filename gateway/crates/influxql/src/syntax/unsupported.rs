@@ -42,6 +42,6 @@ fn alternative(words: &[&str]) -> &'static str {
         ["KILL", ..] | ["SHOW", "QUERIES", ..] => {
             "a query ends when its client disconnects, or after the setting influx.query_seconds"
         }
-        _ => "there are SELECT, SHOW, CREATE DATABASE, and CREATE, ALTER and DROP RETENTION POLICY",
+        _ => "the supported statements are SELECT, SHOW, CREATE DATABASE, and CREATE, ALTER and DROP RETENTION POLICY",
     }
 }

@@ -254,7 +254,7 @@ impl Commands {
             return Err(refusal("is sent at most once, and would be late or repeated"));
         }
         if options.lease_ms.is_some() && !settable.is_some_and(|settable| settable.has_timer) {
-            return Err(refusal("has no timer in the device, so it cannot have a lease"));
+            return Err(refusal("has no `timer` in the commands of its input, so it cannot have a lease"));
         }
         let lease_ms = options.lease_ms.map(u32::try_from).transpose();
         let lease_ms = lease_ms.map_err(|_| refusal("cannot have such a long lease"))?;
