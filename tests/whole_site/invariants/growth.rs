@@ -6,7 +6,7 @@ use std::fmt;
 use super::devices;
 use crate::harness::Gateway;
 use crate::whole_site::peers::{DATABASES, is_series};
-use crate::whole_site::site::Site;
+use crate::whole_site::site::{CENTRE_PREFIX, Site};
 
 pub(super) struct ItemSnapshot {
     /// The names of all items, by kind.
@@ -62,8 +62,11 @@ pub(super) fn assert_no_feedback(site: &Site) {
     );
 }
 
+/// Leaves out the site's own device, which the centre gets with the first alarm about a lasting problem.
 async fn device_ids(gateway: &Gateway) -> BTreeSet<String> {
-    devices(gateway).await.iter().map(|device| device["id"].to_string()).collect()
+    let own_device = format!("{CENTRE_PREFIX}tidegate");
+    let devices = devices(gateway).await;
+    devices.iter().filter(|device| device["id"] != own_device).map(|device| device["id"].to_string()).collect()
 }
 
 async fn series(gateway: &Gateway) -> BTreeSet<String> {
