@@ -14,7 +14,7 @@ const STOPPED_SERVER_STATES: [&str; 5] = ["Failed", "NoConfiguration", "Suspende
 #[derive(Clone, PartialEq)]
 pub(crate) enum RunState {
     Running,
-    /// The node with `running` has no value in this session yet.
+    /// The node with `running` has had no value since the driver connected.
     Pending,
     /// With the explanation.
     Stopped(String),
