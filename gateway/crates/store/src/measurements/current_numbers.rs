@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::Number;
+use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::reading::{MAX_AHEAD_MS, NamedValue, for_each_value};
 
 use crate::chunk::Position;
@@ -68,32 +69,48 @@ impl NumberSource {
 
     /// Visits each number with its name and unit.
     pub fn for_each_number(&self, mut visit: impl FnMut(&NamedValue<'_>, Number, String)) {
+        self.visit_values(|value| {
+            if let Some((number, unit)) = number_and_unit(value) {
+                visit(value, number, unit);
+            }
+        });
+    }
+
+    fn visit_values(&self, mut visit: impl FnMut(&NamedValue<'_>)) {
         let json = ["{", &String::from_utf8_lossy(&self.body), "}"].concat();
         // A damaged body has no further numbers.
         let _ = for_each_value(&json, |value| {
-            if let Some((number, unit)) = number_and_unit(&value) {
-                visit(&value, number, unit);
-            }
+            visit(&value);
             Ok(())
         });
     }
 
-    pub(super) fn add_statements(&self, statements: &mut Vec<Statement>) {
-        self.for_each_number(|value, number, unit| {
-            let values = vec![
-                Value::Int(self.device.cast_signed()),
-                Value::Text(value.name.fragment.to_owned()),
-                Value::Text(value.name.series.to_owned()),
-                Value::Text(number.to_string()),
-                Value::Text(unit),
-                Value::Int(self.time_ms),
-                Value::Int(self.position.time_ms),
-                Value::Int(self.position.id.cast_signed()),
-                Value::Int(self.is_doubtful.into()),
-                Value::Int(self.horizon_ms()),
-            ];
-            statements.push(Statement { sql: SAVE, values });
-        });
+    fn prepare_save(&self, value: &NamedValue<'_>) -> Option<PendingSave> {
+        let (number, unit) = number_and_unit(value)?;
+        let values = [
+            Value::Int(self.device.cast_signed()),
+            Value::Text(value.name.fragment.to_owned()),
+            Value::Text(value.name.series.to_owned()),
+            Value::Text(number.to_string()),
+            Value::Text(unit),
+            Value::Int(self.time_ms),
+            Value::Int(self.position.time_ms),
+            Value::Int(self.position.id.cast_signed()),
+            Value::Int(self.is_doubtful.into()),
+        ];
+        Some(PendingSave { values, horizon_ms: self.horizon_ms() })
+    }
+}
+
+/// The parameters of [`SAVE`] for one number.
+struct PendingSave {
+    values: [Value; 9],
+    horizon_ms: i64,
+}
+
+impl PendingSave {
+    fn into_statement(self) -> Statement {
+        Statement { sql: SAVE, values: self.values.into_iter().chain([Value::Int(self.horizon_ms)]).collect() }
     }
 }
 
@@ -112,7 +129,7 @@ pub fn number_and_unit(value: &NamedValue<'_>) -> Option<(Number, String)> {
 pub fn save_statements(sources: &[NumberSource]) -> Vec<Statement> {
     let mut statements = Vec::new();
     for source in sources {
-        source.add_statements(&mut statements);
+        source.visit_values(|value| statements.extend(source.prepare_save(value).map(PendingSave::into_statement)));
         let values = [source.device, source.position.id].map(|id| Value::Int(id.cast_signed())).to_vec();
         statements.push(Statement { sql: MARK_CURRENT, values });
     }
@@ -120,7 +137,42 @@ pub fn save_statements(sources: &[NumberSource]) -> Vec<Statement> {
     statements
 }
 
-pub(super) fn finish_statements(sources: &[NumberSource], statements: &mut Vec<Statement>) {
+/// Returns the statements for measurements that are sorted by device and id. A number is left out if the next one with
+/// its name is newer. That saves most statements for equipment that reports only its changes, as over OPC UA, because
+/// each of its measurements has another combination of series.
+pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement> {
+    let mut saves: Vec<PendingSave> = Vec::new();
+    // By name, the time of the next number, and the index of the save that covers it.
+    let mut next_numbers: FastHashMap<String, (i64, usize)> = FastHashMap::default();
+    let mut name = String::new();
+    for of_device in sources.chunk_by(|a, b| a.device == b.device).rev() {
+        next_numbers.clear();
+        for (index, source) in of_device.iter().enumerate().rev() {
+            source.visit_values(|value| {
+                name.clear();
+                name.extend([value.name.fragment, "\0", value.name.series]);
+                if let Some((next_ms, save)) =
+                    next_numbers.get_mut(&name).filter(|(next_ms, _)| *next_ms >= source.time_ms)
+                {
+                    *next_ms = source.time_ms;
+                    // The save must also replace a stored number from the future that this one would have replaced.
+                    saves[*save].horizon_ms = saves[*save].horizon_ms.min(source.horizon_ms());
+                } else if let Some(save) = source.prepare_save(value) {
+                    // Nothing looks up the names of a device's first measurement, which is often its only one.
+                    if index > 0 {
+                        next_numbers.insert(name.clone(), (source.time_ms, saves.len()));
+                    }
+                    saves.push(save);
+                }
+            });
+        }
+    }
+    let mut statements = saves.into_iter().rev().map(PendingSave::into_statement).collect();
+    finish_statements(sources, &mut statements);
+    statements
+}
+
+fn finish_statements(sources: &[NumberSource], statements: &mut Vec<Statement>) {
     if sources.is_empty() {
         return;
     }

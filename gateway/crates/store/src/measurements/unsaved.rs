@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
 
 use super::corrections::{CorrectionChange, TimeCorrections, prune_statement};
-use super::current_numbers::{NumberSource, finish_statements};
+use super::current_numbers::{NumberSource, save_newest_statements};
 use crate::chunk::Position;
 use crate::{ObjectRow, Statement, Transaction, Value};
 
@@ -25,8 +25,8 @@ const MAX_BYTES: usize = 8 << 20;
 const MAX_COMBINATIONS: usize = 128;
 /// The estimated memory of a measurement, without its body.
 const ENTRY_BYTES: usize = 200;
-/// Limits the memory of one commit of a save.
-const STATEMENTS_PER_COMMIT: usize = 16_384;
+/// Limits the memory of one commit of a save, which has a statement for each number in these bodies.
+const BODY_BYTES_PER_COMMIT: usize = 384 << 10;
 /// Sealing takes no measurement that is younger than this.
 const SEALABLE_AGE_MS: i64 = 30 * 60_000;
 /// While history is being sealed or deleted, how often younger measurements are saved.
@@ -216,12 +216,12 @@ impl Iterator for NumberSave {
     fn next(&mut self) -> Option<Transaction> {
         self.watermark?;
         let start = self.saved;
-        let mut statements = Vec::new();
-        while let Some(source) = self.sources.get(self.saved).filter(|_| statements.len() < STATEMENTS_PER_COMMIT) {
-            source.add_statements(&mut statements);
+        let mut bytes = 0;
+        while let Some(source) = self.sources.get(self.saved).filter(|_| bytes < BODY_BYTES_PER_COMMIT) {
+            bytes += source.body.len();
             self.saved += 1;
         }
-        finish_statements(&self.sources[start..self.saved], &mut statements);
+        let mut statements = save_newest_statements(&self.sources[start..self.saved]);
         if self.saved == self.sources.len() {
             statements.push(prune_statement());
             statements.extend(self.watermark.take().map(watermark_statement));
@@ -278,6 +278,32 @@ mod tests {
         assert_eq!(count_until_due(10_000, 1), MAX_MEASUREMENTS);
         assert_eq!(count_until_due(1_000_000, 1), MAX_BYTES.div_ceil(ENTRY_BYTES + row(0, 0, 0).body.len()));
         assert_eq!(count_until_due(1, 1000), MAX_COMBINATIONS);
+    }
+
+    #[test]
+    fn a_save_leaves_out_the_numbers_that_later_measurements_replace() {
+        let unsaved = started();
+        let reports = [(1, 10, "ab"), (2, 10, "a"), (1, 20, "bc"), (1, 30, "a"), (1, 15, "cd")];
+        for (id, (device, time_ms, names)) in (1..).zip(reports) {
+            let fields = names.chars().map(|name| format!(r#""{name}":{{"{name}":{{"value":{id}}}}}"#));
+            let body = Vec::from_iter(fields).join(",").into();
+            unsaved.record(&[ObjectRow {
+                time_ms,
+                created_ms: time_ms,
+                current_ms: Some(time_ms),
+                body,
+                ..row(id, device, id)
+            }]);
+        }
+        let statements = unsaved.begin_save().unwrap().flat_map(|commit| commit.statements);
+        let saved = statements.filter_map(|statement| match &statement.values[..] {
+            [_, _, Value::Text(name), Value::Text(number), .., Value::Int(horizon_ms)] => {
+                Some(format!("{name}={number} {horizon_ms}"))
+            }
+            _ => None,
+        });
+        // The last measurement is late, so both numbers of `c` are saved. `a` and `b` get the horizon of the first one.
+        assert_eq!(Vec::from_iter(saved), ["c=3 5020", "b=3 5010", "a=4 5010", "d=5 5015", "c=5 5015", "a=2 5010"]);
     }
 
     #[test]
