@@ -56,6 +56,42 @@ async fn the_centre_gets_what_precedes_the_link_and_what_it_has_lost() {
 }
 
 #[tokio::test]
+async fn a_device_that_its_site_no_longer_has_is_offline_until_it_returns() {
+    let mut centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.report(json!({"online": true, "White": 1})).await;
+    site.connect(&centre, "").await;
+    site.wait_for(&centre, json!({"online": true, "settable": {"Beep": {"kind": "button"}}})).await;
+
+    let local = site.gateway.get("/tidegate/v1/devices/fan").await.json();
+    site.gateway.delete(&format!("/inventory/managedObjects/{}", text(&local["objectId"]))).await.expect(204);
+    let gone = json!({"online": false, "values": {"White": {"value": 1, "quality": "stale"}}, "settable": null});
+    site.wait_for(&centre, gone).await;
+    site.network.set(Condition::Down);
+    centre.restart().await;
+    assert_eq!(centre.get(&site.path).await.json()["online"], false);
+
+    site.network.set(Condition::Up);
+    site.report(json!({"online": true, "White": 2})).await;
+    site.wait_for(&centre, json!({"online": true, "values": {"White": {"value": 2, "quality": null}}})).await;
+}
+
+#[tokio::test]
+async fn home_leaves_out_the_device_that_stands_for_a_sites_gateway() {
+    let centre = Gateway::start().await;
+    let site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    let own = json!({"c8y_IsDevice": {}, "externalIds": [{"type": "c8y_Serial", "externalId": "tidegate"}]});
+    site.gateway.post("/inventory/managedObjects", &own).await.expect(201);
+    let listed = async |query: &str| {
+        let page = centre.get(&format!("/tidegate/v1/devices?{query}")).await.json();
+        Vec::from_iter(page["devices"].as_array().unwrap().iter().map(|device| text(&device["id"]).to_owned()))
+    };
+    eventually("both devices are at the centre", async || (listed("").await.len() == 2).then_some(())).await;
+    assert_eq!(listed("visible=true").await, ["north:device:fan"]);
+}
+
+#[tokio::test]
 async fn a_device_is_online_at_the_centre_again_when_its_silence_has_ended() {
     let centre = Gateway::start().await;
     let mut clock = StoppedClock::at(&jiff::Timestamp::now().to_string());

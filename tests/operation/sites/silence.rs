@@ -71,6 +71,28 @@ async fn devices_of_a_silent_site_have_no_alarms() {
 }
 
 #[tokio::test]
+async fn a_device_that_its_site_has_lost_has_an_alarm() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let centre = clock.gateway().start().await;
+    centre.put("/tidegate/v1/site/settings", &json!({"problemAlarms": true})).await.expect(200);
+    let north = MockSite::enrol(&centre, "north").await;
+    north.send(&centre, &json!({"devices": [{"address": "pump", "descriptions": {}}]})).await.expect(200);
+    // The site has never described the meter, so the list of its devices says nothing about it.
+    north.reading(&centre, "meter", "flow").await.expect(204);
+    north.send(&centre, &json!({"existing": []})).await.expect(204);
+    let alarms = eventually("an alarm", async || {
+        north.heartbeat(&centre).await.expect(204);
+        clock.advance(60_000);
+        tokio::time::sleep(STEP_INTERVAL).await;
+        let alarms = centre.get("/alarm/alarms").await.json()["alarms"].take();
+        alarms.as_array().filter(|alarms| !alarms.is_empty()).cloned()
+    })
+    .await;
+    let sources = Vec::from_iter(alarms.iter().map(|alarm| &alarm["source"]["id"]));
+    assert_eq!(sources, [&device(&centre, "north:device:pump").await["objectId"]]);
+}
+
+#[tokio::test]
 async fn heartbeats_write_nothing() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
     let switches = FaultSwitches::new();

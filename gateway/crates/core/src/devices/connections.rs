@@ -32,18 +32,16 @@ impl DeviceConnections {
     }
 
     /// An unreachable device is offline, whatever it has last reported.
-    pub fn set_reachable(&self, devices: impl IntoIterator<Item = u64>, is_reachable: bool) {
+    pub fn set_reachable(&self, device: u64, is_reachable: bool) {
         let mut unreachable = self.unreachable.lock();
-        for device in devices {
-            if is_reachable {
-                unreachable.remove(&device);
-            } else {
-                unreachable.insert(device);
-            }
+        if is_reachable {
+            unreachable.remove(&device);
+        } else {
+            unreachable.insert(device);
         }
     }
 
-    /// Whether the device belongs to a site whose link is down.
+    /// Whether the device belongs to a site whose link is down, or that no longer has the device.
     pub fn is_unreachable(&self, device: u64) -> bool {
         self.unreachable.lock().contains(&device)
     }

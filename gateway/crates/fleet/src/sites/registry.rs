@@ -1,16 +1,18 @@
 //! Loads the sites, and finds them by name and by device.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
+use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::error::ApiError;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::caller::Caller;
-use tidegate_store::StoreError;
+use tidegate_store::{Statement, StoreError, Value};
 use tokio::sync::{Mutex, SetOnce};
 
 use super::presence::InstanceHistory;
@@ -76,10 +78,14 @@ impl Sites {
             self.insert(site.clone());
             by_id.insert(id, site);
         }
-        let query = sqlx::query_as("SELECT device, site FROM site_device");
-        let devices: Vec<(u64, u64)> = query.fetch_all(&self.app.store).await?;
-        for (device, site) in devices {
+        // The first profile sets `address`, and `body` is emptied when the site no longer has the device.
+        let query = sqlx::query_as("SELECT device, site, address != '' AND body = '' FROM site_device");
+        let devices: Vec<(u64, u64, bool)> = query.fetch_all(&self.app.store).await?;
+        for (device, site, is_withdrawn) in devices {
             if let Some(site) = by_id.get(&site) {
+                if is_withdrawn {
+                    site.record.lock().withdrawn.insert(device);
+                }
                 self.index_device(site, device);
             }
         }
@@ -118,6 +124,7 @@ impl Sites {
         for device in record.devices.extract_if(.., is_deleted) {
             self.forget_device(device);
         }
+        record.withdrawn.retain(|device| !is_deleted(device));
         record.devices.iter().copied().collect()
     }
 
@@ -141,11 +148,44 @@ impl Sites {
         let mut record = site.record.lock();
         record.devices.insert(device);
         self.by_device.write().insert(device, site.clone());
-        self.app.device_connections.set_reachable([device], record.has_current_values());
+        record.update_reachability([&device], &self.app);
+    }
+
+    /// Marks the described devices that are not in `existing` as offline and no longer settable. Their history stays.
+    pub(crate) async fn withdraw_others(&self, site: &Site, existing: &BTreeSet<u64>) -> Result<(), ApiError> {
+        let mut others = self.devices_of(site);
+        others.retain(|device| !existing.contains(device));
+        if others.is_empty() {
+            return Ok(());
+        }
+        let others = json!(others).to_string();
+        let sql = "SELECT device FROM site_device WHERE address != '' AND device IN (SELECT value FROM json_each(?))";
+        let described: BTreeSet<u64> =
+            sqlx::query_scalar(sql).bind(&others).fetch_all(&self.app.store).await?.into_iter().collect();
+        {
+            let mut record = site.record.lock();
+            record.withdrawn.extend(&described);
+            record.update_reachability(&described, &self.app);
+        }
+        let sql = "UPDATE site_device SET body = '' WHERE body != '' AND device IN (SELECT value FROM json_each(?))";
+        Ok(self.app.writer.commit_bookkeeping(vec![Statement { sql, values: vec![Value::Text(others)] }]).await?)
+    }
+
+    /// Whether the device has belonged to a site that no longer has it.
+    pub fn is_withdrawn(&self, device: u64) -> bool {
+        self.site_of(device).is_some_and(|site| site.record.lock().withdrawn.contains(&device))
+    }
+
+    /// Call this when the site describes a device, which ends its withdrawal.
+    pub(crate) fn confirm_device(&self, site: &Site, device: u64) {
+        let mut record = site.record.lock();
+        if record.withdrawn.remove(&device) {
+            record.update_reachability([&device], &self.app);
+        }
     }
 
     pub(super) fn forget_device(&self, device: u64) {
         self.by_device.write().remove(&device);
-        self.app.device_connections.set_reachable([device], true);
+        self.app.device_connections.set_reachable(device, true);
     }
 }

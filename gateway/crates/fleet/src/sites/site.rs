@@ -47,6 +47,8 @@ pub(super) struct SiteRecord {
     pub(super) limits: SiteLimits,
     /// Can include devices that users have deleted.
     pub(super) devices: BTreeSet<u64>,
+    /// The devices that the site has described, but no longer has.
+    pub(super) withdrawn: BTreeSet<u64>,
     pub(super) snapshot: SiteSnapshot,
     /// Whether the snapshot has a change that should not wait for the hourly save.
     pub(super) needs_save: bool,
@@ -119,7 +121,7 @@ impl SiteRecord {
         if self.state() != state {
             self.snapshot.presence.state = state;
             self.needs_save = true;
-            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
+            self.update_reachability(&self.devices, app);
         }
     }
 
@@ -127,11 +129,19 @@ impl SiteRecord {
     pub(super) fn set_blocked(&mut self, is_blocked: bool, app: &App) {
         if self.is_blocked != is_blocked {
             self.is_blocked = is_blocked;
-            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
+            self.update_reachability(&self.devices, app);
         }
     }
 
-    pub(super) fn has_current_values(&self) -> bool {
+    /// Marks devices as offline while the site delivers no current values, or after it has withdrawn them.
+    pub(super) fn update_reachability<'a>(&self, devices: impl IntoIterator<Item = &'a u64>, app: &App) {
+        for device in devices {
+            let is_reachable = self.has_current_values() && !self.withdrawn.contains(device);
+            app.device_connections.set_reachable(*device, is_reachable);
+        }
+    }
+
+    fn has_current_values(&self) -> bool {
         self.state().is_reachable() && !self.is_blocked && !self.is_store_failing()
     }
 
@@ -142,7 +152,7 @@ impl SiteRecord {
         self.needs_save |= has_changed || self.snapshot.report.as_ref().is_none_or(differs);
         self.snapshot.report = Some(report);
         if has_changed {
-            app.device_connections.set_reachable(self.devices.iter().copied(), self.has_current_values());
+            self.update_reachability(&self.devices, app);
         }
     }
 

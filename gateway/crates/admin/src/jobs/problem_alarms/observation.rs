@@ -70,7 +70,9 @@ pub(super) async fn observe(
         behind_hubs.extend(input.offline_hubs().into_iter().flat_map(|hub| hub.devices));
     }
     let is_unreachable = |subject: &AlarmSubject| match subject {
-        AlarmSubject::Device(id) => app.device_connections.is_unreachable(*id) || behind_hubs.contains(id),
+        AlarmSubject::Device(id) => {
+            (app.device_connections.is_unreachable(*id) && !app.sites.is_withdrawn(*id)) || behind_hubs.contains(id)
+        }
         AlarmSubject::Part(_) => false,
     };
     observation.problems.retain(|problem| !is_unreachable(&problem.subject) || open.reports(problem));

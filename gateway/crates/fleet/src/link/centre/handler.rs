@@ -126,7 +126,11 @@ impl Centre {
                 self.store_data(sender, &mut progress, &request).await?;
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
-            LinkRequest::Existing(addresses) => self.withdraw_others(&sender.site, &addresses).await?,
+            LinkRequest::Existing(addresses) => {
+                let existing =
+                    addresses.iter().filter_map(|address| self.sites.find_device(&sender.site, address)).collect();
+                self.sites.withdraw_others(&sender.site, &existing).await?;
+            }
             LinkRequest::Report { heartbeat_seconds, report } => {
                 let report = report.within_limits();
                 let revisions = report.revisions.clone();

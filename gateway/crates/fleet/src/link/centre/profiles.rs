@@ -104,6 +104,10 @@ impl Centre {
     ) -> Result<Refusals, ApiError> {
         let wanted: Vec<_> = profiles.iter().map(to_request).collect();
         let devices = self.sites.devices(sender, &wanted).await?;
+        // A device exists at the site even if its profile is refused.
+        for device in devices.iter().flatten() {
+            self.sites.confirm_device(&sender.site, *device);
+        }
         let mut refusals = Refusals::new();
         let mut updates = Vec::new();
         let mut statements = Vec::new();
@@ -146,20 +150,6 @@ impl Centre {
         let names = check_profile(profile).map_err(ApiError::unprocessable)?;
         self.sites.admit_values(sender, device, &names, to_request(profile).priority).await?;
         Ok(device)
-    }
-
-    /// Takes the settable values from the devices that the site no longer has. Their history stays.
-    pub(super) async fn withdraw_others(&self, site: &Site, addresses: &[String]) -> Result<(), ApiError> {
-        let existing: BTreeSet<u64> = addresses.iter().filter_map(|it| self.sites.find_device(site, it)).collect();
-        let mut others = self.sites.devices_of(site);
-        others.retain(|device| !existing.contains(device));
-        if !others.is_empty() {
-            let sql =
-                "UPDATE site_device SET body = '' WHERE body != '' AND device IN (SELECT value FROM json_each(?))";
-            let values = vec![Value::Text(json!(others).to_string())];
-            self.sites.app.writer.commit_bookkeeping(vec![Statement { sql, values }]).await?;
-        }
-        Ok(())
     }
 
     async fn load_profile(&self, device: u64) -> sqlx::Result<Option<StoredProfile>> {

@@ -86,7 +86,7 @@ impl SiteLink {
             return Ok(());
         }
         let sends_numbers = self.sends_all_numbers();
-        let mut entries = self.list_devices().await?;
+        let (mut entries, _) = self.list_devices().await?;
         let mut items = Vec::new();
         let mut bytes = 0;
         while !entries.is_empty() {

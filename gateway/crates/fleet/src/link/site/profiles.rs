@@ -88,14 +88,16 @@ impl SiteLink {
         }
     }
 
-    pub(super) async fn list_devices(&self) -> Result<Vec<DeviceEntry>, ClientFailure> {
+    /// Also returns whether the site has no further devices.
+    pub(super) async fn list_devices(&self) -> Result<(Vec<DeviceEntry>, bool), ClientFailure> {
         let filter = DeviceFilter { search: "", ids: None, excluded: &[], announced_areas: &BTreeMap::new() };
         let page = PageRequest { current: 1, size: MAX_DEVICES, with_total_pages: false, with_total_elements: false };
         let mut entries = listing::list(&self.app, &self.tenant, &filter, page).await.map_err(local_failure)?.objects;
+        let is_complete = entries.len() < MAX_DEVICES as usize;
         entries.retain(|entry| self.options.sends_series || !self.app.inventory.is_series(entry.id));
         // Equipment gets its place at the centre first.
         entries.sort_by_key(|entry| self.app.inventory.is_series(entry.id));
-        Ok(entries)
+        Ok((entries, is_complete))
     }
 
     /// Takes the first few of `entries`, and returns those that the link includes, with the addresses that it uses.
@@ -118,7 +120,7 @@ impl SiteLink {
     async fn scan(&self, sent: &mut SentDevices) -> Result<u32, ClientFailure> {
         // The comparison takes saved addresses as a sign of an earlier connection, so it must come first.
         drop(self.compare_if_needed().await?);
-        let mut entries = self.list_devices().await?;
+        let (mut entries, is_complete) = self.list_devices().await?;
         let mut existing = BTreeSet::new();
         let mut items = entries.len();
         while !entries.is_empty() {
@@ -135,7 +137,10 @@ impl SiteLink {
             }
             sent.has_sent_list = false;
             sent.fingerprints.retain(|address, _| existing.contains(address));
-            self.client.send(&LinkRequest::Existing(existing.iter().cloned().collect())).await?;
+            // The centre would show the devices beyond the list as offline.
+            if is_complete {
+                self.client.send(&LinkRequest::Existing(existing.iter().cloned().collect())).await?;
+            }
             sent.has_sent_list = true;
         }
         sent.refusals.retain(|address, _| existing.contains(address));

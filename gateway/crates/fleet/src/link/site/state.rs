@@ -65,7 +65,7 @@ pub(super) struct ComparedState {
     pub(super) dropped: u64,
     /// When it began, by the monotonic clock.
     pub(super) time: Option<tokio::time::Instant>,
-    /// The latest time that the site's clock has shown since, when the link was about to send.
+    /// The highest wall-clock time since this comparison. A lower one shows that the clock was set back.
     pub(super) latest_clock_ms: i64,
 }
 
