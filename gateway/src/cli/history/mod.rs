@@ -42,13 +42,13 @@ pub(crate) struct HistoryArgs {
     /// Print a month's record with one row for each day: last, this, or a month such as 2026-12
     #[arg(long, conflicts_with_all = ["from", "to", "limit", "skip_damaged", "format", "output"])]
     month: Option<String>,
-    /// Add the time above this limit to the record; give it once, or for each value
+    /// Add the time above this limit to the record; give it once, or for each value, with '' for no limit
     #[arg(long, value_name = "NUMBER", requires = "month", conflicts_with = "step", allow_negative_numbers = true)]
     above: Vec<String>,
-    /// Add the time below this limit to the record; give it once, or for each value
+    /// Add the time below this limit to the record; give it once, or for each value, with '' for no limit
     #[arg(long, value_name = "NUMBER", requires = "month", conflicts_with = "step", allow_negative_numbers = true)]
     below: Vec<String>,
-    /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value
+    /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value, with '' for no limit
     #[arg(long, value_name = "LIST", requires = "summary")]
     aggregate: Vec<String>,
     /// Device of the values, which are then only names; give it once, or once for each value

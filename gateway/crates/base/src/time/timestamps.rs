@@ -141,6 +141,14 @@ pub fn write(ms: i64, out: &mut Vec<u8>) {
     PRINTER.print_timestamp(&time, out).expect(WRITE_SUCCEEDS);
 }
 
+/// Returns the text of [`write_local`].
+#[must_use]
+pub fn format_local(ms: i64, zone: &TimeZone) -> String {
+    let mut text = Vec::new();
+    write_local(ms, zone, &mut text);
+    String::from_utf8_lossy(&text).into_owned()
+}
+
 /// Appends `ms` with the offset of a zone, as in `2021-09-03T14:29:01.664+02:00`, or with `Z` if that is zero.
 pub fn write_local(ms: i64, zone: &TimeZone, out: &mut Vec<u8>) {
     let time = Timestamp::from_millisecond(ms).unwrap_or_default();

@@ -13,16 +13,16 @@ use super::reader::{HistoryReader, StoredValue};
 /// A number that is equal to its limit is within it.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
-    /// In the unit of the results.
+    /// The limit, in the unit of the results.
     pub number: f64,
-    /// Whether the numbers above it are beyond it, or those below.
+    /// True for an upper limit, and false for a lower one.
     pub is_upper: bool,
 }
 
 /// Reads every reading of one number, and adds up the time beyond each limit in consecutive periods.
 pub struct Excursions {
     reader: HistoryReader,
-    /// Each averages 1 for a reading beyond its limit, and 0 for any other.
+    /// For each limit, an average that counts 1 for a reading beyond its limit, and 0 for any other.
     indicators: Vec<(Limit, AverageStep)>,
     /// The start of each period, and the end of the last.
     boundaries: Vec<i64>,
@@ -35,7 +35,7 @@ pub struct Excursions {
 
 /// What [`Excursions`] has found in one period.
 pub struct PeriodDurations {
-    /// For each limit.
+    /// The time beyond each limit.
     pub beyond_ms: Vec<u64>,
     /// The time in gaps, which counts for no limit.
     pub unknown_ms: u64,

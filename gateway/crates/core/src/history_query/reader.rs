@@ -69,7 +69,9 @@ pub struct NumberNeeds {
 }
 
 impl StoredValue {
-    pub(super) fn device(&self) -> u64 {
+    /// The id of the device that has the value.
+    #[must_use]
+    pub fn device(&self) -> u64 {
         match self {
             Self::Number { device, .. } | Self::Discrete { device, .. } => *device,
         }

@@ -31,6 +31,7 @@ use tidegate_store::Snapshot;
 
 use super::format::TableWriter;
 use super::parameters::{HistoryRequest, MAX_VALUES, describe_per_value};
+use super::snapshots::check_running;
 use super::values::{self, ResolvedValue};
 use super::{FAILURE_PREFIX, HistoryResponse};
 use crate::api::devices::TAG;
@@ -117,11 +118,6 @@ pub(super) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Ur
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
     Ok(response)
-}
-
-/// A long query must not delay the gateway's stop.
-pub(super) fn check_running(app: &AdminState) -> Result<(), ApiError> {
-    if app.stopping.is_cancelled() { Err(Problem::unavailable("The gateway is stopping.").into()) } else { Ok(()) }
 }
 
 fn streamed_response(app: Arc<AdminState>, first: Bytes, state: ExportState) -> Response {

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use tidegate_base::json;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::csv;
-use tidegate_base::time::timestamps::write_local;
+use tidegate_base::time::timestamps::{format_local, write_local};
 use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
 use tidegate_core::history_query::table::HistoryTable;
 use tidegate_plugin::DeviceValue;
@@ -15,7 +15,7 @@ use tidegate_server::http::json_response::to_json;
 use super::NOTICE_PREFIX;
 use super::notices::Notices;
 use super::parameters::HistoryRequest;
-use super::response::{HistoryHeader, HistoryValue, ValueKind, local_text};
+use super::response::{HistoryHeader, HistoryValue, ValueKind};
 use super::values::ResolvedValue;
 
 struct TableColumn {
@@ -152,7 +152,7 @@ fn csv_header(values: &[ResolvedValue]) -> String {
 }
 
 fn json_header(request: &HistoryRequest, values: &[ResolvedValue]) -> Vec<u8> {
-    let local = |time_ms| local_text(time_ms, &request.zone);
+    let local = |time_ms| format_local(time_ms, &request.zone);
     let mut out = to_json(&HistoryHeader {
         time_zone: request.zone.iana_name().unwrap_or("UTC").to_owned(),
         from: request.from_ms.map(local),

@@ -6,6 +6,7 @@ mod notices;
 mod parameters;
 mod record;
 mod response;
+mod snapshots;
 mod values;
 
 use tidegate_server::access::Role;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use tidegate_base::counter::CounterDoubt;
+use tidegate_base::time::timestamps::format_local;
 use tidegate_base::units::Conversion;
 use tidegate_core::history_query::page::Notice;
 
-use super::response::{HistoryNotice, local_text};
+use super::response::HistoryNotice;
 use super::values::ResolvedValue;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +42,7 @@ impl Notices {
             let (text, time) = match notice {
                 Notice::FirstUnit => return None,
                 Notice::Unit { from, to, conversion } => (conversion.describe(from, to)?, None),
-                Notice::Counter { time_ms, doubt } => (doubt.to_string(), Some(local_text(*time_ms, zone))),
+                Notice::Counter { time_ms, doubt } => (doubt.to_string(), Some(format_local(*time_ms, zone))),
             };
             Some(HistoryNotice { value: values[value].address.clone(), time, text })
         };

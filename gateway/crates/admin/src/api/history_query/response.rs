@@ -1,10 +1,8 @@
 //! The JSON of a history query. The table is streamed, so the gateway serializes only [`HistoryHeader`], and
 //! `format` writes the rest directly.
 
-use jiff::tz::TimeZone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::time::timestamps::write_local;
 use tidegate_server::http::open_enum::OpenEnum;
 
 /// The history of some values, as a table.
@@ -91,10 +89,4 @@ pub struct HistoryRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub end: Option<String>,
-}
-
-pub(super) fn local_text(time_ms: i64, zone: &TimeZone) -> String {
-    let mut text = Vec::new();
-    write_local(time_ms, zone, &mut text);
-    String::from_utf8_lossy(&text).into_owned()
 }

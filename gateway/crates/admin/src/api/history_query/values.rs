@@ -1,7 +1,6 @@
 //! Finds the requested values, with their kinds, units and columns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use hyper::StatusCode;
 use tidegate_base::reading::ValueName;
@@ -18,7 +17,7 @@ use tidegate_core::history_query::aggregate::Aggregate;
 use tidegate_core::history_query::aggregate::Aggregate::{Average, Count, First, Increase, Last, Max, Mean, Min};
 use tidegate_core::history_query::average::Holding;
 use tidegate_core::history_query::latest::LatestSearch;
-use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, StoredValue};
 use tidegate_core::history_query::series_set::{SeriesName, SeriesSet};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -26,6 +25,7 @@ use tidegate_store::{Snapshot, StoreError};
 
 use super::parameters::{HistoryRequest, RequestedValue};
 use super::response::ValueKind;
+use super::snapshots::read_to_end;
 
 /// A state or an average fills every step, so the stored data does not limit the size of the response.
 const MAX_FILLED_STEPS: i64 = 2_000_000;
@@ -83,7 +83,7 @@ pub(super) async fn resolve(
         for (name, _) in &columns {
             if !column_names.insert(name.clone()) {
                 return Err(ApiError::unprocessable(format!(
-                    "value: {name} is given twice; name it once, with all its aggregates"
+                    "value: {address} is given twice; name it once, with all its aggregates"
                 )));
             }
         }
@@ -171,14 +171,10 @@ async fn choose(
     Ok((StoredValue::Number { device, name, needs }, ValueKind::Number))
 }
 
-async fn find_first_reading(app: &App, device: u64, name: SeriesName, end_ms: i64) -> Result<Option<i64>, StoreError> {
+async fn find_first_reading(app: &App, device: u64, name: SeriesName, end_ms: i64) -> Result<Option<i64>, ApiError> {
     let value = StoredValue::Number { device, name, needs: NumberNeeds { readings: true, ..NumberNeeds::default() } };
-    let mut reader = HistoryReader::new(vec![value], &(0..end_ms), None);
-    let mut is_filled = false;
-    while !is_filled {
-        let fill = move |snapshot: &Snapshot| Ok((reader.fill(snapshot, Instant::now() + SNAPSHOT_TIME)?, reader));
-        (is_filled, reader) = app.long_reads.read_step(fill).await?;
-    }
+    let reader = HistoryReader::new(vec![value], &(0..end_ms), None);
+    let mut reader = read_to_end(app, reader, HistoryReader::fill).await?;
     Ok(reader.pop().map(|(entry, _)| entry.position.time_ms))
 }
 
@@ -229,7 +225,7 @@ fn aggregate_columns(
 }
 
 /// Chooses the unit of its last reading before `end_ms` for each number. A unit that the user has set only labels it.
-async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Result<(), StoreError> {
+async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Result<(), ApiError> {
     let mut all_series: BTreeMap<u64, SeriesSet> = BTreeMap::new();
     for (index, value) in values.iter().enumerate() {
         if let StoredValue::Number { device, name, .. } = &value.stored {
@@ -237,13 +233,7 @@ async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Resu
         }
     }
     for (device, series) in all_series {
-        let mut search = LatestSearch::new(device, series, end_ms);
-        let mut is_finished = false;
-        while !is_finished {
-            let advance =
-                move |snapshot: &Snapshot| Ok((search.advance(snapshot, Instant::now() + SNAPSHOT_TIME)?, search));
-            (is_finished, search) = app.long_reads.read_step(advance).await?;
-        }
+        let search = read_to_end(app, LatestSearch::new(device, series, end_ms), LatestSearch::advance).await?;
         for (index, reading) in search.found.by_value {
             let ResolvedValue { stored, unit, .. } = &mut values[index];
             if unit.is_empty() {

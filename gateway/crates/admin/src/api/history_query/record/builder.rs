@@ -4,46 +4,47 @@ use std::ops::Range;
 use std::time::Instant;
 
 use tidegate_base::text::pluralize;
-use tidegate_base::time::timestamps::format_duration;
+use tidegate_base::time::timestamps::{format_duration, format_local};
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
 use tidegate_core::history_query::excursions::{Excursions, Limit};
-use tidegate_core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::reader::StoredValue;
 use tidegate_core::history_query::steps::Steps;
 use tidegate_core::history_query::table::{HistoryTable, TableEvent};
 use tidegate_server::http::caller::Caller;
-use tidegate_store::Snapshot;
+use tidegate_store::{Snapshot, StoreError};
 
 use super::columns::{Cell, Column, default_aggregates, format_columns, format_minutes, heading, limit_heading};
 use super::request::RecordRequest;
 use super::{RecordDay, ValueRecord};
 use crate::AdminState;
-use crate::api::history_query::export::check_running;
 use crate::api::history_query::notices::Notices;
-use crate::api::history_query::response::{ValueKind, local_text};
+use crate::api::history_query::response::ValueKind;
+use crate::api::history_query::snapshots::read_to_end;
 use crate::api::history_query::values::{self, ResolvedValue, check_aggregates};
 
 /// What has been read of one value. Each list has an entry for each day, and then one for the month.
 struct MonthOfValue {
-    day_starts: Vec<i64>,
+    device: u64,
     is_number: bool,
     has_readings: Vec<bool>,
     columns: Vec<Column>,
     /// The milliseconds beyond each limit.
     excursions: Vec<(Limit, Vec<u64>)>,
-    /// The milliseconds in gaps. Like the next field, it is only measured together with limits.
+    /// The milliseconds in gaps. They and the longest silence are measured only for a value with limits.
     unknown_ms: Vec<u64>,
     longest_silence: Option<Range<i64>>,
     notices: Notices,
-    /// From the first to the last measurement in damaged chunks.
+    /// The times of the first and the last measurement in damaged chunks.
     damage: Option<(i64, i64)>,
 }
 
-/// One pass over the month's history.
-#[derive(Clone, Copy, PartialEq)]
-enum Pass {
-    Days,
-    Month,
+/// One pass over the month's history. It reads all values together, because they often share their measurements.
+struct Pass {
+    table: HistoryTable,
+    /// The start of each day, or `None` if the table's only row is the month.
+    day_starts: Option<Vec<i64>>,
+    months: Vec<MonthOfValue>,
 }
 
 pub(super) async fn build_tables(
@@ -51,46 +52,88 @@ pub(super) async fn build_tables(
     caller: &Caller,
     request: &RecordRequest,
 ) -> Result<Vec<ValueRecord>, ApiError> {
-    let mut records = Vec::new();
-    for (index, mut value) in
-        values::resolve(app, caller, &request.history, request.now_ms).await?.into_iter().enumerate()
-    {
+    let mut values = values::resolve(app, caller, &request.history, request.now_ms).await?;
+    let mut months = Vec::new();
+    for (index, value) in values.iter_mut().enumerate() {
         let aggregates = match &request.aggregates[index][..] {
-            [] => default_aggregates(&value),
+            [] => default_aggregates(value),
             chosen => chosen,
         };
         check_aggregates(&value.address, value.kind, aggregates)?;
-        let limits = &request.limits[index];
         match &mut value.stored {
             StoredValue::Number { needs, .. } => needs.increase = aggregates.contains(&Aggregate::Increase),
-            StoredValue::Discrete { .. } if limits.is_empty() => {}
+            StoredValue::Discrete { .. } if request.limits[index].is_empty() => {}
             StoredValue::Discrete { .. } => {
                 let message = format!("{} is not a number; give it an empty `above` and `below`", value.address);
                 return Err(ApiError::unprocessable(message));
             }
         }
-        let mut month = MonthOfValue::new(request, value.kind, aggregates);
-        let period = request.history.period();
-        for (pass, step) in [(Pass::Days, "1d"), (Pass::Month, "1mo")] {
-            let steps = Steps::parse(step, &request.history.zone).ok();
-            let table = HistoryTable::new(vec![value.stored.clone()], &period, steps, request.now_ms);
-            month = month.read(app, table, pass).await?;
-        }
-        let excursions = Excursions::new(value.stored.clone(), limits, &period, &month.day_starts);
+        months.push(MonthOfValue::new(request, value, aggregates));
+    }
+
+    let period = request.history.period();
+    let day_starts = Vec::from_iter(request.days.iter().map(|(_, start_ms)| *start_ms));
+    for (step, day_starts) in [("1d", Some(day_starts.clone())), ("1mo", None)] {
+        let stored = values.iter().map(|value| value.stored.clone()).collect();
+        let table = HistoryTable::new(stored, &period, Steps::parse(step, &request.history.zone).ok(), request.now_ms);
+        months = read_to_end(app, Pass { table, day_starts, months }, Pass::advance).await?.months;
+    }
+
+    let mut records = Vec::new();
+    for ((value, mut month), limits) in values.into_iter().zip(months).zip(&request.limits) {
+        let excursions = Excursions::new(value.stored.clone(), limits, &period, &day_starts);
         if let Some(excursions) = excursions.filter(|_| !limits.is_empty()) {
-            month.read_excursions(app, excursions, limits).await?;
+            month.add_excursions(read_to_end(app, excursions, Excursions::advance).await?, limits);
         }
         records.push(month.into_record(request, value));
     }
     Ok(records)
 }
 
+impl Pass {
+    fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+        // Rows that repeat the last value need no I/O, so the table never pauses for them.
+        while Instant::now() < deadline {
+            match self.table.advance(snapshot, deadline)? {
+                TableEvent::Row(times) => self.add_row(times.start),
+                TableEvent::Damaged { value, first_ms, last_ms } => self.add_damage(value, first_ms, last_ms),
+                TableEvent::Notice(value, notice) if self.day_starts.is_some() => {
+                    // Each value has its own notices, in which its index is 0.
+                    self.months[value].notices.add(0, *notice);
+                }
+                TableEvent::Notice(..) | TableEvent::Paused => {}
+                TableEvent::End => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+
+    fn add_row(&mut self, time_ms: i64) {
+        for (value, month) in self.months.iter_mut().enumerate() {
+            let row = match &self.day_starts {
+                Some(starts) => starts.partition_point(|start_ms| *start_ms <= time_ms).saturating_sub(1),
+                None => month.has_readings.len() - 1,
+            };
+            month.add_cells(row, &self.table, value);
+        }
+    }
+
+    /// The table reports a chunk only once, although it can hold all numbers of its device.
+    fn add_damage(&mut self, value: usize, first_ms: i64, last_ms: i64) {
+        let device = self.months[value].device;
+        for month in self.months.iter_mut().filter(|month| month.device == device && month.is_number) {
+            let (from_ms, to_ms) = month.damage.unwrap_or((first_ms, last_ms));
+            month.damage = Some((from_ms.min(first_ms), to_ms.max(last_ms)));
+        }
+    }
+}
+
 impl MonthOfValue {
-    fn new(request: &RecordRequest, kind: ValueKind, aggregates: &[Aggregate]) -> Self {
+    fn new(request: &RecordRequest, value: &ResolvedValue, aggregates: &[Aggregate]) -> Self {
         let rows = request.days.len() + 1;
         Self {
-            day_starts: request.days.iter().map(|(_, start_ms)| *start_ms).collect(),
-            is_number: kind == ValueKind::Number,
+            device: value.stored.device(),
+            is_number: value.kind == ValueKind::Number,
             has_readings: vec![false; rows],
             columns: aggregates.iter().map(|aggregate| (*aggregate, vec![None; rows])).collect(),
             excursions: Vec::new(),
@@ -101,39 +144,7 @@ impl MonthOfValue {
         }
     }
 
-    async fn read(mut self, app: &AdminState, mut table: HistoryTable, pass: Pass) -> Result<Self, ApiError> {
-        let mut is_finished = false;
-        while !is_finished {
-            check_running(app)?;
-            let advance = move |snapshot: &Snapshot| {
-                let deadline = Instant::now() + SNAPSHOT_TIME;
-                // Rows that repeat the last value need no I/O, so `advance` never pauses for them.
-                while Instant::now() < deadline {
-                    match table.advance(snapshot, deadline)? {
-                        TableEvent::End => return Ok((true, table, self)),
-                        event => self.add(event, &table, pass),
-                    }
-                }
-                Ok((false, table, self))
-            };
-            (is_finished, table, self) = app.long_reads.read_step(advance).await?;
-        }
-        Ok(self)
-    }
-
-    async fn read_excursions(
-        &mut self,
-        app: &AdminState,
-        mut found: Excursions,
-        limits: &[Limit],
-    ) -> Result<(), ApiError> {
-        let mut is_finished = false;
-        while !is_finished {
-            check_running(app)?;
-            let advance =
-                move |snapshot: &Snapshot| Ok((found.advance(snapshot, Instant::now() + SNAPSHOT_TIME)?, found));
-            (is_finished, found) = app.long_reads.read_step(advance).await?;
-        }
+    fn add_excursions(&mut self, found: Excursions, limits: &[Limit]) {
         let with_total = |mut durations_ms: Vec<u64>| {
             durations_ms.push(durations_ms.iter().sum());
             durations_ms
@@ -143,36 +154,16 @@ impl MonthOfValue {
         }
         self.unknown_ms = with_total(found.periods.iter().map(|day| day.unknown_ms).collect());
         self.longest_silence = Some(found.longest_silence);
-        Ok(())
     }
 
-    fn add(&mut self, event: TableEvent, table: &HistoryTable, pass: Pass) {
-        let month_row = self.day_starts.len();
-        match event {
-            TableEvent::Row(times) => {
-                let day = self.day_starts.partition_point(|start_ms| *start_ms <= times.start).saturating_sub(1);
-                match pass {
-                    Pass::Days => self.add_cells(day, table),
-                    Pass::Month => self.add_cells(month_row, table),
-                }
-            }
-            TableEvent::Damaged { first_ms, last_ms, .. } => {
-                let (from_ms, to_ms) = self.damage.unwrap_or((first_ms, last_ms));
-                self.damage = Some((from_ms.min(first_ms), to_ms.max(last_ms)));
-            }
-            TableEvent::Notice(value, notice) if pass == Pass::Days => self.notices.add(value, *notice),
-            TableEvent::Notice(..) | TableEvent::Paused | TableEvent::End => {}
-        }
-    }
-
-    fn add_cells(&mut self, row: usize, table: &HistoryTable) {
+    fn add_cells(&mut self, row: usize, table: &HistoryTable, value: usize) {
         let sign_of_life = if self.is_number { Aggregate::Count } else { Aggregate::Average };
-        self.has_readings[row] = table.cell(0, Some(sign_of_life)).is_some();
+        self.has_readings[row] = table.cell(value, Some(sign_of_life)).is_some();
         if !self.has_readings[row] {
             return;
         }
         for (aggregate, cells) in &mut self.columns {
-            cells[row] = match table.cell(0, Some(*aggregate)) {
+            cells[row] = match table.cell(value, Some(*aggregate)) {
                 Some(TableCell::Number(number)) => Some(Cell::Number(number)),
                 Some(TableCell::State(state)) => Some(Cell::State(state.clone())),
                 Some(TableCell::Digits(_)) | None => None,
@@ -231,7 +222,7 @@ impl MonthOfValue {
             let duration = format_minutes(end.abs_diff(start));
             notes.push(format!(
                 "The longest time without a reading is {duration}, from {}.",
-                date_of(&local_text(start, zone))
+                date_of(&format_local(start, zone))
             ));
         }
         if self.unknown_ms.iter().any(|unknown_ms| *unknown_ms > 0) {
@@ -244,7 +235,7 @@ impl MonthOfValue {
             notes.push("The last day has not ended yet.".to_owned());
         }
         if let Some((from_ms, to_ms)) = self.damage {
-            let [from, to] = [from_ms, to_ms].map(|time_ms| date_of(&local_text(time_ms, zone)));
+            let [from, to] = [from_ms, to_ms].map(|time_ms| date_of(&format_local(time_ms, zone)));
             notes.push(format!("Readings from {from} to {to} are missing, because stored history is damaged."));
         }
         for notice in self.notices.describe(std::slice::from_ref(value), zone) {

@@ -106,7 +106,8 @@ fn parse_month(text: &str, today: Date) -> Result<Date, InvalidInput> {
         "last" => Some(this_month.saturating_sub(1.month())),
         other => Date::strptime("%Y-%m-%d", format!("{other}-1")).ok(),
     };
-    match first_day.filter(|day| day.year() >= 1970) {
+    match first_day {
+        Some(day) if day.year() < 1970 => Err(InvalidInput::new("month", "must be in 1970 or later, such as 2026-12")),
         Some(day) if day <= this_month => Ok(day),
         Some(_) => Err(InvalidInput::new("month", format!("has not begun; the gateway's date is {today}"))),
         None => Err(InvalidInput::new("month", "must be last, this, or a month such as 2026-12")),
