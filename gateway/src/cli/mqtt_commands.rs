@@ -327,8 +327,5 @@ fn join_filters(filters: &[String], separator: &str) -> String {
 }
 
 fn shorten(text: &str) -> String {
-    match text.char_indices().nth(MAX_CELL_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
+    tidegate_base::text::shorten(text, MAX_CELL_CHARS).into_owned()
 }

@@ -6,6 +6,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
+use tidegate_base::text::shorten;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 
@@ -95,8 +96,5 @@ pub(crate) fn json_response(status: StatusCode, body: &Value) -> Response {
 
 /// The start of a client's text, for an error message.
 pub(crate) fn excerpt(text: &str) -> String {
-    match text.char_indices().nth(MAX_EXCERPT_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
+    shorten(text, MAX_EXCERPT_CHARS).into_owned()
 }

@@ -5,6 +5,7 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_admin::site_file::toml_writer::format_string;
+use tidegate_base::text::shorten;
 
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::terminal::{cell, eprint, print, print_result, table};
@@ -91,11 +92,7 @@ fn node_row(node: &BrowsedNode) -> Vec<String> {
 }
 
 fn value_cell(BrowsedNode { value, unit, status, .. }: &BrowsedNode) -> String {
-    let mut text = cell(value);
-    if let Some((end, _)) = text.char_indices().nth(MAX_VALUE_CHARS) {
-        text.replace_range(end.., "…");
-    }
-    let mut parts = vec![text];
+    let mut parts = vec![shorten(&cell(value), MAX_VALUE_CHARS).into_owned()];
     parts.extend(unit.clone());
     parts.extend(status.iter().filter(|status| *status != "Good").map(|status| format!("({status})")));
     parts.join(" ")

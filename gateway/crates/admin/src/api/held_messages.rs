@@ -8,7 +8,6 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_audit::check_output_access;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::errors::not_found;
@@ -190,8 +189,6 @@ async fn discard(
 
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let tenant = &caller.principal.tenant;
-    let route = lookup::find_route(app, tenant, id)?;
-    check_output_access(app, &caller.principal, route.id)?;
+    let route = super::plugins::canary::find_route(app, caller, id)?;
     Some(route).filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
+use tidegate_base::text::shorten;
 
 use crate::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use crate::secret_filter::SecretFilter;
@@ -46,10 +47,7 @@ fn excerpt(body: &[u8], secrets: &SecretFilter) -> String {
     let text = secrets.redact(&String::from_utf8_lossy(body));
     let words = text.split(|char: char| char.is_whitespace() || char.is_control()).filter(|word| !word.is_empty());
     let line = words.take(MAX_EXCERPT_CHARS).collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(MAX_EXCERPT_CHARS) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line,
-    }
+    shorten(&line, MAX_EXCERPT_CHARS).into_owned()
 }
 
 fn advice(status: StatusCode) -> &'static str {

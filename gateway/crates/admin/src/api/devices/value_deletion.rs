@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::time_input::parse_bound;
-use tidegate_base::time::timestamps::{END_MS, write_local};
+use tidegate_base::time::timestamps::{END_MS, format_local};
 use tidegate_core::current_values::ValueData;
 use tidegate_core::devices::listing;
 use tidegate_core::error::ApiError;
@@ -264,7 +264,7 @@ impl RunningDeletion {
         let tally = self.tally.borrow();
         let examples = if self.shows_examples { tally.examples() } else { Vec::new() };
         let example = |reading: &DeletedReading| ExampleReading {
-            time: self.time_text(reading.position.time_ms),
+            time: format_local(reading.position.time_ms, &self.zone),
             value: reading.data.clone(),
             unit: reading.unit.clone(),
         };
@@ -273,16 +273,10 @@ impl RunningDeletion {
             readings: tally.readings,
             changes: tally.changes,
             examples: examples.into_iter().map(example).collect(),
-            last_time: tally.last_ms.map(|time_ms| self.time_text(time_ms)),
+            last_time: tally.last_ms.map(|time_ms| format_local(time_ms, &self.zone)),
             damaged_chunks: tally.damaged_chunks,
             error: outcome.and_then(Result::err).map(|error| error.to_string()),
         };
         serde_json::to_string(&report).expect("invariant: a report serializes") + "\n"
-    }
-
-    fn time_text(&self, time_ms: i64) -> String {
-        let mut text = Vec::new();
-        write_local(time_ms, &self.zone, &mut text);
-        String::from_utf8_lossy(&text).into_owned()
     }
 }

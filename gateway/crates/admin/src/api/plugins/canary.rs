@@ -279,7 +279,7 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
 }
 
 /// Looks up the subscription's route in the caller's tenant.
-fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
+pub(crate) fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.principal.tenant;
     let route = lookup::find_route(app, tenant, id)?;
     check_output_access(app, &caller.principal, route.id)?;

@@ -173,9 +173,7 @@ async fn poll(app: &Arc<AdminState>, directory: &Path, state: &Mutex<BackupState
 }
 
 fn local_date(time_ms: i64, zone: &TimeZone) -> String {
-    let mut text = Vec::new();
-    timestamps::write_local(time_ms, zone, &mut text);
-    String::from_utf8_lossy(&text).split('T').next().unwrap_or_default().to_owned()
+    timestamps::format_local(time_ms, zone).split('T').next().unwrap_or_default().to_owned()
 }
 
 /// Returns whether the directory is on another file system than the root and the data.

@@ -10,7 +10,6 @@ pub enum ReasonCode {
     Success = 0x00,
     NoMatchingSubscribers = 0x10,
     NoSubscriptionExisted = 0x11,
-    UnspecifiedError = 0x80,
     MalformedPacket = 0x81,
     ProtocolError = 0x82,
     ImplementationSpecificError = 0x83,

@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use flate2::CrcReader;
 use flate2::read::MultiGzDecoder;
 use memchr::{memchr, memchr_iter};
+use tidegate_base::text::file_kind::FileKind;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use tidegate_influx::line_protocol::line_length;
 
@@ -13,7 +14,6 @@ use super::wrong_kind;
 
 /// More than the parser accepts in a line.
 const LOOKAHEAD_BYTES: usize = 256 << 10;
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 pub(super) const UNREADABLE: &str = "it is incomplete or damaged";
 
 pub(super) struct LineReader {
@@ -32,7 +32,7 @@ impl LineReader {
     pub(super) fn new(mut input: Box<dyn Read>) -> anyhow::Result<Self> {
         let mut magic = Vec::new();
         input.by_ref().take(2).read_to_end(&mut magic)?;
-        let is_gzip = magic == GZIP_MAGIC;
+        let is_gzip = FileKind::of(&magic) == Some(FileKind::Gzip);
         input = Box::new(io::Cursor::new(magic).chain(input));
         if is_gzip {
             input = Box::new(MultiGzDecoder::new(input));
