@@ -3,6 +3,9 @@
 //! A device sends the same series repeatedly, so the writer caches what it has recorded and usually has nothing to
 //! write.
 
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
+
 use rusqlite::Connection;
 
 use crate::ObjectRow;
@@ -10,14 +13,21 @@ use crate::ObjectRow;
 /// Cache slots, each for one combination of source and series names. A miss only costs a lookup in the table.
 const SLOT_COUNT: usize = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 17;
+/// The single series are forgotten at this count, at which they take about 300 kB.
+const MAX_SINGLE_SERIES: usize = 28_000;
 
-/// A direct-mapped cache of the series that the table already contains.
-pub(crate) struct SeriesCache(Vec<u64>);
+/// The series that the table already contains.
+pub(crate) struct SeriesCache {
+    /// A direct-mapped cache.
+    combinations: Vec<u64>,
+    /// Hashes of a source and one series. Equipment that reports only its changes sends ever new combinations of them.
+    single_series: HashSet<u64>,
+}
 
 impl Default for SeriesCache {
     fn default() -> Self {
         // Zeroed pages use no memory until they are written.
-        Self(vec![0; SLOT_COUNT])
+        Self { combinations: vec![0; SLOT_COUNT], single_series: HashSet::new() }
     }
 }
 
@@ -25,13 +35,30 @@ impl SeriesCache {
     /// Records the series of measurements that are about to be stored, and returns the ids of those whose series may be
     /// new. If the commit fails, the caller must reset the cache.
     pub(crate) fn record(&mut self, measurements: &[ObjectRow]) -> Vec<u64> {
-        let is_new = |row: &&ObjectRow| {
-            const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
-            // Never 0, which marks an empty slot.
-            let key = row.series.wrapping_add(row.source).wrapping_mul(GOLDEN) | 1;
-            row.series != 0 && std::mem::replace(&mut self.0[(key >> (u64::BITS - SLOT_BITS)) as usize], key) != key
-        };
+        let is_new = |row: &&ObjectRow| row.series != 0 && self.add_combination(row) && self.add_single_series(row);
         measurements.iter().filter(is_new).map(|row| row.id).collect()
+    }
+
+    /// Returns whether the combination was unknown.
+    fn add_combination(&mut self, row: &ObjectRow) -> bool {
+        const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+        // Never 0, which marks an empty slot.
+        let key = row.series.wrapping_add(row.source).wrapping_mul(GOLDEN) | 1;
+        std::mem::replace(&mut self.combinations[(key >> (u64::BITS - SLOT_BITS)) as usize], key) != key
+    }
+
+    /// Returns whether any series may be unknown. It parses no JSON.
+    fn add_single_series(&mut self, row: &ObjectRow) -> bool {
+        let Some(typed) = &row.typed else { return true };
+        let mut has_new_series = false;
+        for reading in typed.readings() {
+            if self.single_series.len() >= MAX_SINGLE_SERIES {
+                self.single_series.clear();
+            }
+            let hash = self.single_series.hasher().hash_one((row.source, reading.fragment, reading.series));
+            has_new_series |= self.single_series.insert(hash);
+        }
+        has_new_series
     }
 }
 
@@ -55,4 +82,45 @@ pub(crate) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Re
         insert.execute([id.cast_signed()])?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::hash::{BuildHasherDefault, DefaultHasher};
+
+    use tidegate_base::typed_measurement::{ReadingSpans, TypedMeasurement};
+
+    use super::*;
+
+    /// Each letter of `names` is a series.
+    fn row(id: u64, source: u64, names: &str) -> ObjectRow {
+        let spans = (1..u32::try_from(names.len()).unwrap() + 1).map(|index| ReadingSpans {
+            fragment: index..index + 1,
+            series: index..index + 1,
+            number: 0..1,
+            unit: None,
+        });
+        let typed = TypedMeasurement::new("t".into(), None, format!("7{names}"), spans).unwrap();
+        ObjectRow {
+            id,
+            tenant: "edge".into(),
+            source,
+            kind: "t".into(),
+            time_ms: 0,
+            created_ms: 0,
+            body: bytes::Bytes::new(),
+            series: BuildHasherDefault::<DefaultHasher>::default().hash_one(names),
+            typed: Some(typed.into()),
+            current_ms: None,
+        }
+    }
+
+    #[test]
+    fn a_new_combination_of_known_series_needs_no_statement() {
+        let reports = [(1, "abc"), (1, "abc"), (1, "bc"), (1, "ad"), (2, "a"), (1, "db")];
+        let rows = Vec::from_iter((1..).zip(reports).map(|(id, (source, names))| row(id, source, names)));
+        assert_eq!(SeriesCache::default().record(&rows), [1, 4, 5]);
+    }
 }
