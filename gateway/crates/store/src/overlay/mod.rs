@@ -101,6 +101,8 @@ pub struct DiskOverlay {
     stamp: OnceLock<DiskStamp>,
     /// The number of writes that SQLite has attempted on the log.
     wal_writes: AtomicU64,
+    /// Whether each commit flushes the log before other connections can see it.
+    commits_are_flushed: AtomicBool,
 }
 
 impl DiskOverlay {
@@ -119,6 +121,7 @@ impl DiskOverlay {
             wal_index: fault.is_some().then(MemoryWalIndex::default),
             stamp: OnceLock::new(),
             wal_writes: AtomicU64::new(0),
+            commits_are_flushed: AtomicBool::new(false),
         });
         if let Some(fault) = fault {
             overlay.database.open_on_disk()?;
@@ -200,6 +203,19 @@ impl DiskOverlay {
     /// Changes whenever a commit writes a page.
     pub(crate) fn wal_writes(&self) -> u64 {
         self.wal_writes.load(Ordering::Relaxed)
+    }
+
+    /// Call this if all connections that write have `synchronous=FULL`.
+    pub(crate) fn rely_on_flushed_commits(&self) {
+        self.commits_are_flushed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a connection must flush a file even though it has not written to it.
+    ///
+    /// A checkpoint begins by flushing the log, so that the database never gets a page that the log could lose. If the
+    /// commits have done that already, the flush would only make the next commit wait.
+    fn must_flush_for_others(&self, kind: FileKind) -> bool {
+        kind == FileKind::Database || self.is_degraded() || !self.commits_are_flushed.load(Ordering::Relaxed)
     }
 
     /// Flushes the write-ahead log. A failure enters the degraded mode.

@@ -9,6 +9,7 @@ use tidegate_base::config::{Durability, StoreConfig};
 
 use super::memory_file::MemoryFile;
 use super::{DiskFault, DiskOverlay};
+use crate::wal::checkpoint::WalStatus;
 use crate::{FILE_NAME, Statement, Store, StoreError, Transaction, Value, WriteEffect, check, wal_path_in};
 
 async fn set(store: &mut Store, key: &str, may_stay_in_memory: bool) -> Result<(), StoreError> {
@@ -68,6 +69,23 @@ async fn commits_in_memory_reach_the_disk_only_with_the_write_back() {
         drop(overlay);
         let expected: &[&str] = if writes_back { &["before", "during"] } else { &["before"] };
         assert_eq!(keys_after_reopening(dir.path()).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_flushes_the_log_unless_the_commits_have() {
+    for (durability, must_flush) in [(Durability::Commit, false), (Durability::Second, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &StoreConfig { durability, ..StoreConfig::default() }).await.unwrap();
+        let checkpointer = rusqlite::Connection::open(dir.path().join(FILE_NAME)).unwrap();
+        set(&mut store, "first", false).await.unwrap();
+        WalStatus::checkpoint(&checkpointer).unwrap();
+        set(&mut store, "second", false).await.unwrap();
+
+        // Linux refuses to flush this device, so each attempt shows as an error.
+        store.overlay.wal.content.lock().disk = Some(Arc::new(fs::File::open("/dev/null").unwrap()));
+        assert_eq!(WalStatus::checkpoint(&checkpointer).is_err(), must_flush);
+        assert!(set(&mut store, "third", false).await.is_err());
     }
 }
 

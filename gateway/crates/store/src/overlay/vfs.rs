@@ -67,6 +67,8 @@ struct FileHandle {
     /// The memory of the system VFS's file. It is empty if the database was opened in the degraded mode.
     system_file: Vec<u64>,
     index_locks: HeldLocks,
+    /// Set by each change through this handle. It is also set at first, because a killed process may not have flushed.
+    needs_flush: bool,
 }
 
 /// Calls a method of the system VFS's file, or evaluates to `$otherwise` if there is no such file.
@@ -133,8 +135,13 @@ unsafe extern "C" fn open(
         };
         // SQLite calls `close` after a failure, unless this is null.
         (*file).pMethods = ptr::null();
-        let mut handle =
-            Box::new(FileHandle { overlay, kind, system_file: Vec::new(), index_locks: HeldLocks::default() });
+        let mut handle = Box::new(FileHandle {
+            overlay,
+            kind,
+            system_file: Vec::new(),
+            index_locks: HeldLocks::default(),
+            needs_flush: true,
+        });
         // The log has no locks, so a frozen one needs nothing of the system, and may no longer be writable.
         let is_in_memory =
             handle.overlay.wal_index.is_some() || (kind == FileKind::Wal && handle.overlay.is_degraded());
@@ -204,6 +211,7 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, bytes: c
 unsafe extern "C" fn write(file: *mut sqlite3_file, data: *const c_void, bytes: c_int, offset: i64) -> c_int {
     // SAFETY: see the module's header.
     let (handle, slice) = unsafe { (handle_of(file), slice::from_raw_parts(data.cast::<u8>(), bytes as usize)) };
+    handle.needs_flush = true;
     let start = offset.cast_unsigned();
     if !handle.overlay.admit_disk_write(handle.kind, start..start + slice.len() as u64) {
         return to_write_result(handle.overlay.modify(handle.kind, |content| content.write(slice, start)));
@@ -219,6 +227,7 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, data: *const c_void, bytes: 
 unsafe extern "C" fn truncate(file: *mut sqlite3_file, len: i64) -> c_int {
     // SAFETY: see the module's header.
     let handle = unsafe { handle_of(file) };
+    handle.needs_flush = true;
     let overlay = handle.overlay.clone();
     // Freezing notes the file's length, so it has to wait.
     let content = overlay.file(handle.kind).content.lock();
@@ -243,7 +252,12 @@ fn to_write_result(result: io::Result<()>) -> c_int {
 unsafe extern "C" fn sync(file: *mut sqlite3_file, _flags: c_int) -> c_int {
     // SAFETY: see the module's header.
     let handle = unsafe { handle_of(file) };
-    if handle.overlay.flush(handle.kind).is_ok() { SQLITE_OK } else { SQLITE_IOERR_FSYNC }
+    let is_needed = handle.needs_flush || handle.overlay.must_flush_for_others(handle.kind);
+    if is_needed && handle.overlay.flush(handle.kind).is_err() {
+        return SQLITE_IOERR_FSYNC;
+    }
+    handle.needs_flush = false;
+    SQLITE_OK
 }
 
 unsafe extern "C" fn file_size(file: *mut sqlite3_file, len: *mut i64) -> c_int {

@@ -117,7 +117,10 @@ impl WriteConnection {
         let wal = (!overlay.is_degraded()).then(|| File::open(wal_path(&file))).transpose();
         let wal = wal.map_err(|error| StoreError::Database(error.into()))?;
         let periodic_flush = match config.durability {
-            Durability::Commit => None,
+            Durability::Commit => {
+                overlay.rely_on_flushed_commits();
+                None
+            }
             Durability::Second => Some(PeriodicFlush { unflushed_since: None }),
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
