@@ -336,6 +336,7 @@ impl RuleEngine {
         running.instances.insert(key.instance.clone(), Box::new(instance));
         self.step(key, &[], |step| {
             step.instance.align_with_clock(step.rule, &step.environment.calendar, step.now_ms);
+            step.expect_pending_commands();
             if is_edited {
                 step.adapt_desired_values();
             }

@@ -3,7 +3,7 @@
 use tidegate_plugin::DeviceValue;
 
 use super::engine::RuleEngine;
-use super::firing::Target;
+use super::firing::{Effect, Target};
 use super::input::{Freshness, Report};
 use super::instance::WatchedTarget;
 use super::reconciler::DesiredValue;
@@ -51,6 +51,18 @@ impl InstanceStep<'_> {
                 watched.expected.remove(0);
             }
             watched.expected.push((to.clone(), self.now_ms + timeout_ms.unwrap_or(MINUTE_MS)));
+        }
+    }
+
+    /// For a new instance: a command from before a restart or an edit may still be on its way to the device.
+    pub(super) fn expect_pending_commands(&mut self) {
+        for index in 0..self.instance.watched.len() {
+            let desired =
+                self.environment.reconciler.table.get(&Target::Value(self.instance.watched[index].target.clone()));
+            let pending = desired.filter(|desired| desired.is_pending()).map(|desired| desired.command.clone());
+            if let Some(Effect::Set { target, to, timeout_ms, .. }) = pending {
+                self.expect_command(&target, &to, timeout_ms);
+            }
         }
     }
 

@@ -251,6 +251,10 @@ impl DesiredValue {
         matches!(self.lifetime, Lifetime::State | Lifetime::UntilReplaced) && self.phase != Phase::Ended
     }
 
+    pub(in crate::logic) fn is_pending(&self) -> bool {
+        self.phase == Phase::Sent
+    }
+
     pub(super) fn is_unsettled(&self) -> bool {
         !matches!(self.phase, Phase::Settled | Phase::Ended)
     }

@@ -1,8 +1,8 @@
 //! Restarts, clock changes, edits and deletions.
 
 use super::site::{DAY, Site, ms};
-use crate::logic::Doubt;
 use crate::logic::state::InstanceState;
+use crate::logic::{CommandResult, Doubt};
 use crate::spec::tests::{fields, guide_rules};
 
 #[test]
@@ -225,6 +225,42 @@ fn a_command_from_before_a_restart_is_no_manual_change() {
     assert_eq!(site.status(2, "humid")["state"], "active");
     site.read("extractor/POWER", &[(3, 0)]);
     assert_eq!(site.status(3, "humid")["state"], "overridden");
+}
+
+/// The plug connects and obeys an "on" from before the interruption, while the rule decides on "off".
+#[test]
+fn no_order_of_reports_and_results_makes_a_pending_command_a_manual_change() {
+    const CONFIRMED: CommandResult = CommandResult::Confirmed { is_repeatable: true };
+    let edit = |site: &mut Site| {
+        let mut rule = guide_rules()["humid"].clone();
+        rule["when"] = "h > 71".into();
+        site.put(0, "humid", &rule);
+    };
+    let interruptions: [fn(&mut Site); 2] = [|site| site.restart(0), edit];
+    // The reading and the result each precede one of the plug's three messages, or follow them all.
+    for (interrupt, order) in interruptions.into_iter().flat_map(|it| (0..16).map(move |order| (it, order))) {
+        let mut site = Site::from_guide(&["humid"]);
+        site.read("extractor/POWER", &[(0, 0)]);
+        site.read("bath/humidity", &[(0, 80)]);
+        interrupt(&mut site);
+        let messages =
+            [Some(("extractor/online", true)), Some(("extractor/POWER", false)), Some(("extractor/POWER", true)), None];
+        for (index, message) in messages.into_iter().enumerate() {
+            if index == order % 4 {
+                site.finish(0, "humid", "extractor", true, CONFIRMED);
+            }
+            if index == order / 4 {
+                site.read("bath/humidity", &[(0, 50)]);
+            }
+            if let Some((address, value)) = message {
+                site.read(address, &[(0, value)]);
+            }
+        }
+        site.read("extractor/POWER", &[(0, false)]);
+        assert_ne!(site.status(0, "humid")["state"], "overridden", "order {order}");
+        site.read("extractor/POWER", &[(2, true)]);
+        assert_eq!(site.status(2, "humid")["state"], "overridden", "order {order}");
+    }
 }
 
 #[test]
