@@ -98,12 +98,14 @@ impl NumberSource {
             Value::Int(self.position.id.cast_signed()),
             Value::Int(self.is_doubtful.into()),
         ];
-        Some(PendingSave { values, horizon_ms: self.horizon_ms() })
+        Some(PendingSave { measurement: self.position.id, values, horizon_ms: self.horizon_ms() })
     }
 }
 
 /// The parameters of [`SAVE`] for one number.
 struct PendingSave {
+    /// The id of the number's measurement.
+    measurement: u64,
     values: [Value; 9],
     horizon_ms: i64,
 }
@@ -145,14 +147,17 @@ pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement>
     // By name, the time of the next number, and the index of the save that covers it.
     let mut next_numbers: FastHashMap<String, (i64, usize)> = FastHashMap::default();
     let mut name = String::new();
-    for of_device in sources.chunk_by(|a, b| a.device == b.device).rev() {
+    for of_device in sources.chunk_by(|a, b| a.device == b.device) {
         next_numbers.clear();
+        let first_save = saves.len();
         for (index, source) in of_device.iter().enumerate().rev() {
             source.visit_values(|value| {
                 name.clear();
                 name.extend([value.name.fragment, "\0", value.name.series]);
-                if let Some((next_ms, save)) =
-                    next_numbers.get_mut(&name).filter(|(next_ms, _)| *next_ms >= source.time_ms)
+                // A measurement can repeat a name, and its last number then counts.
+                if let Some((next_ms, save)) = next_numbers.get_mut(&name)
+                    && *next_ms >= source.time_ms
+                    && saves[*save].measurement != source.position.id
                 {
                     *next_ms = source.time_ms;
                     // The save must also replace a stored number from the future that this one would have replaced.
@@ -166,8 +171,9 @@ pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement>
                 }
             });
         }
+        saves[first_save..].sort_by_key(|save| save.measurement);
     }
-    let mut statements = saves.into_iter().rev().map(PendingSave::into_statement).collect();
+    let mut statements = saves.into_iter().map(PendingSave::into_statement).collect();
     finish_statements(sources, &mut statements);
     statements
 }

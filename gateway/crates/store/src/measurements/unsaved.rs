@@ -283,9 +283,10 @@ mod tests {
     #[test]
     fn a_save_leaves_out_the_numbers_that_later_measurements_replace() {
         let unsaved = started();
-        let reports = [(1, 10, "ab"), (2, 10, "a"), (1, 20, "bc"), (1, 30, "a"), (1, 15, "cd")];
+        let reports = [(1, 10, "ab"), (2, 10, "aa"), (1, 20, "bc"), (1, 30, "aa"), (1, 15, "cd")];
         for (id, (device, time_ms, names)) in (1..).zip(reports) {
-            let fields = names.chars().map(|name| format!(r#""{name}":{{"{name}":{{"value":{id}}}}}"#));
+            let fields =
+                names.char_indices().map(|(index, name)| format!(r#""{name}":{{"{name}":{{"value":{id}{index}}}}}"#));
             let body = Vec::from_iter(fields).join(",").into();
             unsaved.record(&[ObjectRow {
                 time_ms,
@@ -303,7 +304,8 @@ mod tests {
             _ => None,
         });
         // The last measurement is late, so both numbers of `c` are saved. `a` and `b` get the horizon of the first one.
-        assert_eq!(Vec::from_iter(saved), ["c=3 5020", "b=3 5010", "a=4 5010", "d=5 5015", "c=5 5015", "a=2 5010"]);
+        let first_device = ["b=30 5010", "c=31 5020", "a=40 5030", "a=41 5010", "c=50 5015", "d=51 5015"];
+        assert_eq!(Vec::from_iter(saved), [&first_device[..], &["a=20 5010", "a=21 5010"]].concat());
     }
 
     #[test]
