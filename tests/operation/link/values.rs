@@ -77,21 +77,6 @@ async fn a_device_that_its_site_no_longer_has_is_offline_until_it_returns() {
 }
 
 #[tokio::test]
-async fn home_leaves_out_the_device_that_stands_for_a_sites_gateway() {
-    let centre = Gateway::start().await;
-    let site = Site::install(&centre, "north", Gateway::builder()).await;
-    site.connect(&centre, "").await;
-    let own = json!({"c8y_IsDevice": {}, "externalIds": [{"type": "c8y_Serial", "externalId": "tidegate"}]});
-    site.gateway.post("/inventory/managedObjects", &own).await.expect(201);
-    let listed = async |query: &str| {
-        let page = centre.get(&format!("/tidegate/v1/devices?{query}")).await.json();
-        Vec::from_iter(page["devices"].as_array().unwrap().iter().map(|device| text(&device["id"]).to_owned()))
-    };
-    eventually("both devices are at the centre", async || (listed("").await.len() == 2).then_some(())).await;
-    assert_eq!(listed("visible=true").await, ["north:device:fan"]);
-}
-
-#[tokio::test]
 async fn a_device_is_online_at_the_centre_again_when_its_silence_has_ended() {
     let centre = Gateway::start().await;
     let mut clock = StoppedClock::at(&jiff::Timestamp::now().to_string());

@@ -4,7 +4,6 @@ use serde_json::json;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_core::App;
 use tidegate_core::devices::external_id::{self, ExternalId};
-use tidegate_core::devices::hidden::GATEWAY_DEVICE;
 use tidegate_core::devices::managed_object::parse;
 use tidegate_core::devices::storage;
 use tidegate_core::error::ApiError;
@@ -14,7 +13,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
 pub(super) fn external_id() -> ExternalId {
-    ExternalId { kind: "tidegate_Gateway".into(), value: GATEWAY_DEVICE.into() }
+    ExternalId { kind: "tidegate_Gateway".into(), value: "tidegate".into() }
 }
 
 /// Returns the id of the object, if it exists.

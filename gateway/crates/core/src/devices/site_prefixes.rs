@@ -23,12 +23,6 @@ impl SitePrefixes {
         self.0.write().remove(&(tenant.clone(), site.to_owned()));
     }
 
-    /// The prefixes of the tenant's sites, each with its separator.
-    pub(crate) fn list(&self, tenant: &Tenant) -> Vec<String> {
-        let sites = self.0.read();
-        sites.iter().filter(|(owner, _)| owner == tenant).map(|(_, site)| format!("{site}{SITE_SEPARATOR}")).collect()
-    }
-
     /// Whether the tenant has a site.
     pub(crate) fn has_any(&self, tenant: &Tenant) -> bool {
         self.0.read().iter().any(|(owner, _)| owner == tenant)

@@ -54,7 +54,7 @@ impl InstanceStep<'_> {
         }
     }
 
-    /// For a new instance: a command from before a restart or an edit may still be on its way to the device.
+    /// A new instance needs this, because the device may still obey a command from before a restart or an edit.
     pub(super) fn expect_pending_commands(&mut self) {
         for index in 0..self.instance.watched.len() {
             let desired =
