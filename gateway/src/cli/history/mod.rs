@@ -48,7 +48,7 @@ pub(crate) struct HistoryArgs {
     /// Add the time below this limit to the record; give it once, or for each value, with '' for no limit
     #[arg(long, value_name = "NUMBER", requires = "month", conflicts_with = "step", allow_negative_numbers = true)]
     below: Vec<String>,
-    /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value, with '' for no limit
+    /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value
     #[arg(long, value_name = "LIST", requires = "summary")]
     aggregate: Vec<String>,
     /// Device of the values, which are then only names; give it once, or once for each value

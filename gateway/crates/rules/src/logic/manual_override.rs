@@ -54,7 +54,7 @@ impl InstanceStep<'_> {
         }
     }
 
-    /// A new instance needs this, because the device may still obey a command from before a restart or an edit.
+    /// Makes a new instance expect the pending commands from before a restart or an edit, which the device may still obey.
     pub(super) fn expect_pending_commands(&mut self) {
         for index in 0..self.instance.watched.len() {
             let desired =

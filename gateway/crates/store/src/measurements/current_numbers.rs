@@ -144,7 +144,7 @@ pub fn save_statements(sources: &[NumberSource]) -> Vec<Statement> {
 /// each of its measurements has another combination of series.
 pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement> {
     let mut saves: Vec<PendingSave> = Vec::new();
-    // By name, the time of the next number, and the index of the save that covers it.
+    // Maps a name to the time of its next number, and to the index of the save that covers that number.
     let mut next_numbers: FastHashMap<String, (i64, usize)> = FastHashMap::default();
     let mut name = String::new();
     for of_device in sources.chunk_by(|a, b| a.device == b.device) {

@@ -13,14 +13,14 @@ use crate::ObjectRow;
 /// Cache slots, each for one combination of source and series names. A miss only costs a lookup in the table.
 const SLOT_COUNT: usize = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 17;
-/// The single series are forgotten at this count, at which they take about 300 kB.
+/// The cache of single series is cleared at this many entries, which take about 300 kB.
 const MAX_SINGLE_SERIES: usize = 28_000;
 
 /// The series that the table already contains.
 pub(crate) struct SeriesCache {
-    /// A direct-mapped cache.
+    /// A direct-mapped cache of the combinations of series that each source has sent.
     combinations: Vec<u64>,
-    /// Hashes of a source and one series. Equipment that reports only its changes sends ever new combinations of them.
+    /// A hash for each source and series. It covers equipment that reports only changes, whose combinations keep varying.
     single_series: HashSet<u64>,
 }
 
@@ -47,7 +47,7 @@ impl SeriesCache {
         std::mem::replace(&mut self.combinations[(key >> (u64::BITS - SLOT_BITS)) as usize], key) != key
     }
 
-    /// Returns whether any series may be unknown. It parses no JSON.
+    /// Returns whether any series may be unknown. A row without a typed form counts as unknown, to avoid parsing its JSON.
     fn add_single_series(&mut self, row: &ObjectRow) -> bool {
         let Some(typed) = &row.typed else { return true };
         let mut has_new_series = false;
