@@ -529,7 +529,8 @@ async fn compiler_time_and_memory_are_limited() {
     // The small component compiles within the limits, and is then rejected because it is not a plugin.
     let small = busywork_component(1, 10);
     for (limit, large) in [
-        ("compile_seconds = 1", busywork_component(200, 2_000)),
+        // A fast machine needs several seconds for this one.
+        ("compile_seconds = 1", busywork_component(1_000, 2_000)),
         ("compile_bytes = 134217728", busywork_component(1, 100_000)),
     ] {
         let gateway = Gateway::with_config(&format!("[plugins]\n{limit}\n")).await;
