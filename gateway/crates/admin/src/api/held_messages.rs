@@ -27,6 +27,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::dead_letters::StoredMessage;
 use super::plugins::TAG;
+use super::plugins::data_access::find_accessible_route;
 use super::support::discard::{all_parameter, parse_all};
 use super::support::pagination::{limit_parameter, parse_limit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -189,6 +190,6 @@ async fn discard(
 
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.
 fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let route = super::plugins::canary::find_route(app, caller, id)?;
+    let route = find_accessible_route(app, caller, id)?;
     Some(route).filter(|route| !route.topic.is_subscription_owned()).ok_or_else(not_found)
 }

@@ -12,7 +12,6 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use tidegate_audit::check_output_access;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
@@ -39,6 +38,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::canary_json::{Canary, CanaryView, NewCanary, PluginRollback};
+use super::data_access::find_accessible_route;
 use super::rollback::RolloutState;
 use super::{TAG, input_canary};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -79,7 +79,7 @@ async fn get(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let route = find_route(&app, &caller, &id)?;
+    let route = find_accessible_route(&app, &caller, &id)?;
     if route.canary.is_none() && route.extension.rolled_back.is_none() {
         return Err(no_canary());
     }
@@ -278,17 +278,9 @@ async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, rea
     }
 }
 
-/// Looks up the subscription's route in the caller's tenant.
-pub(crate) fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let tenant = &caller.principal.tenant;
-    let route = lookup::find_route(app, tenant, id)?;
-    check_output_access(app, &caller.principal, route.id)?;
-    Ok(route)
-}
-
 /// A canary decides what the outputs of the subscription's topic send.
 fn find_route_to_change(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let route = find_route(app, caller, id)?;
+    let route = find_accessible_route(app, caller, id)?;
     check_subscription_change(app, &caller.principal, &route.topic.name, route.topic.non_persistent)?;
     Ok(route)
 }
@@ -300,7 +292,7 @@ fn check_unchanged(
     id: &str,
     expected: &Arc<SubscriptionRoute>,
 ) -> Result<(), ApiError> {
-    if Arc::ptr_eq(&find_route(app, caller, id)?, expected) {
+    if Arc::ptr_eq(&find_accessible_route(app, caller, id)?, expected) {
         return Ok(());
     }
     let message = "The subscription was changed by another request. Try again.";

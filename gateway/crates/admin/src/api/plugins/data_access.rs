@@ -1,13 +1,28 @@
-//! Who may read what a plugin has stored or logged for a subscription. Both can quote the subscription's messages.
+//! Who may see a subscription's route, and what its plugins have stored or logged, which can quote its messages.
+
+use std::sync::Arc;
 
 use tidegate_audit::check_output_access;
 use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_ngsi::DEVICE_READ_ROLES;
 use tidegate_server::access::{Principal, Role};
+use tidegate_server::http::caller::Caller;
 
 use crate::AdminState;
+
+/// Looks up a subscription's route in the caller's tenant. An output of the audit log needs the role for that log.
+pub(crate) fn find_accessible_route(
+    app: &AdminState,
+    caller: &Caller,
+    id: &str,
+) -> Result<Arc<SubscriptionRoute>, ApiError> {
+    let route = lookup::find_route(app, &caller.principal.tenant, id)?;
+    check_output_access(app, &caller.principal, route.id)?;
+    Ok(route)
+}
 
 /// Checks that the user may read the messages of a subscription, an output or an NGSI-LD subscription.
 pub(super) fn check_message_access(

@@ -2,7 +2,7 @@
 
 pub mod canary;
 pub mod canary_json;
-mod data_access;
+pub(crate) mod data_access;
 pub mod explain;
 pub mod explain_formats;
 pub mod fresh_instance;
