@@ -20,6 +20,7 @@ use crate::harness::Gateway;
 
 /// Allows for a driver's longest backoff and a command's timeout, one after the other, on a busy machine.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_SHOWN_VIOLATIONS: usize = 20;
@@ -97,6 +98,7 @@ pub(super) async fn check_site_reports_outage(site: &Site, outage: Outage) {
 /// Waits until there are no violations. Panics with the remaining ones after [`SETTLE_TIMEOUT`].
 pub(super) async fn settle(site: &Site, invariant: &str, violations: impl AsyncFn() -> Vec<String>) {
     let started = Instant::now();
+    let mut next_progress = PROGRESS_INTERVAL;
     loop {
         growth::assert_no_feedback(site);
         let poll_started = Instant::now();
@@ -108,6 +110,10 @@ pub(super) async fn settle(site: &Site, invariant: &str, violations: impl AsyncF
             let shown = found[..found.len().min(MAX_SHOWN_VIOLATIONS)].join("\n  ");
             let problems = status::problems(&site.gateway).await;
             panic!("violated: {invariant}\n  {shown}\n{} in all. The site's status lists {problems:#?}", found.len());
+        }
+        if started.elapsed() > next_progress {
+            log(&format!("still waiting until {invariant}: {} ({} in all)", found[0], found.len()));
+            next_progress += PROGRESS_INTERVAL;
         }
         // A check that is slow must leave the gateways time to catch up.
         tokio::time::sleep((poll_started.elapsed() * 3).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
