@@ -118,15 +118,29 @@ async fn hundred_sites_connect_at_once_beside_a_stuck_one() {
 }
 
 #[tokio::test]
+async fn a_clone_without_the_equipment_does_not_take_it_offline() {
+    let centre = Gateway::start().await;
+    let north = MockSite::enrol(&centre, "north").await;
+    north.send(&centre, &json!({"devices": [{"address": "pump", "descriptions": {}}]})).await.expect(200);
+    north.reading(&centre, "pump", "flow").await.expect(204);
+    for instance in [1, 2, 1, 2, 1] {
+        north.poll_as(&centre, instance).await;
+    }
+    assert_eq!(north.status(&centre).await["isKeyShared"], true);
+
+    north.send(&centre, &json!({"existing": []})).await.expect(204);
+    let pump = device(&centre, "north:device:pump").await;
+    assert_ne!(pump["online"], false);
+    assert_eq!(pump["values"]["flow"].get("quality"), None);
+}
+
+#[tokio::test]
 async fn two_gateways_with_one_key_are_a_problem_but_restarts_are_not() {
     let centre = Gateway::start().await;
     let north = MockSite::enrol(&centre, "north").await;
     let has_conflict_after = async |instances: &[u64]| {
         for instance in instances {
-            let poll = json!({"poll": {
-                "instance": instance, "session": 1, "open": [], "heartbeatSeconds": 60, "wait": false,
-            }});
-            north.send(&centre, &poll).await.expect(200);
+            north.poll_as(&centre, *instance).await;
         }
         centre.get("/tidegate/v1/status").await.text().contains("The site north is claimed by several gateways")
     };

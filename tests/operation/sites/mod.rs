@@ -48,6 +48,12 @@ impl MockSite {
         self.report(centre, &json!({"version": "1.2.3"})).await
     }
 
+    /// Each start of a site's output is another `instance`.
+    async fn poll_as(&self, centre: &Gateway, instance: u64) {
+        let poll = json!({"instance": instance, "session": 1, "open": [], "heartbeatSeconds": 60, "wait": false});
+        self.send(centre, &json!({"poll": poll})).await.expect(200);
+    }
+
     async fn data(&self, centre: &Gateway, device: &str, api: &str, bodies: &[Value]) -> TestResponse {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let item = |body| {

@@ -1,6 +1,6 @@
-//! Tracks which devices have a connection of their own, and which are behind a link that is down.
+//! Tracks which devices have a connection of their own, and which devices of sites are unreachable.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,7 +11,16 @@ use tidegate_base::fast_hash::FastHashMap;
 pub struct DeviceConnections {
     /// The number of open connections of each connected device.
     counts: Arc<Mutex<FastHashMap<u64, usize>>>,
-    unreachable: Arc<Mutex<BTreeSet<u64>>>,
+    unreachable: Arc<Mutex<BTreeMap<u64, UnreachableCause>>>,
+}
+
+/// Why a device of a site is offline, whatever it has last reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnreachableCause {
+    /// The site delivers no current values, so nothing is known about the device.
+    SiteUnavailable,
+    /// The site no longer has the device.
+    Withdrawn,
 }
 
 /// Counts as a connection of a device until it is dropped.
@@ -31,19 +40,18 @@ impl DeviceConnections {
         self.counts.lock().contains_key(&device)
     }
 
-    /// An unreachable device is offline, whatever it has last reported.
-    pub fn set_reachable(&self, device: u64, is_reachable: bool) {
+    /// `None` makes the device reachable again.
+    pub fn set_unreachable_cause(&self, device: u64, cause: Option<UnreachableCause>) {
         let mut unreachable = self.unreachable.lock();
-        if is_reachable {
-            unreachable.remove(&device);
-        } else {
-            unreachable.insert(device);
-        }
+        match cause {
+            Some(cause) => unreachable.insert(device, cause),
+            None => unreachable.remove(&device),
+        };
     }
 
-    /// Whether the device belongs to a site whose link is down, or that no longer has the device.
-    pub fn is_unreachable(&self, device: u64) -> bool {
-        self.unreachable.lock().contains(&device)
+    /// Returns `None` if the device is reachable, or belongs to no site.
+    pub fn unreachable_cause(&self, device: u64) -> Option<UnreachableCause> {
+        self.unreachable.lock().get(&device).copied()
     }
 }
 

@@ -120,7 +120,7 @@ pub(crate) async fn offline_among(app: &App, devices: &[u64]) -> sqlx::Result<BT
 }
 
 fn is_online(app: &App, id: u64, reported: Option<bool>) -> Option<bool> {
-    if app.device_connections.is_unreachable(id) {
+    if app.device_connections.unreachable_cause(id).is_some() {
         return Some(false);
     }
     if app.device_connections.is_connected(id) {

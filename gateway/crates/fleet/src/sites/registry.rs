@@ -171,11 +171,6 @@ impl Sites {
         Ok(self.app.writer.commit_bookkeeping(vec![Statement { sql, values: vec![Value::Text(others)] }]).await?)
     }
 
-    /// Whether the device has belonged to a site that no longer has it.
-    pub fn is_withdrawn(&self, device: u64) -> bool {
-        self.site_of(device).is_some_and(|site| site.record.lock().withdrawn.contains(&device))
-    }
-
     /// Call this when the site describes a device, which ends its withdrawal.
     pub(crate) fn confirm_device(&self, site: &Site, device: u64) {
         let mut record = site.record.lock();
@@ -186,6 +181,6 @@ impl Sites {
 
     pub(super) fn forget_device(&self, device: u64) {
         self.by_device.write().remove(&device);
-        self.app.device_connections.set_reachable(device, true);
+        self.app.device_connections.set_unreachable_cause(device, None);
     }
 }

@@ -10,6 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_base::time::time_zones;
 use tidegate_core::App;
+use tidegate_core::devices::connections::UnreachableCause;
 use tidegate_server::access::DEFAULT_TENANT;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -136,8 +137,12 @@ impl SiteRecord {
     /// Marks devices as offline while the site delivers no current values, or after it has withdrawn them.
     pub(super) fn update_reachability<'a>(&self, devices: impl IntoIterator<Item = &'a u64>, app: &App) {
         for device in devices {
-            let is_reachable = self.has_current_values() && !self.withdrawn.contains(device);
-            app.device_connections.set_reachable(*device, is_reachable);
+            let cause = if self.withdrawn.contains(device) {
+                Some(UnreachableCause::Withdrawn)
+            } else {
+                (!self.has_current_values()).then_some(UnreachableCause::SiteUnavailable)
+            };
+            app.device_connections.set_unreachable_cause(*device, cause);
         }
     }
 

@@ -12,6 +12,7 @@ use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
 use tidegate_core::current_values::checks::{DegradedValue, degraded_values};
+use tidegate_core::devices::connections::UnreachableCause;
 use tidegate_core::devices::descriptions;
 use tidegate_core::devices::status::offline_ids;
 use tidegate_core::error::ApiError;
@@ -71,7 +72,8 @@ pub(super) async fn observe(
     }
     let is_unreachable = |subject: &AlarmSubject| match subject {
         AlarmSubject::Device(id) => {
-            (app.device_connections.is_unreachable(*id) && !app.sites.is_withdrawn(*id)) || behind_hubs.contains(id)
+            let cause = app.device_connections.unreachable_cause(*id);
+            cause == Some(UnreachableCause::SiteUnavailable) || behind_hubs.contains(id)
         }
         AlarmSubject::Part(_) => false,
     };

@@ -127,9 +127,11 @@ impl Centre {
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
             LinkRequest::Existing(addresses) => {
-                let existing =
-                    addresses.iter().filter_map(|address| self.sites.find_device(&sender.site, address)).collect();
-                self.sites.withdraw_others(&sender.site, &existing).await?;
+                // The list of one gateway says nothing about the devices of another.
+                if !self.is_key_shared(sender, link, None).await {
+                    let existing = addresses.iter().filter_map(|address| self.sites.find_device(&sender.site, address));
+                    self.sites.withdraw_others(&sender.site, &existing.collect()).await?;
+                }
             }
             LinkRequest::Report { heartbeat_seconds, report } => {
                 let report = report.within_limits();
