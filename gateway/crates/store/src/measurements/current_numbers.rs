@@ -15,13 +15,13 @@ const MAX_ROWS_PER_DEVICE: i64 = 4000;
 /// A measurement that is dated this close to its arrival is on time.
 const ON_TIME_MS: i64 = 5_000;
 
-/// The condition is that of [`NumberSource::supersedes`].
+/// The condition is that of [`NumberSource::supersedes`]. Its last part stands for an earlier number that is not saved.
 const SAVE: &str =
     "INSERT INTO current_number(device, fragment, name, json, unit, time, dated, measurement, since, doubts)
     SELECT id, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?8, ?9 FROM managed_object WHERE id = ?1
     ON CONFLICT DO UPDATE SET json = ?4, unit = ?5, time = ?6, dated = ?7, measurement = ?8, since = ?8,
       doubts = iif(?9, doubts + 1, 0)
-    WHERE (?6, ?8) >= (time, measurement) OR time > ?10 AND since < ?8";
+    WHERE (?6, ?8) >= (time, measurement) OR time > ?10 AND since < ?8 OR time > ?11 AND since < ?12";
 const MARK_CURRENT: &str = "UPDATE current_number SET since = max(since, ifnull((SELECT max(id) FROM measurement), 0))
     WHERE device = ? AND measurement = ?";
 /// A search that has started earlier may have missed the new measurements.
@@ -67,6 +67,10 @@ impl NumberSource {
         self.arrival_ms.saturating_add(if is_on_time { ON_TIME_MS } else { MAX_AHEAD_MS })
     }
 
+    fn horizon(&self) -> Horizon {
+        Horizon { time_ms: self.horizon_ms(), measurement: self.position.id }
+    }
+
     /// Visits each number with its name and unit.
     pub fn for_each_number(&self, mut visit: impl FnMut(&NamedValue<'_>, Number, String)) {
         self.visit_values(|value| {
@@ -98,21 +102,31 @@ impl NumberSource {
             Value::Int(self.position.id.cast_signed()),
             Value::Int(self.is_doubtful.into()),
         ];
-        Some(PendingSave { measurement: self.position.id, values, horizon_ms: self.horizon_ms() })
+        let horizon = self.horizon();
+        Some(PendingSave { values, own: horizon, earliest: horizon })
     }
+}
+
+/// A measurement replaces a number that is dated after this time, and was current before the measurement arrived.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Horizon {
+    time_ms: i64,
+    measurement: u64,
 }
 
 /// The parameters of [`SAVE`] for one number.
 struct PendingSave {
-    /// The id of the number's measurement.
-    measurement: u64,
     values: [Value; 9],
-    horizon_ms: i64,
+    /// The horizon of the number's measurement.
+    own: Horizon,
+    /// The earliest horizon among this number and those that it makes unnecessary to save.
+    earliest: Horizon,
 }
 
 impl PendingSave {
     fn into_statement(self) -> Statement {
-        Statement { sql: SAVE, values: self.values.into_iter().chain([Value::Int(self.horizon_ms)]).collect() }
+        let horizons = [self.own.time_ms, self.earliest.time_ms, self.earliest.measurement.cast_signed()];
+        Statement { sql: SAVE, values: self.values.into_iter().chain(horizons.map(Value::Int)).collect() }
     }
 }
 
@@ -157,11 +171,11 @@ pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement>
                 // A measurement can repeat a name, and its last number then counts.
                 if let Some((next_ms, save)) = next_numbers.get_mut(&name)
                     && *next_ms >= source.time_ms
-                    && saves[*save].measurement != source.position.id
+                    && saves[*save].own.measurement != source.position.id
                 {
                     *next_ms = source.time_ms;
                     // The save must also replace a stored number from the future that this one would have replaced.
-                    saves[*save].horizon_ms = saves[*save].horizon_ms.min(source.horizon_ms());
+                    saves[*save].earliest = saves[*save].earliest.min(source.horizon());
                 } else if let Some(save) = source.prepare_save(value) {
                     // Nothing looks up the names of a device's first measurement, which is often its only one.
                     if index > 0 {
@@ -171,7 +185,7 @@ pub(super) fn save_newest_statements(sources: &[NumberSource]) -> Vec<Statement>
                 }
             });
         }
-        saves[first_save..].sort_by_key(|save| save.measurement);
+        saves[first_save..].sort_by_key(|save| save.own.measurement);
     }
     let mut statements = saves.into_iter().map(PendingSave::into_statement).collect();
     finish_statements(sources, &mut statements);
@@ -185,4 +199,89 @@ fn finish_statements(sources: &[NumberSource], statements: &mut Vec<Statement>) 
     let devices = Value::Text(sources.iter().map(|source| source.device).collect::<serde_json::Value>().to_string());
     statements.push(Statement { sql: RENEW_DOUBTS, values: vec![devices.clone()] });
     statements.push(Statement { sql: TRIM, values: vec![devices, Value::Int(MAX_ROWS_PER_DEVICE)] });
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use proptest::prelude::*;
+    use rusqlite::{Connection, params_from_iter};
+
+    use super::*;
+
+    const NAMES: [&str; 3] = ["a", "b", "c"];
+    const FIRST_ID: u64 = 10;
+
+    /// The seconds since the previous arrival, the seconds by which it is dated ahead, and the indices of its names.
+    type Report = (i64, i64, Vec<usize>);
+
+    fn reports() -> impl Strategy<Value = Vec<Report>> {
+        let ahead = prop_oneof![3 => -5..=5i64, 1 => -200..=200i64];
+        prop::collection::vec((0..60i64, ahead, prop::collection::vec(0..NAMES.len(), 1..4)), 1..8)
+    }
+
+    fn to_sources(reports: &[Report]) -> Vec<NumberSource> {
+        let mut arrival_ms = 0;
+        let to_source = |(id, (pause, ahead, names)): (u64, &Report)| {
+            arrival_ms += pause * 1000;
+            let time_ms = arrival_ms + ahead * 1000;
+            let field =
+                |(index, name): (usize, &usize)| format!(r#""{}":{{"v":{{"value":{id}{index}}}}}"#, NAMES[*name]);
+            let body = Vec::from_iter(names.iter().enumerate().map(field)).join(",").into();
+            NumberSource {
+                device: 1,
+                position: Position { time_ms, id },
+                time_ms,
+                arrival_ms,
+                body,
+                is_doubtful: false,
+            }
+        };
+        (FIRST_ID..).zip(reports).map(to_source).collect()
+    }
+
+    /// Returns the numbers by name. Before the statements, each is 0, has `time_ms`, and is current since `since`.
+    fn numbers_after(statements: &[Statement], time_ms: i64, since: u64) -> Vec<String> {
+        let connection = Connection::open_in_memory().unwrap();
+        let migration = include_str!("../../migrations/0059_current_values.sql");
+        let (table, _) = migration.split_once("INSERT INTO current_number").unwrap();
+        connection.execute_batch(&format!("{table} CREATE TABLE managed_object AS SELECT 1 AS id;")).unwrap();
+        for name in NAMES {
+            let sql = "INSERT INTO current_number VALUES (1, ?1, 'v', '0', '', ?2, ?2, 1, ?3, 0)";
+            connection.execute(sql, (name, time_ms, since.cast_signed())).unwrap();
+        }
+        for statement in statements {
+            connection.execute(statement.sql, params_from_iter(&statement.values)).unwrap();
+        }
+        let mut query = connection.prepare("SELECT json FROM current_number ORDER BY fragment").unwrap();
+        query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+    }
+
+    fn save_every_number(sources: &[NumberSource]) -> Vec<Statement> {
+        sources.chunks(1).flat_map(save_newest_statements).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn saving_the_newest_numbers_equals_saving_all(reports in reports(), stored_seconds in -10..500i64) {
+            let sources = to_sources(&reports);
+            let numbers = |statements: Vec<Statement>| numbers_after(&statements, stored_seconds * 1000, 1);
+            prop_assert_eq!(numbers(save_newest_statements(&sources)), numbers(save_every_number(&sources)));
+        }
+
+        #[test]
+        fn only_a_later_measurement_replaces_a_number_that_was_imported_meanwhile(
+            reports in reports(),
+            imported_seconds in -10..500i64,
+            since in FIRST_ID..FIRST_ID + 7,
+        ) {
+            let sources = to_sources(&reports);
+            let numbers = |statements: Vec<Statement>| numbers_after(&statements, imported_seconds * 1000, since);
+            let expected = numbers(save_every_number(&sources));
+            for (number, expected) in numbers(save_newest_statements(&sources)).into_iter().zip(expected) {
+                prop_assert!(number == expected || number == "0", "{number} instead of {expected}");
+            }
+        }
+    }
 }

@@ -105,23 +105,13 @@ mod tests {
     use tidegate_base::config;
 
     use super::*;
+    use crate::measurements::empty_row;
     use crate::{ObjectRow, Store, StoreError, WriteConnection, WriteEffect};
 
     const PAGES: i64 = 1024;
 
     fn row(id: u64, source: u64) -> ObjectRow {
-        ObjectRow {
-            id,
-            tenant: "edge".into(),
-            source,
-            kind: "t".into(),
-            time_ms: i64::from(u32::MAX),
-            created_ms: 0,
-            body: Bytes::from_static(b"\"a\":1"),
-            series: 0,
-            typed: None,
-            current_ms: None,
-        }
+        ObjectRow { time_ms: i64::from(u32::MAX), body: Bytes::from_static(b"\"a\":1"), ..empty_row(id, source) }
     }
 
     /// Stores one measurement for each of 500 devices.

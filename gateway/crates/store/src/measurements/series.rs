@@ -93,6 +93,7 @@ mod tests {
     use tidegate_base::typed_measurement::{ReadingSpans, TypedMeasurement};
 
     use super::*;
+    use crate::measurements::empty_row;
 
     /// Each letter of `names` is a series.
     fn row(id: u64, source: u64, names: &str) -> ObjectRow {
@@ -103,18 +104,8 @@ mod tests {
             unit: None,
         });
         let typed = TypedMeasurement::new("t".into(), None, format!("7{names}"), spans).unwrap();
-        ObjectRow {
-            id,
-            tenant: "edge".into(),
-            source,
-            kind: "t".into(),
-            time_ms: 0,
-            created_ms: 0,
-            body: bytes::Bytes::new(),
-            series: BuildHasherDefault::<DefaultHasher>::default().hash_one(names),
-            typed: Some(typed.into()),
-            current_ms: None,
-        }
+        let series = BuildHasherDefault::<DefaultHasher>::default().hash_one(names);
+        ObjectRow { series, typed: Some(typed.into()), ..empty_row(id, source) }
     }
 
     #[test]
@@ -122,5 +113,13 @@ mod tests {
         let reports = [(1, "abc"), (1, "abc"), (1, "bc"), (1, "ad"), (2, "a"), (1, "db")];
         let rows = Vec::from_iter((1..).zip(reports).map(|(id, (source, names))| row(id, source, names)));
         assert_eq!(SeriesCache::default().record(&rows), [1, 4, 5]);
+    }
+
+    #[test]
+    fn a_full_cache_forgets_its_series_and_reports_them_as_new() {
+        let mut cache = SeriesCache::default();
+        cache.record(&Vec::from_iter((1..=MAX_SINGLE_SERIES as u64).map(|id| row(id, id, "ab"))));
+        assert!(cache.single_series.len() <= MAX_SINGLE_SERIES);
+        assert_eq!(cache.record(&[row(7, 1, "a")]), [7]);
     }
 }

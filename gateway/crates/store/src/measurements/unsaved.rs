@@ -241,20 +241,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::measurements::empty_row;
 
     fn row(id: u64, source: u64, series: u64) -> ObjectRow {
-        ObjectRow {
-            id,
-            tenant: "edge".into(),
-            source,
-            kind: "t".into(),
-            time_ms: 0,
-            current_ms: Some(0),
-            created_ms: 0,
-            body: Bytes::from_static(br#""a":{"a":{"value":1}},"b":{"b":{"value":2}}"#),
-            series,
-            typed: None,
-        }
+        let body = Bytes::from_static(br#""a":{"a":{"value":1}},"b":{"b":{"value":2}}"#);
+        ObjectRow { current_ms: Some(0), body, series, ..empty_row(id, source) }
     }
 
     fn started() -> UnsavedMeasurements {
@@ -298,7 +289,7 @@ mod tests {
         }
         let statements = unsaved.begin_save().unwrap().flat_map(|commit| commit.statements);
         let saved = statements.filter_map(|statement| match &statement.values[..] {
-            [_, _, Value::Text(name), Value::Text(number), .., Value::Int(horizon_ms)] => {
+            [_, _, Value::Text(name), Value::Text(number), .., Value::Int(horizon_ms), _] => {
                 Some(format!("{name}={number} {horizon_ms}"))
             }
             _ => None,
