@@ -77,6 +77,30 @@ async fn the_centre_refuses_outdated_invalid_and_oversized_requests() {
 }
 
 #[tokio::test]
+async fn messages_of_a_restored_site_arrive_although_their_ids_and_times_are_known() {
+    let centre = Gateway::start().await;
+    let enrolled = centre.post("/tidegate/v1/sites", &json!({"name": "north"})).await.expect(201).json();
+    let request = || centre.call("POST", LINK).user("north", &text(&enrolled["key"]));
+    let greeting = request().json(&json!({"results": []})).await.expect(412);
+    let send = |items: &[Value]| request().header(STAMP, greeting.header(STAMP).unwrap()).json(&data(items));
+    let time = "2027-01-05T12:00:00Z";
+    let alarm = |status| json!({"type": "window", "time": time, "text": "Open", "severity": "MAJOR", "status": status});
+    let count = |value| json!({"type": "t", "time": time, "Count": {"Count": {"value": value}}});
+    let before =
+        [item(1, "alarms", &alarm("ACTIVE")), item(2, "measurements", &count(1)), item(3, "measurements", &count(2))];
+    send(&before).await.expect(204);
+
+    // The backup had only the first message.
+    let after = [before[0].clone(), item(2, "alarms", &alarm("CLEARED")), item(3, "measurements", &count(3))];
+    for _ in 0..2 {
+        send(&after).await.expect(204);
+    }
+    assert_eq!(stored_counts(&centre, "/tidegate/v1/devices/north:device:fan").await, [1, 2, 3]);
+    let alarms = centre.get("/alarm/alarms").await.expect(200).json();
+    assert_eq!(Vec::from_iter(alarms["alarms"].as_array().unwrap().iter().map(|alarm| &alarm["status"])), ["CLEARED"]);
+}
+
+#[tokio::test]
 async fn a_site_explains_bad_settings_and_an_endpoint_that_takes_no_sites() {
     let site = Gateway::with_config(SITE_CONFIG).await;
     let endpoint = MockEndpoint::start().await;

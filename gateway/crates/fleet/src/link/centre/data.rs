@@ -88,7 +88,7 @@ impl Centre {
         for item in &request.items {
             let mut parsed = ParsedItem::parse(item, now_ms, (&app.config).into())?;
             parsed.set_alarm_origin(site.id, alarm_delivery(item, &progress.compared));
-            keys.push(MessageKey { id: item.id, time_ms: parsed.time_ms });
+            keys.push(MessageKey::new(item, parsed.time_ms));
             new.push(parsed);
         }
         let mut repeats = stored.delivered.find_repeats(request.output, &keys).into_iter();

@@ -1,14 +1,18 @@
 //! Recognizes the messages that a site sends again, after a lost response or a crash.
 //!
-//! The highest id would not do: dead letters and held messages arrive out of order, and a site with a new database
-//! counts from the start. So the centre keeps the exact ids of recent batches with the times that they span, and
-//! commits them with the data. Beyond the limits, a message is stored twice rather than not at all.
+//! The highest id would not do: dead letters and held messages arrive out of order, and a site with a restored or a new
+//! database uses its ids again. So the centre keeps the exact ids of recent batches, with a checksum of each message and
+//! the times that they span, and commits them with the data. Beyond the limits, a message is stored twice rather than
+//! not at all.
 
 use std::collections::VecDeque;
 
+use aws_lc_rs::digest::{Context, SHA256};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use crate::link::wire::Checkpoint;
+use crate::link::wire::{Checkpoint, DataItem};
 
 /// A crash makes a site repeat the batches of about one second, and each of them has waited for a flush.
 const MAX_BATCHES: usize = 32;
@@ -16,10 +20,25 @@ const MAX_IDS: usize = 8000;
 /// Small batches are merged up to this many ids, so that the rows of many sites share a database page.
 const MAX_MERGED_IDS: usize = 16;
 
+/// Short, because each request writes all of them. It matters only if both the id and the time of a new message match.
+type Checksum = [u8; 2];
+
 #[derive(Clone, Copy)]
 pub(super) struct MessageKey {
-    pub(super) id: u64,
+    id: u64,
     pub(super) time_ms: i64,
+    /// The time is not enough, because the end of an alarm has the time of its last occurrence, and readings can be late.
+    checksum: Checksum,
+}
+
+impl MessageKey {
+    pub(super) fn new(item: &DataItem, time_ms: i64) -> Self {
+        let mut digest = Context::new(&SHA256);
+        digest.update(item.device.as_bytes());
+        digest.update(item.body.get().as_bytes());
+        let checksum = *digest.finish().as_ref().first_chunk().expect("invariant: a digest is longer");
+        Self { id: item.id, time_ms, checksum }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -29,18 +48,37 @@ struct DeliveredBatch {
     times: (i64, i64),
     /// The differences between the sorted ids, starting from 0. They are short, and each request writes all of them.
     steps: Vec<u64>,
+    /// In Base64, in the order of the ids. Empty if an earlier version has stored the batch.
+    #[serde(default)]
+    checksums: String,
     /// How many further batches this entry includes.
     #[serde(default)]
     merged: usize,
 }
 
 impl DeliveredBatch {
+    fn new(output: u64, times: (i64, i64), mut messages: Vec<(u64, Checksum)>, merged: usize) -> Self {
+        messages.sort_unstable();
+        let (mut steps, checksums): (Vec<u64>, Vec<Checksum>) = messages.into_iter().unzip();
+        for index in (1..steps.len()).rev() {
+            steps[index] -= steps[index - 1];
+        }
+        Self { output, times, steps, checksums: BASE64_STANDARD_NO_PAD.encode(checksums.as_flattened()), merged }
+    }
+
     fn ids(&self) -> Vec<u64> {
         let mut ids = self.steps.clone();
         for index in 1..ids.len() {
             ids[index] = ids[index].saturating_add(ids[index - 1]);
         }
         ids
+    }
+
+    /// The sorted ids with their checksums, or `None` if the batch has no checksums.
+    fn messages(&self) -> Option<Vec<(u64, Checksum)>> {
+        let bytes = BASE64_STANDARD_NO_PAD.decode(&self.checksums).ok().filter(|bytes| !bytes.is_empty())?;
+        let (checksums, _) = bytes.as_chunks();
+        Some(self.ids().into_iter().zip(checksums.iter().copied()).collect())
     }
 }
 
@@ -55,8 +93,13 @@ impl DeliveredBatches {
         for batch in self.0.iter().filter(|batch| batch.output == output) {
             let (earliest_ms, latest_ms) = batch.times;
             let ids = batch.ids();
+            let messages = batch.messages();
             for (key, is_repeat) in keys.iter().zip(&mut repeats) {
-                *is_repeat |= (earliest_ms..=latest_ms).contains(&key.time_ms) && ids.binary_search(&key.id).is_ok();
+                let is_listed = match &messages {
+                    Some(messages) => messages.binary_search(&(key.id, key.checksum)).is_ok(),
+                    None => ids.binary_search(&key.id).is_ok(),
+                };
+                *is_repeat |= is_listed && (earliest_ms..=latest_ms).contains(&key.time_ms);
             }
         }
         repeats
@@ -65,19 +108,17 @@ impl DeliveredBatches {
     pub(super) fn add(&mut self, output: u64, keys: &[MessageKey]) {
         let times = || keys.iter().map(|key| key.time_ms);
         let Some(mut times) = times().min().zip(times().max()) else { return };
-        let mut steps: Vec<u64> = keys.iter().map(|key| key.id).collect();
+        let mut messages: Vec<_> = keys.iter().map(|key| (key.id, key.checksum)).collect();
         let mut merged = 0;
-        let fits = |last: &mut DeliveredBatch| last.output == output && last.steps.len() + keys.len() <= MAX_MERGED_IDS;
-        if let Some(last) = self.0.pop_back_if(fits) {
-            steps.extend(last.ids());
+        let can_merge = |last: &mut DeliveredBatch| {
+            last.output == output && !last.checksums.is_empty() && last.steps.len() + keys.len() <= MAX_MERGED_IDS
+        };
+        if let Some(last) = self.0.pop_back_if(can_merge) {
+            messages.extend(last.messages().unwrap_or_default());
             times = (times.0.min(last.times.0), times.1.max(last.times.1));
             merged = last.merged + 1;
         }
-        steps.sort_unstable();
-        for index in (1..steps.len()).rev() {
-            steps[index] -= steps[index - 1];
-        }
-        self.0.push_back(DeliveredBatch { output, times, steps, merged });
+        self.0.push_back(DeliveredBatch::new(output, times, messages, merged));
         while self.can_forget_oldest() {
             self.0.pop_front();
         }
@@ -106,7 +147,7 @@ mod tests {
     use super::*;
 
     fn key(id: u64, time_ms: i64) -> MessageKey {
-        MessageKey { id, time_ms }
+        MessageKey { id, time_ms, checksum: [id.to_be_bytes()[7], 1] }
     }
 
     #[test]
@@ -117,6 +158,8 @@ mod tests {
         assert_eq!(delivered.find_repeats(1, &batch), [true; 3]);
         assert_eq!(delivered.find_repeats(1, &[key(11, 105)]), [false], "a dead letter or a held message");
         assert_eq!(delivered.find_repeats(1, &[key(12, 900)]), [false], "a new database");
+        let other_content = MessageKey { checksum: [12, 2], ..key(12, 100) };
+        assert_eq!(delivered.find_repeats(1, &[other_content]), [false], "a restored database");
         assert_eq!(delivered.find_repeats(2, &[key(12, 100)]), [false], "another output");
     }
 
