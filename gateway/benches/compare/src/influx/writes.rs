@@ -52,25 +52,23 @@ fn compare(run: &BenchmarkRun, writers: usize, disk: Disk) -> Result<TableRow> {
     };
     let testbed = Testbed::new(run)?;
     let influx = InfluxDb::start(&testbed, disk, "")?;
-    let gateway = testbed.start_gateway(&run.current, &[])?;
-    let endpoint = InfluxEndpoint::of_gateway(&gateway);
-    endpoint.connect()?.query("CREATE DATABASE site")?;
-    let servers = [
-        WriteServer { name: run.current.name.clone(), endpoint, process: &gateway.process },
-        WriteServer {
-            name: INFLUXDB.label()?,
-            endpoint: InfluxEndpoint::of_influxdb(&influx),
-            process: &influx.process,
-        },
-    ];
+    let gateways = run.binaries().map(|binary| testbed.start_gateway(binary, &[])).collect::<Result<Vec<_>>>()?;
+    let mut servers = Vec::new();
+    for (binary, gateway) in run.binaries().zip(&gateways) {
+        let endpoint = InfluxEndpoint::of_gateway(gateway);
+        endpoint.connect()?.query("CREATE DATABASE site")?;
+        servers.push(WriteServer { name: binary.name.clone(), endpoint, process: &gateway.process });
+    }
+    let endpoint = InfluxEndpoint::of_influxdb(&influx);
+    servers.push(WriteServer { name: INFLUXDB.label()?, endpoint, process: &influx.process });
 
-    let mut rates = [Vec::new(), Vec::new()];
+    let mut rates = vec![Vec::new(); servers.len()];
     let mut start = metrics::now() - DAY / 2;
     for round in 0..=rounds {
         let end = start + (batches_per_round / writers) as i64 * SECONDS_PER_BATCH;
         let load = (0..writers).map(|writer| generate_batches(writer, start..end)).collect::<Result<Vec<_>>>()?;
         start = end;
-        for index in [round % 2, (round + 1) % 2] {
+        for index in (0..servers.len()).map(|offset| (round + offset) % servers.len()) {
             let server = &servers[index];
             let rate = server.run_round(run, disk, &load).context(server.name.clone())?;
             // The first round creates the series, and is the warm-up.
@@ -88,7 +86,8 @@ fn compare(run: &BenchmarkRun, writers: usize, disk: Disk) -> Result<TableRow> {
         server.endpoint.connect()?.ensure_values(values).context(server.name.clone())?;
         row.add(&server.name, format!("{:.0}/s", median(rates.iter().copied())));
     }
-    let ratio = row.add_ratios(rates[0].iter().zip(&rates[1]).map(|(rate, baseline)| rate / baseline).collect());
+    let (own_rates, influx_rates) = (&rates[0], &rates[servers.len() - 1]);
+    let ratio = row.add_ratios(own_rates.iter().zip(influx_rates).map(|(rate, baseline)| rate / baseline).collect());
     row.add_target(Target::at_least(ratio, 1.0));
     Ok(row)
 }
