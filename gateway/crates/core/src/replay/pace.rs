@@ -32,7 +32,8 @@ impl Pace {
     /// Records how long a batch of `messages` took to commit, and how long the receiver took to acknowledge it.
     pub(super) fn record(&mut self, messages: usize, commit_time: Duration, time: Duration) {
         self.quickest_commit = self.quickest_commit.min(commit_time);
-        self.quickest = self.quickest.min(time);
+        // A single message shows the present fixed cost. If that has risen, smaller batches would not be any quicker.
+        self.quickest = if messages == 1 { time } else { self.quickest.min(time) };
         let target = ACCEPTABLE_TIME.max(self.quickest.saturating_mul(2));
         let fitting = messages as f64 * target.div_duration_f64(time);
         let justified = (self.quickest + self.quickest_commit).as_millis() * MESSAGES_PER_MS;
@@ -68,5 +69,12 @@ mod tests {
             on_slow_disk.record(on_slow_disk.batch_messages(), millis(32), millis(1));
         }
         assert_eq!(on_slow_disk.batch_messages(), MAX_BATCH_MESSAGES);
+    }
+
+    #[test]
+    fn batches_grow_again_after_the_round_trip_has_become_long() {
+        let mut pace = Pace::new();
+        settled_size(&mut pace, Duration::from_millis(5), Duration::from_micros(10));
+        assert_eq!(settled_size(&mut pace, Duration::from_secs(1), Duration::from_micros(10)), MAX_BATCH_MESSAGES);
     }
 }

@@ -132,6 +132,11 @@ impl Replays {
         Some(delivery.status(app))
     }
 
+    /// Whether the receiver is getting a replay.
+    pub fn is_running(app: &App, receiver: &ReplayReceiver) -> bool {
+        app.replays.deliveries().get(&receiver.id).is_some_and(|delivery| delivery.is_running())
+    }
+
     /// The latest replay of each receiver, of all tenants.
     pub fn list(app: &App) -> Vec<(ReplayReceiver, ReplayStatus)> {
         let deliveries: Vec<_> = app.replays.deliveries().values().cloned().collect();

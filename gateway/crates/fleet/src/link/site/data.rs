@@ -10,6 +10,7 @@ use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
 use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::replay::Replays;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::transport::OutgoingMessage;
 
@@ -89,9 +90,11 @@ impl SiteLink {
         Err(unstable_epoch())
     }
 
-    /// Whether further messages or the result of a command wait for the delivery of this message.
+    /// Whether further messages, a replay or the result of a command wait for the delivery of this message.
     fn has_work_behind(&self, id: u64) -> bool {
-        self.delivered.receiver_count() > 0 || self.queue().is_none_or(|queue| queue.newest_id() != id)
+        self.delivered.receiver_count() > 0
+            || self.queue().is_none_or(|queue| queue.newest_id() != id)
+            || self.receiver().is_some_and(|receiver| Replays::is_running(&self.app, &receiver))
     }
 
     async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, ClientFailure> {
