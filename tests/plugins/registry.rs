@@ -529,7 +529,7 @@ async fn compiler_time_and_memory_are_limited() {
     // The small component compiles within the limits, and is then rejected because it is not a plugin.
     let small = busywork_component(1, 10);
     for (limit, large) in [
-        // A fast machine needs several seconds for this one.
+        // This module takes several seconds to compile, even on a fast machine.
         ("compile_seconds = 1", busywork_component(1_000, 2_000)),
         ("compile_bytes = 134217728", busywork_component(1, 100_000)),
     ] {

@@ -98,6 +98,14 @@ async fn messages_of_a_restored_site_arrive_although_their_ids_and_times_are_kno
     assert_eq!(stored_counts(&centre, "/tidegate/v1/devices/north:device:fan").await, [1, 2, 3]);
     let alarms = centre.get("/alarm/alarms").await.expect(200).json();
     assert_eq!(Vec::from_iter(alarms["alarms"].as_array().unwrap().iter().map(|alarm| &alarm["status"])), ["CLEARED"]);
+
+    // A repetition differs if the site has got a unit meanwhile.
+    let mut with_unit = count(3);
+    with_unit["Count"]["Count"]["unit"] = "m".into();
+    let mut repetition = data(&[item(3, "measurements", &with_unit)]);
+    repetition["data"]["checkpoint"] = json!({"message": 3, "record": 0, "time": 0});
+    request().header(STAMP, greeting.header(STAMP).unwrap()).json(&repetition).await.expect(204);
+    assert_eq!(stored_counts(&centre, "/tidegate/v1/devices/north:device:fan").await, [1, 2, 3]);
 }
 
 #[tokio::test]

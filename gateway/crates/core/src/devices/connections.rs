@@ -14,7 +14,7 @@ pub struct DeviceConnections {
     unreachable: Arc<Mutex<BTreeMap<u64, UnreachableCause>>>,
 }
 
-/// Why a device of a site is offline, whatever it has last reported.
+/// Why a site's device counts as offline, regardless of its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnreachableCause {
     /// The site delivers no current values, so nothing is known about the device.

@@ -73,7 +73,7 @@ pub(super) enum LinkRequest {
     },
     /// New and changed devices. The response is a [`Refusals`].
     Devices(Vec<DeviceProfile>),
-    /// The addresses of all devices. The others are offline, and can no longer be set.
+    /// The addresses of all devices. The others are offline, and can no longer be set. Ignored while the key is shared.
     Existing(Vec<String>),
     /// If the site accepts revisions, the response is an optional [`RevisionOffer`](crate::rollouts::RevisionOffer).
     Report { heartbeat_seconds: u32, report: Box<SiteHealth> },

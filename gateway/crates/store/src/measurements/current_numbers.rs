@@ -15,7 +15,7 @@ const MAX_ROWS_PER_DEVICE: i64 = 4000;
 /// A measurement that is dated this close to its arrival is on time.
 const ON_TIME_MS: i64 = 5_000;
 
-/// The condition is that of [`NumberSource::supersedes`]. Its last part stands for an earlier number that is not saved.
+/// The first two terms of the condition are [`NumberSource::supersedes`]. The third is the horizon of a skipped number.
 const SAVE: &str =
     "INSERT INTO current_number(device, fragment, name, json, unit, time, dated, measurement, since, doubts)
     SELECT id, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?8, ?9 FROM managed_object WHERE id = ?1
@@ -107,7 +107,7 @@ impl NumberSource {
     }
 }
 
-/// A measurement replaces a number that is dated after this time, and was current before the measurement arrived.
+/// The `measurement` with this id replaces a number that is dated after `time_ms`, and was current before it arrived.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Horizon {
     time_ms: i64,
@@ -119,7 +119,7 @@ struct PendingSave {
     values: [Value; 9],
     /// The horizon of the number's measurement.
     own: Horizon,
-    /// The earliest horizon among this number and those that it makes unnecessary to save.
+    /// The earliest horizon of this number and of the skipped numbers that it supersedes.
     earliest: Horizon,
 }
 
@@ -223,8 +223,8 @@ mod tests {
 
     fn to_sources(reports: &[Report]) -> Vec<NumberSource> {
         let mut arrival_ms = 0;
-        let to_source = |(id, (pause, ahead, names)): (u64, &Report)| {
-            arrival_ms += pause * 1000;
+        let to_source = |(id, (interval, ahead, names)): (u64, &Report)| {
+            arrival_ms += interval * 1000;
             let time_ms = arrival_ms + ahead * 1000;
             let field =
                 |(index, name): (usize, &usize)| format!(r#""{}":{{"v":{{"value":{id}{index}}}}}"#, NAMES[*name]);
@@ -271,17 +271,18 @@ mod tests {
         }
 
         #[test]
-        fn only_a_later_measurement_replaces_a_number_that_was_imported_meanwhile(
+        fn a_number_that_was_imported_meanwhile_yields_only_to_newer_ones(
             reports in reports(),
-            imported_seconds in -10..500i64,
-            since in FIRST_ID..FIRST_ID + 7,
+            last_before_import in any::<prop::sample::Index>(),
+            age_seconds in -60..60i64,
         ) {
             let sources = to_sources(&reports);
-            let numbers = |statements: Vec<Statement>| numbers_after(&statements, imported_seconds * 1000, since);
-            let expected = numbers(save_every_number(&sources));
-            for (number, expected) in numbers(save_newest_statements(&sources)).into_iter().zip(expected) {
-                prop_assert!(number == expected || number == "0", "{number} instead of {expected}");
-            }
+            let index = last_before_import.index(sources.len());
+            // The import precedes the next measurement, and is not dated ahead.
+            let imported_ms = sources.get(index + 1).map_or(i64::MAX, |next| next.arrival_ms);
+            let time_ms = imported_ms.min(sources[index].arrival_ms - age_seconds * 1000);
+            let numbers = |statements: Vec<Statement>| numbers_after(&statements, time_ms, sources[index].position.id);
+            prop_assert_eq!(numbers(save_newest_statements(&sources)), numbers(save_every_number(&sources)));
         }
     }
 }

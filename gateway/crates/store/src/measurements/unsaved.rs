@@ -289,8 +289,8 @@ mod tests {
         }
         let statements = unsaved.begin_save().unwrap().flat_map(|commit| commit.statements);
         let saved = statements.filter_map(|statement| match &statement.values[..] {
-            [_, _, Value::Text(name), Value::Text(number), .., Value::Int(horizon_ms), _] => {
-                Some(format!("{name}={number} {horizon_ms}"))
+            [_, _, Value::Text(name), Value::Text(number), .., Value::Int(earliest_ms), _] => {
+                Some(format!("{name}={number} {earliest_ms}"))
             }
             _ => None,
         });

@@ -1,4 +1,4 @@
-//! Who may see a subscription's route, and what its plugins have stored or logged, which can quote its messages.
+//! Access checks for a subscription's route, and for its plugins' state and logs, which can quote its messages.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tidegate_server::http::caller::Caller;
 
 use crate::AdminState;
 
-/// Looks up a subscription's route in the caller's tenant. An output of the audit log needs the role for that log.
+/// Looks up a route in the caller's tenant. If it forwards the audit log, the caller must be allowed to read that.
 pub(crate) fn find_accessible_route(
     app: &AdminState,
     caller: &Caller,

@@ -20,18 +20,20 @@ const MAX_IDS: usize = 8000;
 /// Small batches are merged up to this many ids, so that the rows of many sites share a database page.
 const MAX_MERGED_IDS: usize = 16;
 
-/// Short, because each request writes all of them. It matters only if both the id and the time of a new message match.
+/// Two bytes, because each request rewrites all checksums. One is compared only if the id and the time match.
 type Checksum = [u8; 2];
 
 #[derive(Clone, Copy)]
 pub(super) struct MessageKey {
     id: u64,
     pub(super) time_ms: i64,
-    /// The time is not enough, because the end of an alarm has the time of its last occurrence, and readings can be late.
+    /// Tells apart messages with the same id and a similar time: a cleared alarm keeps the time of its last occurrence,
+    /// and a late reading has an old time.
     checksum: Checksum,
 }
 
 impl MessageKey {
+    /// A repeated message gets another key if the site has changed its units meanwhile. `remove_stored` recognizes it.
     pub(super) fn new(item: &DataItem, time_ms: i64) -> Self {
         let mut digest = Context::new(&SHA256);
         digest.update(item.device.as_bytes());
@@ -48,7 +50,7 @@ struct DeliveredBatch {
     times: (i64, i64),
     /// The differences between the sorted ids, starting from 0. They are short, and each request writes all of them.
     steps: Vec<u64>,
-    /// In Base64, in the order of the ids. Empty if an earlier version has stored the batch.
+    /// In Base64.
     #[serde(default)]
     checksums: String,
     /// How many further batches this entry includes.
@@ -74,11 +76,10 @@ impl DeliveredBatch {
         ids
     }
 
-    /// The sorted ids with their checksums, or `None` if the batch has no checksums.
-    fn messages(&self) -> Option<Vec<(u64, Checksum)>> {
-        let bytes = BASE64_STANDARD_NO_PAD.decode(&self.checksums).ok().filter(|bytes| !bytes.is_empty())?;
-        let (checksums, _) = bytes.as_chunks();
-        Some(self.ids().into_iter().zip(checksums.iter().copied()).collect())
+    /// In the order of the ids. Empty if an earlier version has stored the batch.
+    fn checksums(&self) -> Vec<Checksum> {
+        let bytes = BASE64_STANDARD_NO_PAD.decode(&self.checksums).unwrap_or_default();
+        bytes.as_chunks().0.to_vec()
     }
 }
 
@@ -93,12 +94,11 @@ impl DeliveredBatches {
         for batch in self.0.iter().filter(|batch| batch.output == output) {
             let (earliest_ms, latest_ms) = batch.times;
             let ids = batch.ids();
-            let messages = batch.messages();
+            let checksums = batch.checksums();
             for (key, is_repeat) in keys.iter().zip(&mut repeats) {
-                let is_listed = match &messages {
-                    Some(messages) => messages.binary_search(&(key.id, key.checksum)).is_ok(),
-                    None => ids.binary_search(&key.id).is_ok(),
-                };
+                // A batch has an id twice if it was merged across a restore of the site.
+                let mut same_id = ids.partition_point(|id| *id < key.id)..ids.partition_point(|id| *id <= key.id);
+                let is_listed = same_id.any(|index| checksums.get(index).is_none_or(|known| *known == key.checksum));
                 *is_repeat |= is_listed && (earliest_ms..=latest_ms).contains(&key.time_ms);
             }
         }
@@ -114,7 +114,7 @@ impl DeliveredBatches {
             last.output == output && !last.checksums.is_empty() && last.steps.len() + keys.len() <= MAX_MERGED_IDS
         };
         if let Some(last) = self.0.pop_back_if(can_merge) {
-            messages.extend(last.messages().unwrap_or_default());
+            messages.extend(last.ids().into_iter().zip(last.checksums()));
             times = (times.0.min(last.times.0), times.1.max(last.times.1));
             merged = last.merged + 1;
         }
