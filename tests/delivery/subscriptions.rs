@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, measurement, measurement_subscription, typed_subscription, value_of};
+use crate::harness::{Gateway, measurement, measurement_subscription, typed_subscription, value_of, with_timeout};
+use crate::storage::crash::switches::FaultSwitches;
 
 const PATH: &str = "/notification2/subscriptions";
 const VENDOR: &str = "application/vnd.com.nsn.cumulocity.subscription+json";
@@ -346,10 +347,13 @@ async fn subscriptions_survive_a_restart() {
 // If a client disconnects before its response, a stored subscription must still become active in memory.
 #[tokio::test]
 async fn subscriptions_of_disconnected_clients_become_active() {
-    use tokio::io::AsyncWriteExt as _;
-    let mut gateway = Gateway::start().await;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const ROUNDS: usize = 10;
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().start().await;
     gateway.device("the first request, which waits for its password to be verified").await;
-    for n in 0..100 {
+    // There are several rounds, because the held commit can also be that of a background job.
+    for n in 0..ROUNDS {
         let body = format!(r#"{{"context":"tenant","subscription":"Sub{n}"}}"#);
         let post = format!(
             "POST /notification2/subscriptions HTTP/1.1\r\nHost: g\r\nContent-Length: {}\r\n\
@@ -357,17 +361,21 @@ async fn subscriptions_of_disconnected_clients_become_active() {
             body.len()
         );
         let mut socket = tokio::net::TcpStream::connect(gateway.addr).await.unwrap();
+        switches.hold("before-commit");
         socket.write_all(post.as_bytes()).await.unwrap();
-    }
-    // Requests are processed one at a time, so the abandoned ones finish before these.
-    for n in 0..20 {
+        switches.reached("before-commit").await;
+        socket.shutdown().await.unwrap();
+        let mut response = Vec::new();
+        with_timeout("the gateway closes the connection", socket.read_to_end(&mut response)).await.unwrap();
+        switches.release("before-commit");
+        // Requests are processed one at a time, so the abandoned one finishes before this one.
         gateway.subscribe(&json!({"context": "tenant", "subscription": format!("Last{n}")})).await;
     }
     let list_all = async |gateway: &Gateway| {
         gateway.get("/notification2/subscriptions?pageSize=2000").await.expect(200).json()["subscriptions"].clone()
     };
     let before = list_all(&gateway).await;
-    assert!(before.as_array().unwrap().len() > 20, "none of the abandoned requests was processed");
+    assert!(before.as_array().unwrap().len() > ROUNDS, "none of the abandoned requests was processed");
     gateway.restart().await;
     assert_eq!(list_all(&gateway).await, before);
 }
