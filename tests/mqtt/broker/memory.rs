@@ -9,7 +9,7 @@ use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use flowsdk::mqtt_serde::mqttv5::subscribe::{MqttSubscribe, TopicSubscription};
 
 use super::{HOUR, TestBroker, UNMATCHED, line};
-use crate::harness::{Mqtt5Client, Mqtt5Login, PASSWORD, publication};
+use crate::harness::{Mqtt5Client, Mqtt5Login, PASSWORD, eventually, publication};
 
 /// What keeps the release binary, which idles at 43 MB, below 128 MB.
 const MAX_GROWTH_KIB: u64 = 80 << 10;
@@ -91,12 +91,13 @@ impl LoadTest {
             {
                 println!("{}, {phase}: peak RSS {} MiB, idle {} MiB", self.name, peak_kib >> 10, idle_kib >> 10);
             }
-            // The peak includes the startup, which only a large load exceeds.
-            let (used_kib, max_growth_kib) = match load_factor() {
-                Some(_) => (peak_kib, MAX_GROWTH_KIB),
-                None => (broker.gateway.rss_kib(), MAX_DEFAULT_GROWTH_KIB),
-            };
-            assert!(used_kib < idle_kib + max_growth_kib, "{phase}: {used_kib} KiB, from {idle_kib} KiB");
+            assert!(peak_kib < idle_kib + MAX_GROWTH_KIB, "{phase}: a peak of {peak_kib} KiB, from {idle_kib} KiB");
+            if load_factor().is_none() {
+                // Right after a burst, the allocator still keeps a varying amount of freed memory.
+                let limit_kib = idle_kib + MAX_DEFAULT_GROWTH_KIB;
+                let description = format!("{phase}: memory falls from {peak_kib} KiB to less than {limit_kib} KiB");
+                eventually(&description, async || (broker.gateway.rss_kib() < limit_kib).then_some(())).await;
+            }
             if phase == "under load" {
                 broker.restart().await;
             }
