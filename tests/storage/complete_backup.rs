@@ -157,3 +157,21 @@ async fn daily_backups_rotate_and_a_missing_directory_is_a_problem() {
     succeed(&gateway, &["check", file.to_str().unwrap()]);
     assert!(gateway.metric("tidegate_backup_timestamp_seconds").await > 0.0);
 }
+
+#[tokio::test]
+async fn gateways_restored_from_one_backup_do_not_delete_each_others_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = format!("[backup]\ndirectory = {:?}\nkeep = 1", directory.path());
+    let mut gateway = Gateway::builder().config(&config).start().await;
+    let has_backup = async |gateway: &Gateway| gateway.wait_for_status("backup", "ok").await.find("-00001-");
+    eventually("the first backup", async || has_backup(&gateway).await).await;
+    let first = files_in(directory.path()).remove(0);
+    for expected_count in [2, 3] {
+        gateway.stop().await;
+        fs::remove_dir_all(gateway.data_dir()).unwrap();
+        succeed(&gateway, &["restore", first.to_str().unwrap(), "--data", "data"]);
+        gateway.start_process().await;
+        eventually("the first backup of a new series", async || has_backup(&gateway).await).await;
+        assert_eq!(files_in(directory.path()).len(), expected_count);
+    }
+}

@@ -9,9 +9,8 @@ use std::io::{self, BufWriter, Seek as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use tempfile::TempDir;
-use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_base::process::fault_points;
 use tidegate_store::available_bytes;
 
@@ -39,12 +38,10 @@ pub struct WrittenBackup {
 }
 
 impl BackupDirectory {
-    /// Derives the series from a key in `data_dir`, and from a number that each restore or recovery changes.
-    pub fn new(path: &Path, data_dir: &Path, generation: i64) -> anyhow::Result<Self> {
-        let key = fs::read(data_dir.join(KEYS_DIR).join("consumer.key")).context("cannot read the gateway's keys")?;
-        let digest = new_digest();
-        digest.borrow_mut().update(&[b"backup series", &key[..], &generation.to_be_bytes()].concat());
-        Ok(Self { path: path.to_owned(), prefix: format!("tidegate-{:.8}-", to_hex(&digest)) })
+    /// `series` comes from [`tidegate_store::backup_series`].
+    #[must_use]
+    pub fn new(path: &Path, series: u32) -> Self {
+        Self { path: path.to_owned(), prefix: format!("tidegate-{series:08x}-") }
     }
 
     /// The numbers and paths of the series, oldest first.

@@ -145,7 +145,7 @@ fn rotation_deletes_only_the_oldest_of_its_own_series() {
     let root = tempfile::tempdir().unwrap();
     let target = tempfile::tempdir().unwrap();
     let contents = contents(root.path());
-    let backups = BackupDirectory::new(target.path(), &root.path().join("data"), 0).unwrap();
+    let backups = BackupDirectory::new(target.path(), 1);
     put(&target.path().join("tidegate-00000000-00001-2020-01-01.tar"), "of another gateway");
     // The clock is set back after the first backup.
     let names = ["2030-01-01", "2027-01-01", "2027-01-02"]

@@ -6,6 +6,7 @@
 //! The snapshot is one `VACUUM INTO`, because SQLite's backup API would restart after every write. It goes to a
 //! temporary file, so a slow client blocks nothing.
 
+pub(crate) mod series;
 mod without_history;
 
 use std::fs::{self, DirBuilder};
@@ -219,6 +220,7 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
     let sql = "INSERT OR REPLACE INTO meta(k, v) SELECT 'first_id_after_copy', v FROM meta WHERE k = 'object_id'";
     sqlx::query(sql).execute(&mut *copy).await?;
     sqlx::query(DELETE_PREVIOUS_RUN).execute(&mut *copy).await?;
+    sqlx::query(series::DELETE_SERIES).execute(&mut *copy).await?;
     sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
     Ok(())
 }

@@ -12,6 +12,7 @@ use tidegate_base::config::Durability;
 use tidegate_base::random::random;
 
 use super::inspection::WalInspection;
+use crate::backup::series::ensure_backup_series;
 use crate::{FILE_NAME, PreviousRun, StoreError, connect_options, wal_path};
 
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
@@ -78,6 +79,7 @@ pub(crate) async fn begin_run(
         _ => PreviousRun::Clean,
     };
     let previous_run = PreviousRun::record(&mut transaction, detected).await?;
+    ensure_backup_series(&mut transaction).await?;
     if is_unclean {
         // Not every loss is detectable, and a consumer would drop a new message with a known id.
         skip_message_ids(&mut transaction, ID_JUMP).await?;

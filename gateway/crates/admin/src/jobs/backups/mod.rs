@@ -196,9 +196,7 @@ fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> 
         bail!("the gateway's user cannot write there; the packaged service also needs the directory in ReadWritePaths");
     }
     let recipient = config.recipient.as_deref().map(str::parse::<Recipient>).transpose()?;
-    let generation =
-        sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_id_after_copy'").fetch_optional(&app.store);
-    let backups = BackupDirectory::new(directory, &app.backups.data_dir, runtime.block_on(generation)?.unwrap_or(0))?;
+    let backups = BackupDirectory::new(directory, runtime.block_on(tidegate_store::backup_series(&app.store))?);
     let contents = app.backups.contents()?;
     let scope = if config.history { BackupScope::Everything } else { BackupScope::WithoutHistory };
     // The copy is not encrypted, so it must stay off a disk that is not trusted.
