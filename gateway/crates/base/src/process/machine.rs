@@ -2,6 +2,7 @@
 //! `/proc/meminfo`.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 /// What `sysinfo(2)` reports.
@@ -40,10 +41,50 @@ impl MachineStatistics {
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    let limit = fs::read_to_string(format!("/sys/fs/cgroup{}/memory.max", group.trim_end_matches('/')));
-    if let Some(bytes) = limit.ok().and_then(|limit| limit.trim().parse().ok()) {
-        return Some(bytes);
+    let total = MachineStatistics::read().map(|machine| machine.total_memory_bytes);
+    cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &groups).into_iter().chain(total).min()
+}
+
+/// The lowest limit of the process's cgroup and its ancestors. `groups` is the text of `/proc/self/cgroup`.
+fn cgroup_memory_limit(root: &Path, groups: &str) -> Option<u64> {
+    let find = |controller: &str| groups.lines().find_map(|line| Some(line.split_once(controller)?.1));
+    let (mount, group, limit_file) = match find(":memory:/") {
+        Some(version_1_group) => (root.join("memory"), version_1_group, "memory.limit_in_bytes"),
+        None => (root.to_owned(), find("0::/").unwrap_or_default(), "memory.max"),
+    };
+    let read_limit = |group: &Path| fs::read_to_string(mount.join(group).join(limit_file)).ok()?.trim().parse().ok();
+    Path::new(group).ancestors().filter_map(read_limit).min()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_cgroup_and_its_ancestors_applies() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("edge.slice/memory.max", "200"),
+            ("edge.slice/limited.service/memory.max", "100"),
+            ("edge.slice/unlimited.service/memory.max", "max"),
+            ("memory/memory.limit_in_bytes", "400"),
+            ("memory/limited.service/memory.limit_in_bytes", "300"),
+        ] {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{limit}\n")).unwrap();
+        }
+        for (groups, expected) in [
+            ("0::/edge.slice/limited.service\n", Some(100)),
+            ("0::/edge.slice/unlimited.service\n", Some(200)),
+            ("0::/\n", None),
+            ("4:memory:/limited.service\n0::/\n", Some(300)),
+            // With cgroup v1, a container sees its own group at the top of the mount.
+            ("4:memory:/docker/3fa91c07\n", Some(400)),
+        ] {
+            assert_eq!(cgroup_memory_limit(root.path(), groups), expected, "{groups}");
+        }
     }
-    MachineStatistics::read().map(|machine| machine.total_memory_bytes)
 }
