@@ -136,8 +136,8 @@ async fn start_gateway(folder: &TempDir, switches: &FaultSwitches, small_box: Op
     for name in SECRET_VARIABLES {
         builder = builder.env(name, SECRET);
     }
-    if let Some(small_box) = small_box {
-        builder = small_box.attach(builder);
-    }
-    builder.start().await
+    let Some(small_box) = small_box else { return builder.start().await };
+    let gateway = small_box.attach(builder).start().await;
+    SmallBox::assert_applies_to(&gateway).await;
+    gateway
 }

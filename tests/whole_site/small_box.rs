@@ -40,10 +40,17 @@ impl SmallBox {
 
     pub(super) fn attach(&self, builder: GatewayBuilder) -> GatewayBuilder {
         builder
-            .env("TIDEGATE_PROFILE", "small")
+            .env("TIDEGATE_LIMITS__PROFILE", "small")
             .env("LD_PRELOAD", self.folder.path().join("slow_disk.so").to_str().unwrap())
             .env("SLOW_DISK_LOG", self.folder.path().join("flushes").to_str().unwrap())
             .cgroup(self.cgroup.clone())
+    }
+
+    /// Fails at the start of a run if the gateway does not see the profile or the memory limit.
+    pub(super) async fn assert_applies_to(gateway: &Gateway) {
+        assert!(gateway.stderr().contains("profile=Small"), "the gateway does not use the small profile");
+        // The kernel rounds the limit down to whole pages.
+        assert!(gateway.metric("tidegate_memory_limit_bytes").await <= MEMORY_BYTES as f64);
     }
 
     /// All samples must come from one process, because a restart would hide a leak.
