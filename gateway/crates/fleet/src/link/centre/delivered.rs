@@ -20,8 +20,9 @@ const MAX_IDS: usize = 8000;
 /// Small batches are merged up to this many ids, so that the rows of many sites share a database page.
 const MAX_MERGED_IDS: usize = 16;
 
-/// Two bytes, because each request rewrites all checksums. One is compared only if the id and the time match.
-type Checksum = [u8; 2];
+/// Short, because each request rewrites all checksums. After a restore, up to [`MAX_IDS`] new messages can have a known id
+/// and time, and two bytes would mistake one of them for a repetition in one of nine such cases.
+type Checksum = [u8; 4];
 
 #[derive(Clone, Copy)]
 pub(super) struct MessageKey {
@@ -144,10 +145,12 @@ impl DeliveredBatches {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
 
     fn key(id: u64, time_ms: i64) -> MessageKey {
-        MessageKey { id, time_ms, checksum: [id.to_be_bytes()[7], 1] }
+        MessageKey { id, time_ms, checksum: [id.to_be_bytes()[7], 0, 0, 1] }
     }
 
     #[test]
@@ -158,9 +161,19 @@ mod tests {
         assert_eq!(delivered.find_repeats(1, &batch), [true; 3]);
         assert_eq!(delivered.find_repeats(1, &[key(11, 105)]), [false], "a dead letter or a held message");
         assert_eq!(delivered.find_repeats(1, &[key(12, 900)]), [false], "a new database");
-        let other_content = MessageKey { checksum: [12, 2], ..key(12, 100) };
+        let other_content = MessageKey { checksum: [12, 0, 0, 2], ..key(12, 100) };
         assert_eq!(delivered.find_repeats(1, &[other_content]), [false], "a restored database");
         assert_eq!(delivered.find_repeats(2, &[key(12, 100)]), [false], "another output");
+    }
+
+    #[test]
+    fn different_messages_with_one_id_and_time_have_different_checksums() {
+        let checksum = |count: usize| {
+            let item =
+                format!(r#"{{"id":1,"device":"fan","api":"events","waitedSeconds":0,"body":{{"count":{count}}}}}"#);
+            MessageKey::new(&serde_json::from_str(&item).expect("a valid item"), 0).checksum
+        };
+        assert_eq!((0..MAX_IDS).map(checksum).collect::<HashSet<_>>().len(), MAX_IDS);
     }
 
     #[test]
