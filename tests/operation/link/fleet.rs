@@ -35,11 +35,15 @@ async fn three_sites_lose_no_reading_switch_nothing_late_and_are_missed_when_dea
     }
 
     // North loses the responses to what the centre has stored, south is cut off, and east crashes before a response.
-    sites[0].network.set(Condition::Losing("204 No Content"));
+    // The faults begin with the first readings, because a site sends none while an earlier request lacks its response.
+    sites[0].network.set(Condition::Delaying("\"Count\""));
     sites[1].network.set(Condition::Down);
-    sites[2].network.set(Condition::Delaying("204 No Content"));
+    sites[2].network.set(Condition::Delaying("\"Count\""));
     report_counts(&mut sites, 0..10).await;
-    for site in [&sites[0], &sites[2]] {
+    let faults = [(&sites[0], Condition::Losing("204 No Content")), (&sites[2], Condition::Delaying("204 No Content"))];
+    for (site, fault) in faults {
+        site.network.wait_for_faults(1).await;
+        site.network.set(fault);
         eventually("the centre stores a batch", async || stored_counts(&centre, &site.path).await.pop()).await;
     }
     centre.kill9();
