@@ -1,7 +1,7 @@
 //! Runs flushes on a second thread, because a thread that waits for a dead disk cannot be interrupted.
 //!
-//! The two thread switches lower the commit rate only on a disk whose flush takes well under a millisecond. Polling for
-//! the result does not avoid that under load, because it takes the CPU from the threads that prepare the next commit.
+//! Each flush thus costs two thread switches, which lower the commit rate on a fast disk. Polling for the flush's result
+//! helps only with one message in flight, so the caller blocks.
 
 use std::cell::Cell;
 use std::io;

@@ -20,8 +20,8 @@ const MAX_IDS: usize = 8000;
 /// Small batches are merged up to this many ids, so that the rows of many sites share a database page.
 const MAX_MERGED_IDS: usize = 16;
 
-/// Short, because each request rewrites all checksums. After a restore, up to [`MAX_IDS`] new messages can have a known id
-/// and time, and two bytes would mistake one of them for a repetition in one of nine such cases.
+/// A checksum is short, because each request rewrites all checksums. Two bytes would be too few: after a site's restore,
+/// [`MAX_IDS`] new messages can have a known id and time, and the chance of dropping one as a duplicate would be 11 %.
 type Checksum = [u8; 4];
 
 #[derive(Clone, Copy)]
