@@ -36,6 +36,7 @@ use tidegate_admin::site_file::{finish_at_startup, retry_unfinished};
 use tidegate_admin::{AdminState, login_sessions, revisions, routes};
 use tidegate_base::clock::Clock;
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
+use tidegate_base::process::memory;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry;
 use tidegate_core::alarms::unavailability;
@@ -94,6 +95,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     let _lock =
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();
+    tokio::spawn(supervised("memory release", memory::run_release()));
     let mut signals = ShutdownSignals::new()?;
     // An unhandled SIGHUP would terminate the process.
     let hangup = signal(SignalKind::hangup())?;

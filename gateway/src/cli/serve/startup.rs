@@ -22,7 +22,6 @@ use tidegate_base::json::TreeBudget;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::executable_path;
-use tidegate_base::process::memory;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::MetricsExporter;
 use tidegate_broker::Broker;
@@ -419,7 +418,6 @@ async fn compile_ahead(plugins: Plugins, has_rules: bool, stopping: Cancellation
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "could not precompile the built-in plugins");
         }
-        memory::release_freed();
     };
     stopping.run_until_cancelled(work).await;
 }

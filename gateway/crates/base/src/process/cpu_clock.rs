@@ -1,4 +1,4 @@
-//! The clock that runs only while a thread is on a CPU.
+//! The clocks that run only while a thread is on a CPU.
 
 use std::time::Duration;
 
@@ -10,4 +10,12 @@ pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .map(Duration::from)
         .expect("invariant: every thread has a CPU clock")
+}
+
+/// The CPU time that all threads of this process have used.
+#[must_use]
+pub fn process_cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)
+        .map(Duration::from)
+        .expect("invariant: every process has a CPU clock")
 }

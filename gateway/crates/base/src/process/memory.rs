@@ -1,68 +1,83 @@
 //! Decides when freed heap memory returns to the operating system.
 //!
-//! The allocator has one setting for the whole process, so each busy component holds a [`HeapRetention`].
+//! A busy gateway keeps freed memory for reuse, because requesting it from the system for every batch costs 10 % of the
+//! CPU time. Any other gateway returns it at once. mimalloc would otherwise place long-lived objects in that memory,
+//! and a few of them keep a block of up to 4 MiB resident. Under a steady trickle of readings, such blocks add up for
+//! hours.
 
 use std::ffi::{c_int, c_long};
+use std::time::Duration;
 
 use mimalloc as _;
-use parking_lot::Mutex;
+
+use super::cpu_clock::process_cpu_time;
 
 /// `mi_option_purge_delay`: how long mimalloc keeps freed memory, in milliseconds.
 const PURGE_DELAY: c_int = 15;
 const BUSY_PURGE_DELAY_MS: c_long = 100;
 
-/// How many [`HeapRetention`]s exist. The purge delay changes only under this lock.
-static RETENTION_COUNT: Mutex<usize> = Mutex::new(0);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The gateway is busy if it uses this much CPU time between two checks, which is 30 % of one core.
+const BUSY_CPU_TIME: Duration = Duration::from_millis(150);
+/// A shorter pause does not end a busy period.
+const QUIET_CHECKS_PER_RELEASE: u32 = 10;
 
 #[allow(unsafe_code, reason = "the mimalloc crate declares these only with a feature that adds a dependency")]
 // SAFETY: these functions take plain values and may be called at any time.
 unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
-    #[cfg(test)]
-    safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_collect(force: bool);
 }
 
-/// Keeps freed memory for reuse under load. Requesting memory from the system for every batch costs 10 % of the CPU
-/// time.
-///
-/// Dropping the last one calls [`release_freed`], which can take milliseconds.
-#[must_use]
-pub struct HeapRetention(());
-
-impl HeapRetention {
-    /// Keeps freed memory at least until the result is dropped.
-    pub fn acquire() -> Self {
-        let mut count = RETENTION_COUNT.lock();
-        *count += 1;
-        mi_option_set(PURGE_DELAY, BUSY_PURGE_DELAY_MS);
-        Self(())
-    }
-}
-
-impl Drop for HeapRetention {
-    fn drop(&mut self) {
-        let is_last = {
-            let mut count = RETENTION_COUNT.lock();
-            *count -= 1;
-            *count == 0
-        };
-        if is_last {
-            release_freed();
+/// Adapts the allocators to the load for as long as the process runs. Only this task changes their settings.
+pub async fn run_release() {
+    release_freed();
+    let mut load = LoadMeter::default();
+    loop {
+        let cpu_time_before = process_cpu_time();
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        match load.record(process_cpu_time().saturating_sub(cpu_time_before)) {
+            Some(HeapAction::KeepFreed) => mi_option_set(PURGE_DELAY, BUSY_PURGE_DELAY_MS),
+            Some(HeapAction::ReleaseFreed) => release_freed(),
+            None => {}
         }
     }
 }
 
-/// Releases all freed memory. Unless a [`HeapRetention`] exists, it also disables the purge delay: mimalloc runs a
-/// delayed purge only during a later allocation, which an idle gateway may never make.
-pub fn release_freed() {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HeapAction {
+    KeepFreed,
+    ReleaseFreed,
+}
+
+#[derive(Default)]
+struct LoadMeter {
+    /// Counted since the last action.
+    quiet_checks: u32,
+}
+
+impl LoadMeter {
+    /// `cpu_time` is what the process has used since the previous check.
+    fn record(&mut self, cpu_time: Duration) -> Option<HeapAction> {
+        if cpu_time >= BUSY_CPU_TIME {
+            self.quiet_checks = 0;
+            return Some(HeapAction::KeepFreed);
+        }
+        self.quiet_checks += 1;
+        if self.quiet_checks < QUIET_CHECKS_PER_RELEASE {
+            return None;
+        }
+        // The release repeats, because the C allocator never returns the gaps in its heaps by itself.
+        self.quiet_checks = 0;
+        Some(HeapAction::ReleaseFreed)
+    }
+}
+
+/// Releases all freed memory, and disables the purge delay.
+fn release_freed() {
     // Purge first: once the delay is zero, mimalloc ignores the purges that it has already postponed.
     purge();
-    let count = RETENTION_COUNT.lock();
-    if *count == 0 {
-        mi_option_set(PURGE_DELAY, 0);
-    }
-    drop(count);
+    mi_option_set(PURGE_DELAY, 0);
     trim();
 }
 
@@ -72,7 +87,7 @@ pub fn purge() {
 }
 
 /// Releases the memory that SQLite, which uses the C allocator, has freed.
-pub fn trim() {
+fn trim() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[allow(unsafe_code, reason = "no crate wraps malloc_trim")]
     // SAFETY: the function takes a plain value and may be called at any time.
@@ -83,16 +98,26 @@ pub fn trim() {
 
 #[cfg(test)]
 mod tests {
+    use super::HeapAction::{KeepFreed, ReleaseFreed};
     use super::*;
 
+    /// The actions for `checks` intervals, in each of which the process uses `percent` of a core.
+    fn actions_at(load: &mut LoadMeter, percent: u32, checks: usize) -> Vec<HeapAction> {
+        (0..checks).filter_map(|_| load.record(CHECK_INTERVAL * percent / 100)).collect()
+    }
+
     #[test]
-    fn freed_memory_is_kept_until_the_last_retention_ends() {
-        let writer = HeapRetention::acquire();
-        let broker = HeapRetention::acquire();
-        drop(writer);
-        release_freed();
-        assert_eq!(mi_option_get(PURGE_DELAY), BUSY_PURGE_DELAY_MS);
-        drop(broker);
-        assert_eq!(mi_option_get(PURGE_DELAY), 0);
+    fn light_steady_load_releases_memory_every_five_seconds() {
+        assert_eq!(actions_at(&mut LoadMeter::default(), 20, 30), [ReleaseFreed; 3]);
+    }
+
+    #[test]
+    fn heavy_load_keeps_freed_memory_across_short_pauses() {
+        let mut load = LoadMeter::default();
+        for _ in 0..3 {
+            assert_eq!(actions_at(&mut load, 30, 1), [KeepFreed]);
+            assert_eq!(actions_at(&mut load, 0, 9), []);
+        }
+        assert_eq!(actions_at(&mut load, 0, 1), [ReleaseFreed]);
     }
 }

@@ -59,7 +59,6 @@ impl CommitTask {
         loop {
             let maintenance_at = self.maintain_disk().await;
             if self.commit().await.is_none() {
-                self.release_heap_when_due();
                 let deadline = self.next_timer();
                 let deadline = maintenance_at.map_or(deadline, |maintenance_at| maintenance_at.min(deadline));
                 let _ = timeout_at(deadline, wakeup.notified()).await;
@@ -117,19 +116,11 @@ impl CommitTask {
         std::future::pending().await
     }
 
-    fn release_heap_when_due(&self) {
-        let now_ms = self.clock.now_ms();
-        let retention = self.state.lock().traffic.take_expired_retention(now_ms);
-        // Releasing the memory is slow, so the state must be unlocked by now.
-        drop(retention);
-    }
-
-    /// When sessions or messages expire next, PUBACKs may be overdue, or statistics, dirty state or the heap are due.
+    /// When sessions or messages expire next, PUBACKs may be overdue, or statistics or dirty state are due.
     fn next_timer(&self) -> Instant {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
-        let timer_ms =
-            state.next_expiry_ms.min(state.next_statistics_ms).min(state.traffic.release_at_ms().unwrap_or(i64::MAX));
+        let timer_ms = state.next_expiry_ms.min(state.next_statistics_ms);
         let until_timer_ms = timer_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
         let timer = Instant::now() + Duration::from_millis(until_timer_ms.unsigned_abs());
         [state.writes.due_at, state.writes.ack_waits.next_check_at()].into_iter().flatten().fold(timer, Instant::min)

@@ -5,4 +5,3 @@ pub(crate) mod drops;
 pub(crate) mod ranking;
 pub(crate) mod reserved_space;
 pub(crate) mod statistics;
-pub(crate) mod traffic_meter;

@@ -74,9 +74,6 @@ impl BrokerState {
         tenant.counters.received.record(&message.topic, &message.payload);
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         (routed.receivers, routed.match_count) = tenant.subscriptions.receivers_of(message, id, availability);
-        if self.traffic.record(routed.receivers.len(), message.time_ms) {
-            self.writes.wakeup.notify_one();
-        }
         if let Some(limits) = recent_limits {
             tenant.recent.record(message, &routed.publisher.client_id, limits);
             // A tenant's first message makes the shares of the others smaller.

@@ -32,7 +32,6 @@ use super::commit::released_rows::RowSize;
 use super::limits::budgets::{DiskBudget, MemoryBudget};
 use super::limits::drops::DropStatistics;
 use super::limits::statistics::LimitStatistics;
-use super::limits::traffic_meter::TrafficMeter;
 use super::open_offers::OpenOffers;
 use super::permissions::{TopicAccess, TopicPermissions};
 use super::queue::{InFlightRecord, SessionQueue, WaitingMessages};
@@ -91,7 +90,6 @@ pub(super) struct BrokerState {
     pub(super) writes: PendingWrites,
     offers: OpenOffers,
     pub(super) memory: MemoryBudget,
-    pub(super) traffic: TrafficMeter,
     pub(super) disk: DiskBudget,
     /// The session that was last refused memory, and until when that answer is repeated.
     last_refusal: Option<(SessionId, i64)>,
@@ -111,7 +109,6 @@ impl BrokerState {
         Self {
             this: Weak::new(),
             memory: MemoryBudget::new(&config),
-            traffic: TrafficMeter::default(),
             disk,
             last_refusal: None,
             config,

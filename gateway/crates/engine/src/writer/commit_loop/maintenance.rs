@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tidegate_base::process::fault_points;
-use tidegate_base::process::memory::{self, HeapRetention};
 use tidegate_store::{Statement, StoreError, Transaction, WriteEffect};
 use tokio::time::{Instant, timeout_at};
 
@@ -27,10 +26,6 @@ const IDLE_VACUUM_PAGES: u64 = 256;
 
 const MAX_IDLE_VACUUM_STEPS: usize = 64;
 
-/// Time without writes after which memory is returned to the OS. Reloading it from the page cache is cheap, but not
-/// free.
-const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(10);
-
 /// Delay after maintenance has failed.
 const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -48,8 +43,6 @@ pub(in crate::writer) struct MaintenanceState {
     next_indexing_at: Instant,
     /// Earliest check whether a store that rejects writes has recovered.
     next_probe_at: Instant,
-    /// The retention and when to drop it, unless there is a write before then.
-    heap_retention: Option<(HeapRetention, Instant)>,
 }
 
 impl MaintenanceState {
@@ -62,7 +55,6 @@ impl MaintenanceState {
             next_run_at: now,
             next_indexing_at: now,
             next_probe_at: now,
-            heap_retention: Some((HeapRetention::acquire(), now + MEMORY_RELEASE_DELAY)),
         }
     }
 
@@ -72,8 +64,6 @@ impl MaintenanceState {
 
     pub(super) fn record_commit(&mut self) {
         self.vacuumed = false;
-        let retention = self.heap_retention.take().map_or_else(HeapRetention::acquire, |(retention, _)| retention);
-        self.heap_retention = Some((retention, Instant::now() + MEMORY_RELEASE_DELAY));
     }
 }
 
@@ -128,14 +118,12 @@ impl CommitLoop {
                 .map(|until_cleanup| self.maintenance.next_run_at.max(now + until_cleanup.max(CLEANUP_IDLE_TIME)));
             let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
             let probe = self.needs_probe().then_some(self.maintenance.next_probe_at);
-            let memory_release = self.maintenance.heap_retention.as_ref().map(|(_, release_at)| *release_at);
             let checkpoint = self.write_connection.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
             let deadlines = [
                 maintenance,
                 cleanup,
                 failed_acks,
                 probe,
-                memory_release,
                 checkpoint,
                 self.state_pool.save_due(),
                 self.write_connection.flush_due(),
@@ -160,8 +148,6 @@ impl CommitLoop {
             } else if cleanup.is_some_and(|due| due <= now) {
                 let deleted = self.try_commit(&[]).await;
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
-            } else if memory_release.is_some_and(|due| due <= now) {
-                self.maintenance.heap_retention = None;
             } else if maintenance.is_some_and(|due| due <= now) {
                 self.run_idle_maintenance().await;
             }
@@ -236,7 +222,6 @@ impl CommitLoop {
         if !self.maintenance.wal_warmed_up {
             self.maintenance.wal_warmed_up = true;
             let warmed = self.write_connection.warm_up().await;
-            memory::trim();
             self.warn_on_error(warmed, "cannot warm up the write-ahead log");
             return self.checkpoint();
         }
