@@ -10,9 +10,10 @@ use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::Device;
+use tidegate_admin::api::devices::{Device, LatestValue};
 use tidegate_base::text::shorten;
 use tidegate_core::devices::sort_key::DeviceSortKey;
+use tidegate_core::discrete::ONLINE;
 
 use super::SERIAL_TYPE;
 use super::lookup::{fetch_by_area, fetch_by_ids};
@@ -149,12 +150,21 @@ fn value_table(devices: &[Device], max_value_chars: usize) -> Vec<String> {
     const HEADERS: &[&str] = &["DEVICE", "NAME", "LAST SEEN", "VALUES"];
     let row = |device: &Device| {
         let values = named_values(device.values.as_ref(), &device.ambiguous_values);
-        let values: Vec<_> = values.iter().map(|(name, value)| format!("{name}={}", value_with_unit(value))).collect();
+        let values: Vec<_> = values.iter().map(|(name, latest)| value_entry(device, name, latest)).collect();
         let values =
             if values.is_empty() { "-".to_owned() } else { shorten(&values.join(", "), max_value_chars).into_owned() };
         vec![device.id.clone(), optional_cell(device.name.as_ref()), optional_cell(device.last_seen.as_ref()), values]
     };
     table_with_areas(HEADERS, 2, devices.iter().map(|device| (row(device), device.area.as_ref())).collect())
+}
+
+/// `online` shows the device's status, because its last report still says `true` while the link to its site is down.
+fn value_entry(device: &Device, name: &str, latest: &LatestValue) -> String {
+    let is_availability = name == ONLINE && json!(latest.value).is_boolean();
+    match device.online {
+        Some(online) if is_availability => format!("{name}={online}"),
+        _ => format!("{name}={}", value_with_unit(latest)),
+    }
 }
 
 /// Inserts the column AREA at `position`, if a device has one.
@@ -191,4 +201,21 @@ fn device_table(devices: &[Value], details: &HashMap<String, Device>) -> Vec<Str
         (cells, details.and_then(|details| details.area.as_ref()))
     };
     table_with_areas(HEADERS, 3, devices.iter().map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offline_device_is_not_listed_with_its_last_online_report() {
+        let time = "2027-01-05T12:00:00Z";
+        let values = json!({
+            "online": {"value": true, "time": time},
+            "power": {"value": true, "time": time, "quality": "stale"},
+        });
+        let device = json!({"id": "north:device:plug", "objectId": "7", "online": false, "values": values});
+        let lines = value_table(&[serde_json::from_value(device).unwrap()], usize::MAX);
+        assert!(lines[1].ends_with("online=false, power=true (stale)"), "{lines:?}");
+    }
 }
