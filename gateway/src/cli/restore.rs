@@ -4,11 +4,13 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use tidegate_backup::{RestoreOptions, StagedRestore};
 use tidegate_base::process::data_dir::lock;
+use tidegate_base::time::timestamps;
 
 use super::terminal::{ByteProgress, eprint, print};
 
@@ -59,7 +61,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let lock = lock.with_context(refusal)?;
     let start_commands =
         if has_service { vec!["sudo systemctl start tidegate".to_owned()] } else { staged.start_commands() };
-    let mut lines = staged.install()?;
+    let mut lines = staged.install().await?;
     drop(lock);
     lines.insert(0, format!("Restored {name} into {}.", args.data.display()));
     if has_service {
@@ -71,6 +73,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let is_upgrade_copy =
         args.file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("before-upgrade-"));
     if is_upgrade_copy {
+        lines.extend(describe_upgrade_copy(&args.file));
         lines.push("Now install and start the earlier version. This one would upgrade the database again.".to_owned());
     } else if has_service && !args.no_start {
         print(&std::mem::take(&mut lines))?;
@@ -81,6 +84,16 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         lines.extend(start_commands.iter().map(|command| format!("  {command}")));
     }
     print(&lines)
+}
+
+/// Names the copy's date, because a later upgrade that made no copy leaves this one in place.
+fn describe_upgrade_copy(file: &Path) -> Option<String> {
+    let written = file.metadata().and_then(|metadata| metadata.modified()).ok()?;
+    let written_ms = i64::try_from(written.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    Some(format!(
+        "The copy was written at {}. Readings, rules, users and passwords are now those of that time.",
+        timestamps::format_ms(written_ms)
+    ))
 }
 
 async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {

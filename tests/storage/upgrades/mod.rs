@@ -2,10 +2,11 @@
 
 mod rules;
 
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use sqlx::migrate::Migrator;
@@ -331,12 +332,24 @@ async fn backup_before_upgrade_can_be_restored() {
     assert_eq!(read_format(&copy).await, FIRST_RELEASE_FORMAT, "a start without an upgrade makes no new backup");
 
     gateway.stop().await;
-    let (succeeded, _, error) = gateway.run(&["restore", copy.to_str().unwrap(), "--data", "data", "--force"], "");
-    assert!(succeeded, "{error}");
+    File::open(&copy).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000)).unwrap();
+    let (succeeded, output, error) = gateway.run(&["restore", copy.to_str().unwrap(), "--data", "data", "--force"], "");
+    assert!(succeeded && output.contains("written at 2023-11-14T22:13:20"), "{output}{error}");
     assert_eq!(read_format(&gateway.data_dir().join("tidegate.db")).await, FIRST_RELEASE_FORMAT);
     // The current binary stands in for the earlier release.
     gateway.start_process().await;
     assert_data_is_intact(&gateway, &mut endpoint, FIRST_RELEASE_FORMAT).await;
+}
+
+#[tokio::test]
+async fn offline_command_announces_that_it_upgrades_the_database() {
+    let (mut gateway, endpoint) = start_with_endpoint("").await;
+    install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
+    for upgrades in [true, false] {
+        let (succeeded, _, error) = gateway.run(&["user", "list", "--data", "data"], "");
+        assert!(succeeded, "{error}");
+        assert_eq!(error.contains("upgrading the database"), upgrades, "{error}");
+    }
 }
 
 #[tokio::test]

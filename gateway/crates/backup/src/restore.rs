@@ -103,7 +103,7 @@ impl StagedRestore {
                 );
             }
             (None, _) => {
-                notes.push("This backup has only the database, without the keys and the configuration.".to_owned());
+                notes.push("This backup has only the database, so keys and configuration stay as they are.".to_owned());
             }
         }
         Ok(Self { staging, _created_dirs: created_dirs, data_dir, config_dir, manifest, notes })
@@ -150,7 +150,12 @@ impl StagedRestore {
     }
 
     /// Moves the backup into place, and returns notes for the user. The caller must hold the data directory's lock.
-    pub fn install(mut self) -> anyhow::Result<Vec<String>> {
+    pub async fn install(mut self) -> anyhow::Result<Vec<String>> {
+        match tidegate_store::skip_ids_for_restore(&self.database()).await {
+            // The first start recovers a damaged database, which advances its ids too.
+            Ok(()) | Err(StoreError::Damaged(_)) => {}
+            Err(error) => return Err(error).context("cannot prepare the database, and nothing was changed"),
+        }
         let files = self.changed_files()?;
         if let Some(directory) = &self.config_dir {
             // Fail before the database moves.

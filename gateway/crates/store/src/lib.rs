@@ -33,7 +33,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use backup::series::backup_series;
-pub use backup::{BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped, ensure_known_schema};
+pub use backup::{
+    BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped, ensure_known_schema, needs_upgrade,
+    skip_ids_for_restore,
+};
 pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, available_bytes, kept_copy_bytes};
 use futures_util::future::LocalBoxFuture;
 pub use installation::Installation;
@@ -341,6 +344,11 @@ fn file_uri(file: &Path, parameter: &str) -> String {
     format!("file:{}?{parameter}", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
+/// Whether an earlier release has written a database with this newest migration. A new database has 0.
+fn is_outdated(schema_version: i64) -> bool {
+    schema_version > 0 && MIGRATIONS.iter().any(|migration| migration.version > schema_version)
+}
+
 async fn migrate(
     connection: &mut SqliteConnection,
     dir: &Path,
@@ -349,7 +357,7 @@ async fn migrate(
 ) -> Result<(), StoreError> {
     use sqlx::migrate::MigrateError;
     let newest = integrity::check_schema_version(&mut *connection).await?;
-    if newest > 0 && MIGRATIONS.iter().any(|migration| migration.version > newest) {
+    if is_outdated(newest) {
         upgrade_backup::create(connection, dir, newest, config, fault).await?;
         tracing::info!("updating the database, which takes a few seconds per million objects");
     }

@@ -17,19 +17,22 @@ use std::time::{Duration, Instant};
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
+use tidegate_base::random::random;
 
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
 use super::integrity::{PROGRESS_STEPS, check_schema_version, open_read_only};
 use super::previous_run::DELETE_PREVIOUS_RUN;
 use super::wal::unclean_stop;
-use super::{LongReads, PAGE_BYTES, StoreError, connect_options};
+use super::{LongReads, PAGE_BYTES, StoreError, connect_options, is_outdated};
 
 /// The subdirectory of the data directory in which a backup is built. Only one backup runs at a time.
 pub(super) const TEMP_DIR_NAME: &str = "backup.tmp";
 /// How far a backup advances the counters for message ids, and for all other ids and offsets.
 const MESSAGE_ID_JUMP: i64 = 1_000_000_000_000;
 const OTHER_ID_JUMP: i64 = 1_000_000_000;
+/// A restore advances the counters by up to 65,535 steps of this fraction of a jump, which is about 16 jumps.
+const RESTORE_STEPS_PER_JUMP: i64 = 4_000;
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -177,10 +180,19 @@ pub async fn back_up_stopped(file: &Path, scope: BackupScope, target: &Path) -> 
 
 /// Fails unless `file` is a database of this or an earlier version. It changes nothing.
 pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
+    if read_schema_version(file).await? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
+}
+
+/// Whether opening the database `file` would migrate it. It changes nothing.
+pub async fn needs_upgrade(file: &Path) -> Result<bool, StoreError> {
+    Ok(is_outdated(read_schema_version(file).await?))
+}
+
+async fn read_schema_version(file: &Path) -> Result<i64, StoreError> {
     let mut connection = open_read_only(file).await?;
     let version = check_schema_version(&mut connection).await;
     connection.close().await?;
-    if version? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
+    version
 }
 
 /// Like [`back_up_stopped`], but fails with [`BackupError::Interrupted`] at the deadline.
@@ -223,6 +235,25 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
     sqlx::query(series::DELETE_SERIES).execute(&mut *copy).await?;
     sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
     Ok(())
+}
+
+/// Advances the counters of a copy that is being restored by a random distance. Two restores of one backup, or of two
+/// backups of one gateway, would otherwise give the same ids to different messages.
+pub async fn skip_ids_for_restore(file: &Path) -> Result<(), StoreError> {
+    let steps = i64::from(u16::from_le_bytes(random()));
+    let other_id_distance = steps * (OTHER_ID_JUMP / RESTORE_STEPS_PER_JUMP);
+    let mut copy = connect_options(file).connect().await?;
+    let skipped = async {
+        // The first start recognizes an unused copy by these two being equal.
+        let sql = "UPDATE meta SET v = v + ?
+                   WHERE k = 'first_id_after_copy' AND v = (SELECT v FROM meta WHERE k = 'object_id')";
+        sqlx::query(sql).bind(other_id_distance).execute(&mut copy).await?;
+        unclean_stop::skip_object_ids_and_offsets(&mut copy, other_id_distance).await?;
+        unclean_stop::skip_message_ids(&mut copy, steps * (MESSAGE_ID_JUMP / RESTORE_STEPS_PER_JUMP)).await
+    }
+    .await;
+    copy.close().await?;
+    skipped
 }
 
 /// Deletes the temporary directory of a finished or interrupted backup.
