@@ -205,6 +205,7 @@ fn device_table(devices: &[Value], details: &HashMap<String, Device>) -> Vec<Str
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
     #[test]
