@@ -1,6 +1,5 @@
 //! Complete backups, daily backups, and `tidegate restore`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -122,23 +121,23 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
 
 // A consumer that has seen the messages of one restored gateway would drop those of the next as duplicates.
 #[tokio::test]
-async fn restores_of_one_backup_assign_different_ids() {
+async fn ids_increase_from_one_restore_of_a_backup_to_the_next() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     succeed(&gateway, &["backup", "plain.db"]);
-    let mut message_ids = BTreeSet::new();
-    let mut object_ids = BTreeSet::new();
-    // The distance is random, so two restores agree in one of 65,536 runs. Three practically never do.
-    for _ in 0..3 {
+    let mut restore_and_measure = async || {
         gateway.stop().await;
         succeed(&gateway, &["restore", "plain.db", "--data", "data", "--force"]);
         gateway.start_process().await;
         let mut consumer = gateway.consumer("Sub1", "reader").await;
-        object_ids.insert(gateway.measure(&device, "t", 1).await["id"].to_string());
-        message_ids.insert(consumer.receive().await.message_id());
-    }
-    assert!(message_ids.len() > 1 && object_ids.len() > 1, "{message_ids:?} {object_ids:?}");
+        let measurement = gateway.measure(&device, "t", 1).await;
+        let object_id: u64 = measurement["id"].as_str().unwrap().parse().unwrap();
+        (consumer.receive().await.message_id(), object_id)
+    };
+    let first = restore_and_measure().await;
+    let second = restore_and_measure().await;
+    assert!(second.0 > first.0 && second.1 > first.1, "{first:?} and then {second:?}");
 }
 
 #[tokio::test]

@@ -29,7 +29,8 @@ const SETTINGS: [(&str, &str); 3] = [
 const KEEP_ALIVE_SECONDS: u16 = 600;
 /// Clients that connect at the same time, so that their persistent sessions share a commit.
 const CONNECT_BATCH: usize = 100;
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The gateway releases freed memory five seconds after a load has ended.
+const SETTLE_TIME: Duration = Duration::from_secs(7);
 
 /// The name of each kind of session, and its clean-session flag.
 const SESSIONS: [(&str, bool); 2] = [("clean", true), ("persistent", false)];

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use jiff::Timestamp;
 use tidegate_backup::{RestoreOptions, StagedRestore};
 use tidegate_base::process::data_dir::lock;
 use tidegate_base::time::timestamps;
@@ -61,7 +61,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let lock = lock.with_context(refusal)?;
     let start_commands =
         if has_service { vec!["sudo systemctl start tidegate".to_owned()] } else { staged.start_commands() };
-    let mut lines = staged.install().await?;
+    let mut lines = staged.install()?;
     drop(lock);
     lines.insert(0, format!("Restored {name} into {}.", args.data.display()));
     if has_service {
@@ -89,9 +89,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
 /// Names the copy's date, because a later upgrade that made no copy leaves this one in place.
 fn describe_upgrade_copy(file: &Path) -> Option<String> {
     let written = file.metadata().and_then(|metadata| metadata.modified()).ok()?;
-    let written_ms = i64::try_from(written.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    let written_ms = Timestamp::try_from(written).ok()?.as_millisecond();
     Some(format!(
-        "The copy was written at {}. Readings, rules, users and passwords are now those of that time.",
+        "Readings, rules, users and passwords are now as they were when the copy was made. The file is dated {}.",
         timestamps::format_ms(written_ms)
     ))
 }
@@ -125,6 +125,7 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
         "it would replace {}; --force does that, and keeps a copy",
         names.join(", ")
     );
+    staged.skip_used_ids(Timestamp::now().as_millisecond()).await?;
     Ok(staged)
 }
 

@@ -334,7 +334,7 @@ async fn backup_before_upgrade_can_be_restored() {
     gateway.stop().await;
     File::open(&copy).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000)).unwrap();
     let (succeeded, output, error) = gateway.run(&["restore", copy.to_str().unwrap(), "--data", "data", "--force"], "");
-    assert!(succeeded && output.contains("written at 2023-11-14T22:13:20"), "{output}{error}");
+    assert!(succeeded && output.contains("dated 2023-11-14T22:13:20"), "{output}{error}");
     assert_eq!(read_format(&gateway.data_dir().join("tidegate.db")).await, FIRST_RELEASE_FORMAT);
     // The current binary stands in for the earlier release.
     gateway.start_process().await;

@@ -149,13 +149,17 @@ impl StagedRestore {
         Ok(targets.filter(|target| target.symlink_metadata().is_ok()).collect())
     }
 
-    /// Moves the backup into place, and returns notes for the user. The caller must hold the data directory's lock.
-    pub async fn install(mut self) -> anyhow::Result<Vec<String>> {
-        match tidegate_store::skip_ids_for_restore(&self.database()).await {
-            // The first start recovers a damaged database, which advances its ids too.
-            Ok(()) | Err(StoreError::Damaged(_)) => {}
-            Err(error) => return Err(error).context("cannot prepare the database, and nothing was changed"),
+    /// Advances the backup's counters beyond the ids that an earlier restore may have assigned.
+    pub async fn skip_used_ids(&self, now_ms: i64) -> Result<(), StoreError> {
+        match tidegate_store::skip_ids_for_restore(&self.database(), &self.data_dir.join(FILE_NAME), now_ms).await {
+            // The rest of a damaged database is still worth restoring.
+            Err(StoreError::Damaged(_)) => Ok(()),
+            result => result,
         }
+    }
+
+    /// Moves the backup into place, and returns notes for the user. The caller must hold the data directory's lock.
+    pub fn install(mut self) -> anyhow::Result<Vec<String>> {
         let files = self.changed_files()?;
         if let Some(directory) = &self.config_dir {
             // Fail before the database moves.

@@ -32,10 +32,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use backup::restored_ids::skip_ids_for_restore;
 pub use backup::series::backup_series;
 pub use backup::{
     BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped, ensure_known_schema, needs_upgrade,
-    skip_ids_for_restore,
 };
 pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, available_bytes, kept_copy_bytes};
 use futures_util::future::LocalBoxFuture;

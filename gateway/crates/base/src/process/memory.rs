@@ -1,9 +1,9 @@
 //! Decides when freed heap memory returns to the operating system.
 //!
 //! A busy gateway keeps freed memory for reuse, because requesting it from the system for every batch costs 10 % of the
-//! CPU time. Any other gateway returns it at once. mimalloc would otherwise place long-lived objects in that memory,
-//! and a few of them keep a block of up to 4 MiB resident. Under a steady trickle of readings, such blocks add up for
-//! hours.
+//! CPU time. Under a lighter load, Rust's freed memory returns at once, and SQLite's every five seconds. Otherwise,
+//! mimalloc would place long-lived objects in freed memory and keep all of it resident, and each read connection that
+//! the pool replaces would leave its memory behind.
 
 use std::ffi::{c_int, c_long};
 use std::time::Duration;
@@ -19,7 +19,7 @@ const BUSY_PURGE_DELAY_MS: c_long = 100;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The gateway is busy if it uses this much CPU time between two checks, which is 30 % of one core.
 const BUSY_CPU_TIME: Duration = Duration::from_millis(150);
-/// A shorter pause does not end a busy period.
+/// Freed memory is released after this many quiet checks in a row. A shorter pause keeps it.
 const QUIET_CHECKS_PER_RELEASE: u32 = 10;
 
 #[allow(unsafe_code, reason = "the mimalloc crate declares these only with a feature that adds a dependency")]

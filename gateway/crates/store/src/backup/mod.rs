@@ -6,6 +6,7 @@
 //! The snapshot is one `VACUUM INTO`, because SQLite's backup API would restart after every write. It goes to a
 //! temporary file, so a slow client blocks nothing.
 
+pub(crate) mod restored_ids;
 pub(crate) mod series;
 mod without_history;
 
@@ -17,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
-use tidegate_base::random::random;
 
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
@@ -31,8 +31,6 @@ pub(super) const TEMP_DIR_NAME: &str = "backup.tmp";
 /// How far a backup advances the counters for message ids, and for all other ids and offsets.
 const MESSAGE_ID_JUMP: i64 = 1_000_000_000_000;
 const OTHER_ID_JUMP: i64 = 1_000_000_000;
-/// A restore advances the counters by up to 65,535 steps of this fraction of a jump, which is about 16 jumps.
-const RESTORE_STEPS_PER_JUMP: i64 = 4_000;
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -235,25 +233,6 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
     sqlx::query(series::DELETE_SERIES).execute(&mut *copy).await?;
     sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
     Ok(())
-}
-
-/// Advances the counters of a copy that is being restored by a random distance. Two restores of one backup, or of two
-/// backups of one gateway, would otherwise give the same ids to different messages.
-pub async fn skip_ids_for_restore(file: &Path) -> Result<(), StoreError> {
-    let steps = i64::from(u16::from_le_bytes(random()));
-    let other_id_distance = steps * (OTHER_ID_JUMP / RESTORE_STEPS_PER_JUMP);
-    let mut copy = connect_options(file).connect().await?;
-    let skipped = async {
-        // The first start recognizes an unused copy by these two being equal.
-        let sql = "UPDATE meta SET v = v + ?
-                   WHERE k = 'first_id_after_copy' AND v = (SELECT v FROM meta WHERE k = 'object_id')";
-        sqlx::query(sql).bind(other_id_distance).execute(&mut copy).await?;
-        unclean_stop::skip_object_ids_and_offsets(&mut copy, other_id_distance).await?;
-        unclean_stop::skip_message_ids(&mut copy, steps * (MESSAGE_ID_JUMP / RESTORE_STEPS_PER_JUMP)).await
-    }
-    .await;
-    copy.close().await?;
-    skipped
 }
 
 /// Deletes the temporary directory of a finished or interrupted backup.

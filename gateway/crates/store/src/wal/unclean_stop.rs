@@ -129,11 +129,16 @@ async fn read_running_marker(file: &Path) -> sqlx::Result<Option<i64>> {
 
 /// Sets the next message id to `distance` above the highest one in the database.
 pub(crate) async fn skip_message_ids(connection: &mut SqliteConnection, distance: i64) -> Result<(), StoreError> {
-    let sql = "UPDATE meta SET v = ? + max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), \
-               ifnull((SELECT max(hi) FROM cursor), 0))
-               WHERE k = 'message_id'";
-    sqlx::query(sql).bind(distance).execute(connection).await?;
+    let next = next_message_id(connection).await?;
+    sqlx::query("UPDATE meta SET v = ? WHERE k = 'message_id'").bind(next + distance).execute(connection).await?;
     Ok(())
+}
+
+/// The lowest id above all that the database records.
+pub(crate) async fn next_message_id(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
+    let sql = "SELECT max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), ifnull((SELECT max(hi) FROM cursor), 0))
+               FROM meta WHERE k = 'message_id'";
+    Ok(sqlx::query_scalar(sql).fetch_optional(connection).await?.unwrap_or(0))
 }
 
 /// Advances message ids by a random distance, for a run that cannot record the ids it uses. The ranges of such runs then
