@@ -72,6 +72,11 @@ impl DatedReading<'_> {
     fn is_fresh(&self) -> bool {
         !self.arrival.is_retained && !self.arrival.is_late && self.arrival.max_delay_ms <= MAX_DELAY_MS
     }
+
+    /// Whether it is behind by no more than it may have waited on its way.
+    fn is_explained_by_delay(&self) -> bool {
+        (-MAX_BEHIND_MS - i64::from(self.arrival.max_delay_ms)..0).contains(&self.offset_ms())
+    }
 }
 
 /// A reading that was not on time, and that the next one is compared with.
@@ -88,6 +93,8 @@ struct SourceClock {
     sample: Option<Sample>,
     /// The hash of the last reading that was on time or a forecast.
     known_series: Option<u64>,
+    /// The time from which the last corrected reading counts.
+    corrected_ms: Option<i64>,
 }
 
 /// The clocks of all devices.
@@ -117,11 +124,14 @@ impl SourceClocks {
         table.follow_jumps(jumps_ms);
         let mut others = Vec::new();
         // Without an offset, the gateway has dated the reading. Without an arrival, it has made the reading itself.
-        for reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
+        for mut reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
             if !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&reading.offset_ms()) {
                 others.push(reading);
             } else if reading.is_fresh() {
-                table.update(reading.device, |clock| clock.note_on_time(reading.series));
+                table.update(reading.device, |clock| {
+                    clock.note_on_time(reading.series);
+                    clock.keep_order(&mut reading);
+                });
             }
         }
         others.sort_by_key(|reading| (reading.device, reading.time_ms));
@@ -130,6 +140,9 @@ impl SourceClocks {
                 clock.learn(readings);
                 for reading in readings {
                     reading.arrival.timing = clock.timing_of(reading);
+                    if let Timing::Corrected { ahead_ms } = reading.arrival.timing {
+                        clock.corrected_ms = Some(reading.time_ms - ahead_ms);
+                    }
                 }
             });
         }
@@ -212,6 +225,16 @@ impl SourceClock {
         self.sample.take_if(|sample| sample.series == series);
     }
 
+    /// A reading that is on time can be a few seconds old. It must still replace the corrected reading before it, which
+    /// counts from about its arrival.
+    fn keep_order(&self, reading: &mut DatedReading<'_>) {
+        let is_overtaken =
+            |corrected_ms: &i64| (reading.time_ms + 1..=reading.arrival.received_ms).contains(corrected_ms);
+        if let Some(corrected_ms) = self.corrected_ms.filter(|_| self.error.is_none()).filter(is_overtaken) {
+            reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - corrected_ms };
+        }
+    }
+
     /// Learns from the newest of the readings, which are sorted by time.
     fn learn(&mut self, readings: &[DatedReading<'_>]) {
         let Some(newest) = readings.last() else { return };
@@ -225,7 +248,7 @@ impl SourceClock {
         if readings.iter().any(is_earlier_forecast) {
             self.known_series = Some(newest.series);
             self.sample = None;
-        } else if newest.is_fresh() {
+        } else if newest.is_fresh() && !newest.is_explained_by_delay() {
             self.compare(newest);
         }
     }
@@ -361,6 +384,29 @@ mod tests {
         }
         let bridged = Source { arrival: Arrival { max_delay_ms: u32::MAX, ..Arrival::default() }, ..Source::new() };
         assert_eq!(bridged.send(&[(0, -HOUR), (10, -HOUR), (20, -HOUR)]), [Late; 3]);
+    }
+
+    #[test]
+    fn a_known_delay_is_no_error_of_the_clock() {
+        let delayed = || Source { arrival: Arrival { max_delay_ms: 8_000, ..Arrival::default() }, ..Source::new() };
+        for (offset, ahead_ms) in [(-8, 0), (-HOUR, -HOUR * 1000 - 7)] {
+            let source = delayed();
+            source.send(&[(0, offset), (10, offset)]);
+            assert_eq!(source.clocks.ahead_ms(1), ahead_ms, "{offset}");
+        }
+    }
+
+    #[test]
+    fn readings_keep_their_order_when_a_slow_clock_catches_up() {
+        let clocks = SourceClocks::default();
+        let counts_from = |received_ms: i64, time_ms: i64| {
+            let mut arrival = Arrival { received_ms, ..Arrival::default() };
+            clocks.classify([DatedReading { device: 1, series: 1, time_ms, arrival: &mut arrival }].into_iter(), 0);
+            arrival.current_ms(time_ms).expect("it is no forecast")
+        };
+        let readings = [(10_000, 2_000), (20_000, 12_000), (20_100, 17_000), (20_200, 18_000), (22_000, 21_000)];
+        let times = readings.map(|(received_ms, time_ms)| counts_from(received_ms, time_ms));
+        assert_eq!(times, [2_000, 20_000, 20_000, 20_000, 21_000]);
     }
 
     #[test]
