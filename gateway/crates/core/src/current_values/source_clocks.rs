@@ -73,7 +73,7 @@ impl DatedReading<'_> {
         !self.arrival.is_retained && !self.arrival.is_late && self.arrival.max_delay_ms <= MAX_DELAY_MS
     }
 
-    /// Whether it is behind by no more than it may have waited on its way.
+    /// Whether it is behind by no more than its known delay in transit.
     fn is_explained_by_delay(&self) -> bool {
         (-MAX_BEHIND_MS - i64::from(self.arrival.max_delay_ms)..0).contains(&self.offset_ms())
     }
