@@ -267,9 +267,12 @@ async fn memory_for_unread_responses_is_limited() {
         sockets.push(request_large_list(&gateway).await);
     }
     let lost = async || gateway.metric("tidegate_answers_lost_total").await;
-    eventually("responses beyond the limit are dropped", async || (lost().await >= 20.0).then_some(())).await;
-    let growth_kib = gateway.rss_kib().saturating_sub(before);
-    assert!(growth_kib < 80_000, "{growth_kib} KiB");
+    eventually("responses beyond the limit are dropped", async || (lost().await >= 58.0).then_some(())).await;
+    // All 60 responses would take 240 MB. The allocator keeps the memory of the dropped ones for a moment.
+    let peak_kib = gateway.peak_rss_kib() - before;
+    assert!(peak_kib < 160_000, "a peak of {peak_kib} KiB");
+    let is_released = async || (gateway.rss_kib().saturating_sub(before) < 60_000).then_some(());
+    eventually("the memory of the dropped responses is released", is_released).await;
     let unsent = gateway.metric("tidegate_unsent_bytes").await;
     assert!((4e6..=10_485_760.0).contains(&unsent), "{unsent} B");
     gateway.get(LARGE_LIST).await.expect_error(503, "Too many large responses");
