@@ -16,6 +16,7 @@
 //! The history keeps the times of measurements as they are dated.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
@@ -34,7 +35,7 @@ const MAX_JITTER_MS: i64 = 20_000;
 const MAX_FORECAST_SPAN_MS: i64 = 3_600_000;
 /// A reading that may have waited longer at another broker says nothing about its source's clock.
 const MAX_DELAY_MS: u32 = 120_000;
-/// At this many devices, those without an error are forgotten. Each takes about 100 bytes.
+/// At this many devices, those without an error are forgotten. Each takes about 110 bytes.
 const MAX_DEVICES: usize = 50_000;
 
 /// The time from which rules count a reading. `current_ms` is its time by the gateway's clock. The result keeps the order
@@ -73,7 +74,7 @@ impl DatedReading<'_> {
         !self.arrival.is_retained && !self.arrival.is_late && self.arrival.max_delay_ms <= MAX_DELAY_MS
     }
 
-    /// Whether it is behind by no more than its known delay in transit.
+    /// Whether the reading would be on time without its known delay in transit.
     fn is_explained_by_delay(&self) -> bool {
         (-MAX_BEHIND_MS - i64::from(self.arrival.max_delay_ms)..0).contains(&self.offset_ms())
     }
@@ -93,8 +94,8 @@ struct SourceClock {
     sample: Option<Sample>,
     /// The hash of the last reading that was on time or a forecast.
     known_series: Option<u64>,
-    /// The time from which the last corrected reading counts.
-    corrected_ms: Option<i64>,
+    /// The times that a reading can have although it follows the newest corrected one, which counts from the range's end.
+    overtaken_ms: Range<i64>,
 }
 
 /// The clocks of all devices.
@@ -122,16 +123,14 @@ impl SourceClocks {
     pub fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
         let mut table = self.0.lock();
         table.follow_jumps(jumps_ms);
-        let mut others = Vec::new();
+        let (mut on_time, mut others) = (Vec::new(), Vec::new());
         // Without an offset, the gateway has dated the reading. Without an arrival, it has made the reading itself.
-        for mut reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
+        for reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
             if !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&reading.offset_ms()) {
                 others.push(reading);
             } else if reading.is_fresh() {
-                table.update(reading.device, |clock| {
-                    clock.note_on_time(reading.series);
-                    clock.keep_order(&mut reading);
-                });
+                table.update(reading.device, |clock| clock.note_on_time(reading.series));
+                on_time.push(reading);
             }
         }
         others.sort_by_key(|reading| (reading.device, reading.time_ms));
@@ -140,11 +139,14 @@ impl SourceClocks {
                 clock.learn(readings);
                 for reading in readings {
                     reading.arrival.timing = clock.timing_of(reading);
-                    if let Timing::Corrected { ahead_ms } = reading.arrival.timing {
-                        clock.corrected_ms = Some(reading.time_ms - ahead_ms);
-                    }
+                    clock.note_correction(reading);
                 }
             });
+        }
+        for mut reading in others.into_iter().chain(on_time) {
+            if let Some(clock) = table.by_device.get_mut(&reading.device) {
+                clock.keep_order(&mut reading);
+            }
         }
     }
 
@@ -225,13 +227,24 @@ impl SourceClock {
         self.sample.take_if(|sample| sample.series == series);
     }
 
-    /// A reading that is on time can be a few seconds old. It must still replace the corrected reading before it, which
-    /// counts from about its arrival.
-    fn keep_order(&self, reading: &mut DatedReading<'_>) {
+    fn note_correction(&mut self, reading: &DatedReading<'_>) {
+        let Timing::Corrected { ahead_ms } = reading.arrival.timing else { return };
+        let current_ms = reading.time_ms - ahead_ms;
+        // A previous end in the future is from before our own clock was set back.
+        if !(current_ms..=reading.arrival.received_ms).contains(&self.overtaken_ms.end) {
+            self.overtaken_ms = current_ms - MAX_BEHIND_MS..current_ms;
+        }
+    }
+
+    /// A corrected reading counts from about its arrival, while one that is on time can be a few seconds old. That
+    /// reading must still replace the corrected one before it, so it counts from the same time.
+    fn keep_order(&mut self, reading: &mut DatedReading<'_>) {
         let is_overtaken =
-            |corrected_ms: &i64| (reading.time_ms + 1..=reading.arrival.received_ms).contains(corrected_ms);
-        if let Some(corrected_ms) = self.corrected_ms.filter(|_| self.error.is_none()).filter(is_overtaken) {
-            reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - corrected_ms };
+            self.overtaken_ms.contains(&reading.time_ms) && self.overtaken_ms.end <= reading.arrival.received_ms;
+        if is_overtaken && reading.is_fresh() && reading.arrival.timing == Timing::AsDated {
+            reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - self.overtaken_ms.end };
+            // An older reading that arrives next must not replace this one.
+            self.overtaken_ms.start = reading.time_ms;
         }
     }
 
@@ -396,17 +409,62 @@ mod tests {
         }
     }
 
+    /// A device whose readings of series 1 have been eight seconds behind. The last of them counts from 20,000 ms.
+    struct SlowDevice(SourceClocks);
+
+    impl SlowDevice {
+        fn new() -> Self {
+            let device = Self(SourceClocks::default());
+            assert_eq!(device.send(10_000, [(1, 2_000)]), [2_000]);
+            assert_eq!(device.send(20_000, [(1, 12_000)]), [20_000]);
+            device
+        }
+
+        /// Sends pairs of series and time at once, and returns the times from which they count.
+        fn send<const N: usize>(&self, received_ms: i64, readings: [(u64, i64); N]) -> [i64; N] {
+            let mut arrivals = [Arrival { received_ms, ..Arrival::default() }; N];
+            let dated = readings.iter().zip(&mut arrivals);
+            self.0.classify(
+                dated.map(|(&(series, time_ms), arrival)| DatedReading { device: 1, series, time_ms, arrival }),
+                0,
+            );
+            std::array::from_fn(|index| arrivals[index].current_ms(readings[index].1).expect("it is no forecast"))
+        }
+    }
+
     #[test]
     fn readings_keep_their_order_when_a_slow_clock_catches_up() {
-        let clocks = SourceClocks::default();
-        let counts_from = |received_ms: i64, time_ms: i64| {
-            let mut arrival = Arrival { received_ms, ..Arrival::default() };
-            clocks.classify([DatedReading { device: 1, series: 1, time_ms, arrival: &mut arrival }].into_iter(), 0);
-            arrival.current_ms(time_ms).expect("it is no forecast")
-        };
-        let readings = [(10_000, 2_000), (20_000, 12_000), (20_100, 17_000), (20_200, 18_000), (22_000, 21_000)];
-        let times = readings.map(|(received_ms, time_ms)| counts_from(received_ms, time_ms));
-        assert_eq!(times, [2_000, 20_000, 20_000, 20_000, 21_000]);
+        // Only series 1 ends the error. Series 2 is another source, or another combination of the same names.
+        for series in [1, 2] {
+            let device = SlowDevice::new();
+            assert_eq!(device.send(20_100, [(series, 17_000)]), [20_000]);
+            assert_eq!(device.send(20_200, [(series, 18_000)]), [20_000]);
+            assert_eq!(device.send(22_000, [(series, 21_000)]), [21_000]);
+        }
+    }
+
+    #[test]
+    fn slightly_late_reading_follows_the_corrected_one() {
+        let device = SlowDevice::new();
+        assert_eq!(device.send(20_100, [(1, 17_000)]), [20_000]);
+        assert_eq!(device.send(23_500, [(1, 18_000)]), [20_000]);
+    }
+
+    #[test]
+    fn reading_follows_a_corrected_one_in_its_own_batch() {
+        assert_eq!(SlowDevice::new().send(30_000, [(1, 22_000), (2, 27_000)]), [30_000, 30_000]);
+    }
+
+    #[test]
+    fn corrected_backlog_does_not_let_the_newest_correction_hide_a_reading() {
+        let device = SlowDevice::new();
+        assert_eq!(device.send(20_050, [(1, 1_000)]), [9_000]);
+        assert_eq!(device.send(20_100, [(2, 17_000)]), [20_000]);
+    }
+
+    #[test]
+    fn readings_out_of_order_stay_older_after_a_correction() {
+        assert_eq!(SlowDevice::new().send(20_100, [(2, 19_000), (2, 17_000)]), [20_000, 17_000]);
     }
 
     #[test]
