@@ -119,25 +119,32 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
     succeed(&gateway, &["check", "--data", "data/before-restore-1"]);
 }
 
-// A consumer that has seen the messages of one restored gateway would drop those of the next as duplicates.
+// A consumer that has seen the messages of one restored gateway would drop those of the next as duplicates, and a reader
+// of a stream would skip its records.
 #[tokio::test]
 async fn ids_increase_from_one_restore_of_a_backup_to_the_next() {
+    const STREAM: &str = "/tidegate/v1/streams/weather";
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.put(STREAM, &json!({})).await.expect(201);
     succeed(&gateway, &["backup", "plain.db"]);
-    let mut restore_and_measure = async || {
+    let mut previous = [0; 3];
+    for is_new_machine in [true, true, false] {
         gateway.stop().await;
+        if is_new_machine {
+            fs::remove_dir_all(gateway.data_dir()).unwrap();
+        }
         succeed(&gateway, &["restore", "plain.db", "--data", "data", "--force"]);
         gateway.start_process().await;
         let mut consumer = gateway.consumer("Sub1", "reader").await;
-        let measurement = gateway.measure(&device, "t", 1).await;
-        let object_id: u64 = measurement["id"].as_str().unwrap().parse().unwrap();
-        (consumer.receive().await.message_id(), object_id)
-    };
-    let first = restore_and_measure().await;
-    let second = restore_and_measure().await;
-    assert!(second.0 > first.0 && second.1 > first.1, "{first:?} and then {second:?}");
+        let object_id: u64 = gateway.measure(&device, "t", 1).await["id"].as_str().unwrap().parse().unwrap();
+        let record = gateway.post(&format!("{STREAM}/records"), &json!({"key": "k", "payload": "1"})).await;
+        let offset = record.expect(201).json()["offset"].as_u64().unwrap();
+        let ids = [consumer.receive().await.message_id(), object_id, offset];
+        assert!(ids.iter().zip(&previous).all(|(id, before)| id > before), "{previous:?} and then {ids:?}");
+        previous = ids;
+    }
 }
 
 #[tokio::test]

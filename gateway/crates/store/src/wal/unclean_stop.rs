@@ -16,7 +16,7 @@ use crate::backup::series::ensure_backup_series;
 use crate::{FILE_NAME, PreviousRun, StoreError, connect_options, wal_path};
 
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
-const ID_JUMP: i64 = 10_000_000;
+pub(crate) const ID_JUMP: i64 = 10_000_000;
 
 /// The values of the `running` row, by `store.durability`. Earlier versions always wrote the first.
 const FLUSHES_EACH_COMMIT: i64 = 1;
