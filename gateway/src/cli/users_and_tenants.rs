@@ -468,7 +468,7 @@ impl OfflineStore {
         // Opening the store reports any error.
         if needs_upgrade(&data_dir.join(FILE_NAME)).await.unwrap_or(false) {
             super::terminal::eprint(
-                "tidegate: upgrading the database. To go back, restore before-upgrade-*.db with `tidegate restore`.",
+                "tidegate: upgrading the database. To go back, restore an older backup, such as before-upgrade-*.db.",
             );
         }
         let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;

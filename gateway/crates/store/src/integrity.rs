@@ -10,11 +10,11 @@ use futures_util::future::LocalBoxFuture;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use sqlx::sqlite::SqliteConnection;
-use sqlx::{ConnectOptions as _, Connection as _, Row as _};
+use sqlx::{ConnectOptions as _, Connection as _};
 use tidegate_base::process::data_dir::KEYS_DIR;
 
 use super::chunk::check::{CHUNK_MIGRATION, ChunkCheck};
-use super::migrations::MIGRATIONS;
+use super::schema_version::check_schema_version;
 use super::{StoreError, connect_options, wal_path, with_suffix};
 
 /// Time limit for the check at startup. It is enough to check a small database completely.
@@ -399,23 +399,6 @@ pub(super) async fn open_read_only(file: &Path) -> Result<SqliteConnection, Stor
 
 fn is_empty(file: &Path) -> bool {
     fs::metadata(file).map_or(0, |file| file.len()) == 0
-}
-
-/// Accepts only databases written by this or an earlier version. Returns the newest applied migration, or 0 if there is
-/// none.
-pub(super) async fn check_schema_version(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
-    let sql = "SELECT count(*), count(*) FILTER (WHERE name = '_sqlx_migrations') FROM sqlite_schema";
-    let row = sqlx::query(sql).fetch_one(&mut *connection).await?;
-    match (row.try_get::<i64, _>(0)?, row.try_get::<i64, _>(1)?) {
-        // Left by a crash during the first start.
-        (0, _) => return Ok(0),
-        (_, 0) => return Err(StoreError::Foreign),
-        _ => {}
-    }
-    let newest: Option<i64> =
-        sqlx::query_scalar("SELECT max(version) FROM _sqlx_migrations").fetch_one(connection).await?;
-    let newest_known = MIGRATIONS.iter().map(|migration| migration.version).max();
-    if newest > newest_known { Err(StoreError::Newer) } else { Ok(newest.unwrap_or_default()) }
 }
 
 fn join_lines(text: &str) -> String {

@@ -22,6 +22,7 @@ mod overlay;
 mod previous_run;
 mod reads;
 mod recover;
+mod schema_version;
 mod table_sizes;
 mod upgrade_backup;
 mod wal;
@@ -34,9 +35,7 @@ use std::time::Duration;
 
 pub use backup::restored_ids::skip_ids_for_restore;
 pub use backup::series::backup_series;
-pub use backup::{
-    BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped, ensure_known_schema, needs_upgrade,
-};
+pub use backup::{BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped};
 pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, available_bytes, kept_copy_bytes};
 use futures_util::future::LocalBoxFuture;
 pub use installation::Installation;
@@ -46,6 +45,7 @@ pub use overlay::{DiskFault, DiskOverlay};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 pub use previous_run::PreviousRun;
 pub use recover::{PreparedRecovery, RecoverError, RecoveryReport, prepare_empty_database, prepare_recovery, recover};
+pub use schema_version::{ensure_known_schema, needs_upgrade};
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
@@ -344,11 +344,6 @@ fn file_uri(file: &Path, parameter: &str) -> String {
     format!("file:{}?{parameter}", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
-/// Whether an earlier release has written a database with this newest migration. A new database has 0.
-fn is_outdated(schema_version: i64) -> bool {
-    schema_version > 0 && MIGRATIONS.iter().any(|migration| migration.version > schema_version)
-}
-
 async fn migrate(
     connection: &mut SqliteConnection,
     dir: &Path,
@@ -356,8 +351,8 @@ async fn migrate(
     fault: Option<DiskFault>,
 ) -> Result<(), StoreError> {
     use sqlx::migrate::MigrateError;
-    let newest = integrity::check_schema_version(&mut *connection).await?;
-    if is_outdated(newest) {
+    let newest = schema_version::check_schema_version(&mut *connection).await?;
+    if schema_version::is_outdated(newest) {
         upgrade_backup::create(connection, dir, newest, config, fault).await?;
         tracing::info!("updating the database, which takes a few seconds per million objects");
     }

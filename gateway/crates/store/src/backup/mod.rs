@@ -21,10 +21,11 @@ use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
-use super::integrity::{PROGRESS_STEPS, check_schema_version, open_read_only};
+use super::integrity::PROGRESS_STEPS;
 use super::previous_run::DELETE_PREVIOUS_RUN;
+use super::schema_version::{check_schema_version, ensure_known_schema};
 use super::wal::unclean_stop;
-use super::{LongReads, PAGE_BYTES, StoreError, connect_options, is_outdated};
+use super::{LongReads, PAGE_BYTES, StoreError, connect_options};
 
 /// The subdirectory of the data directory in which a backup is built. Only one backup runs at a time.
 pub(super) const TEMP_DIR_NAME: &str = "backup.tmp";
@@ -174,23 +175,6 @@ pub async fn back_up_stopped(file: &Path, scope: BackupScope, target: &Path) -> 
             without_history::copy(file, target, 0).await
         }
     }
-}
-
-/// Fails unless `file` is a database of this or an earlier version. It changes nothing.
-pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
-    if read_schema_version(file).await? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
-}
-
-/// Whether opening the database `file` would migrate it. It changes nothing.
-pub async fn needs_upgrade(file: &Path) -> Result<bool, StoreError> {
-    Ok(is_outdated(read_schema_version(file).await?))
-}
-
-async fn read_schema_version(file: &Path) -> Result<i64, StoreError> {
-    let mut connection = open_read_only(file).await?;
-    let version = check_schema_version(&mut connection).await;
-    connection.close().await?;
-    version
 }
 
 /// Like [`back_up_stopped`], but fails with [`BackupError::Interrupted`] at the deadline.

@@ -1,0 +1,49 @@
+//! Tells which release has written a database, from its newest migration.
+
+use std::path::Path;
+
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{Connection as _, Row as _};
+
+use super::StoreError;
+use super::integrity::open_read_only;
+use super::migrations::MIGRATIONS;
+
+/// Fails unless `file` is a database of this or an earlier version. It changes nothing.
+pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
+    if read_schema_version(file).await? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
+}
+
+/// Whether opening the database `file` would migrate it. It changes nothing.
+pub async fn needs_upgrade(file: &Path) -> Result<bool, StoreError> {
+    Ok(is_outdated(read_schema_version(file).await?))
+}
+
+async fn read_schema_version(file: &Path) -> Result<i64, StoreError> {
+    let mut connection = open_read_only(file).await?;
+    let version = check_schema_version(&mut connection).await;
+    connection.close().await?;
+    version
+}
+
+/// Accepts only databases written by this or an earlier version. Returns the newest applied migration, or 0 if there is
+/// none.
+pub(super) async fn check_schema_version(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
+    let sql = "SELECT count(*), count(*) FILTER (WHERE name = '_sqlx_migrations') FROM sqlite_schema";
+    let row = sqlx::query(sql).fetch_one(&mut *connection).await?;
+    match (row.try_get::<i64, _>(0)?, row.try_get::<i64, _>(1)?) {
+        // Left by a crash during the first start.
+        (0, _) => return Ok(0),
+        (_, 0) => return Err(StoreError::Foreign),
+        _ => {}
+    }
+    let newest: Option<i64> =
+        sqlx::query_scalar("SELECT max(version) FROM _sqlx_migrations").fetch_one(connection).await?;
+    let newest_known = MIGRATIONS.iter().map(|migration| migration.version).max();
+    if newest > newest_known { Err(StoreError::Newer) } else { Ok(newest.unwrap_or_default()) }
+}
+
+/// Whether an earlier release has written a database with this newest migration. A new database has 0.
+pub(super) fn is_outdated(schema_version: i64) -> bool {
+    schema_version > 0 && MIGRATIONS.iter().any(|migration| migration.version > schema_version)
+}
