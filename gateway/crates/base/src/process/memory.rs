@@ -52,7 +52,7 @@ enum HeapAction {
 
 #[derive(Default)]
 struct LoadMeter {
-    /// Counted since the last action.
+    /// The number of quiet checks since the last action.
     quiet_checks: u32,
 }
 

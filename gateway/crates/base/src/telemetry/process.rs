@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use metrics::{counter, gauge};
-use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
+use nix::sys::resource::{Resource, getrlimit};
+
+use crate::process::cpu_clock::process_cpu_time;
 
 /// When the process began to serve, in seconds since the epoch.
 static START_TIME_SECONDS: LazyLock<f64> =
@@ -19,10 +21,7 @@ pub(super) fn register() {
 pub(super) fn observe() {
     gauge!("tidegate_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     gauge!("process_start_time_seconds").set(*START_TIME_SECONDS);
-    if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
-        let seconds = usage.user_time().tv_sec() + usage.system_time().tv_sec();
-        counter!("process_cpu_seconds_total").absolute(u64::try_from(seconds).unwrap_or_default());
-    }
+    counter!("process_cpu_seconds_total").absolute(process_cpu_time().as_secs());
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     for (metric, field) in [
         ("process_resident_memory_bytes", "VmRSS:"),
