@@ -13,11 +13,12 @@ use serde_json::{Value, json};
 use tidegate_admin::api::devices::{Device, LatestValue};
 use tidegate_base::text::shorten;
 use tidegate_core::devices::sort_key::DeviceSortKey;
-use tidegate_core::discrete::ONLINE;
 
 use super::SERIAL_TYPE;
 use super::lookup::{fetch_by_area, fetch_by_ids};
-use super::values::{PAGE_SIZE, fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
+use super::values::{
+    PAGE_SIZE, fetch_with_values, named_values, overruling_status, value_with_unit, warn_of_missing_values,
+};
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
 
@@ -158,13 +159,10 @@ fn value_table(devices: &[Device], max_value_chars: usize) -> Vec<String> {
     table_with_areas(HEADERS, 2, devices.iter().map(|device| (row(device), device.area.as_ref())).collect())
 }
 
-/// `online` shows the device's status, because its last report still says `true` while the link to its site is down.
 fn value_entry(device: &Device, name: &str, latest: &LatestValue) -> String {
-    let is_availability = name == ONLINE && json!(latest.value).is_boolean();
-    match device.online {
-        Some(online) if is_availability => format!("{name}={online}"),
-        _ => format!("{name}={}", value_with_unit(latest)),
-    }
+    let value =
+        overruling_status(device, name, latest).map_or_else(|| value_with_unit(latest), |online| online.to_string());
+    format!("{name}={value}")
 }
 
 /// Inserts the column AREA at `position`, if a device has one.

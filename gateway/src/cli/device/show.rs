@@ -7,7 +7,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 
 use super::lookup::expand_number;
 use super::manage::TargetArgs;
-use super::values::{fetch_device, named_values, value_with_unit, warn_of_missing_values};
+use super::values::{fetch_device, named_values, overruling_status, value_with_unit, warn_of_missing_values};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, optional_cell, print, table};
 
@@ -50,7 +50,8 @@ fn describe(device: &Device) -> Vec<String> {
         None => value_with_unit(latest),
     };
     let is_diagnostic = |name: &str| device.descriptions.get(name).is_some_and(|description| description.is_diagnostic);
-    let values = named_values(device.values.as_ref(), &device.ambiguous_values);
+    let mut values = named_values(device.values.as_ref(), &device.ambiguous_values);
+    values.retain(|(name, latest)| overruling_status(device, name, latest).is_none());
     let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
     for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
         if !values.is_empty() {
@@ -128,6 +129,22 @@ fn accepted_values(settable: &SettableValue) -> String {
                 }
             }
             parts.join(", ")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn report_of_online_is_shown_only_if_it_agrees_with_the_status() {
+        for is_online in [true, false] {
+            let values = json!({"online": {"value": true, "time": "2027-01-05T12:00:00Z"}});
+            let device = json!({"id": "north:device:plug", "objectId": "7", "online": is_online, "values": values});
+            let lines = describe(&serde_json::from_value(device).unwrap());
+            assert_eq!(lines.iter().any(|line| line.contains("true")), is_online, "{lines:?}");
         }
     }
 }

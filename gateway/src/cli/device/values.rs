@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::{AmbiguousValue, DEVICES_PATH, Device, LatestValue};
+use tidegate_core::discrete::ONLINE;
 use tidegate_server::http::request::encode_path_segment;
 
 use crate::cli::client::{GatewayClient, decode};
@@ -48,6 +49,12 @@ pub(super) fn named_values<'a>(
         values.push((format!("{}.{}", json!(fragment), json!(series)), latest));
     }
     values
+}
+
+/// The device's status, if this value is a report of `online` that contradicts it. For example, the last report still
+/// says `true` while the link to the device's site is down.
+pub(super) fn overruling_status(device: &Device, name: &str, latest: &LatestValue) -> Option<bool> {
+    device.online.filter(|online| name == ONLINE && json!(latest.value) == !online)
 }
 
 /// Adds the quality, unless that is good.
