@@ -108,6 +108,41 @@ async fn a_wrong_clock_hides_no_reading_and_is_shown() {
 }
 
 #[tokio::test]
+async fn a_kill_keeps_the_reading_that_follows_the_setting_of_a_clock() {
+    let mut clock = StoppedClock::at(START);
+    let mut gateway = clock.gateway().start().await;
+    let slow = create_device(&gateway, "Slow", SERIAL, "slow").await;
+    let fast = create_device(&gateway, "Fast", SERIAL, "fast").await;
+    for seconds in [10, 20] {
+        clock.advance(10_000);
+        post_number(&gateway, &slow, "level", 1, at(seconds - 8)).await.expect(201);
+        post_number(&gateway, &fast, "level", 1, at(seconds + 30)).await.expect(201);
+    }
+    clock.advance(1_000);
+    for device in [&slow, &fast] {
+        post_number(&gateway, device, "level", 2, at(16)).await.expect(201);
+        post_number(&gateway, device, "level", 3, at(19)).await.expect(201);
+    }
+    // The second reading is older by its date, and the restart falls on that date.
+    let ahead = create_device(&gateway, "Ahead", SERIAL, "ahead").await;
+    post_number(&gateway, &ahead, "level", 3, at(60)).await.expect(201);
+    post_number(&gateway, &ahead, "level", 2, at(31)).await.expect(201);
+    let levels = async |gateway: &Gateway| {
+        let mut levels = Vec::new();
+        for device in ["slow", "fast", "ahead"] {
+            levels.push(get_device(gateway, device).await["values"]["level"].take());
+        }
+        levels
+    };
+    let before = levels(&gateway).await;
+    assert!(before.iter().all(|level| level["value"] == 3), "{before:?}");
+    gateway.kill9();
+    clock.advance(10_000);
+    gateway.start_process().await;
+    assert_eq!(levels(&gateway).await, before);
+}
+
+#[tokio::test]
 async fn a_value_outlasts_its_history_until_it_is_deleted() {
     let clock = StoppedClock::at(START);
     let mut gateway = clock.gateway().default_retention().start().await;

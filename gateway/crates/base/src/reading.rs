@@ -31,6 +31,8 @@ pub fn is_historical(kind: &str) -> bool {
 
 /// A reading whose time is ahead of the gateway's clock by no more than this counts as one of the present.
 pub const MAX_AHEAD_MS: i64 = 60_000;
+/// A reading that is behind by no more than this is on time.
+pub const MAX_BEHIND_MS: i64 = 5_000;
 
 /// One value that a device has reported, of any type.
 #[derive(Clone, Copy, Debug, PartialEq)]

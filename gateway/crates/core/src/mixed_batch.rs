@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
-use tidegate_base::reading::is_historical;
+use tidegate_base::reading::{StoredReadings, is_historical};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -18,9 +18,8 @@ use super::App;
 use super::alarms::alarm::NewAlarm;
 use super::alarms::transaction::AlarmTransaction;
 use super::current_values::retained;
-use super::current_values::source_clocks::DatedReading;
 use super::device_data::ingest::{add_to_request, react_unstored};
-use super::device_data::object::{NewObject, Timing};
+use super::device_data::object::{DatedReading, NewObject, Timing};
 use super::devices::managed_object::ManagedObject;
 use super::devices::storage;
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
@@ -154,17 +153,13 @@ pub async fn show_unstored(
 /// Decides what the times of the readings mean.
 pub(crate) fn classify_times(app: &App, objects: &mut [(u64, ParsedObject)], reports: &mut [(u64, DiscreteReport)]) {
     let numbers = objects.iter_mut().filter_map(|(device, object)| match object {
-        ParsedObject::Measurement(new) if new.has_live_numbers() => Some(DatedReading {
-            device: *device,
-            series: new.series_hash,
-            time_ms: new.time_ms,
-            arrival: &mut new.arrival,
-        }),
+        ParsedObject::Measurement(new) if new.has_live_numbers() => Some(new.as_dated_reading(*device)),
         _ => None,
     });
     let states = reports.iter_mut().map(|(device, report)| {
         let series = foldhash::fast::FixedState::default().hash_one(report.values.first().map(|(name, _)| name));
-        DatedReading { device: *device, series, time_ms: report.time_ms, arrival: &mut report.arrival }
+        let values = StoredReadings::Discrete(&report.values);
+        DatedReading { device: *device, series, values, time_ms: report.time_ms, arrival: &mut report.arrival }
     });
     // Of two readings with one time, the clocks learn from the later one. Numbers are in nearly every message.
     app.current_values.clocks.classify(states.chain(numbers), app.topics.to_wall_ms(0));

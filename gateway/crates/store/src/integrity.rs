@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use sqlx::Connection as _;
 use sqlx::sqlite::SqliteConnection;
-use sqlx::{ConnectOptions as _, Connection as _};
 use tidegate_base::process::data_dir::KEYS_DIR;
 
 use super::chunk::check::{CHUNK_MIGRATION, ChunkCheck};
 use super::schema_version::check_schema_version;
-use super::{StoreError, connect_options, wal_path, with_suffix};
+use super::{StoreError, is_empty, open_read_only, wal_path, with_suffix};
 
 /// Time limit for the check at startup. It is enough to check a small database completely.
 const STARTUP_CHECK_BUDGET: Duration = Duration::from_millis(250);
@@ -389,16 +389,6 @@ fn abbreviate_findings(prefix: &str, findings: &[String]) -> Vec<String> {
     let shown = findings.iter().take(MAX_FINDINGS_PER_RULE).map(|finding| format!("{prefix}: {finding}"));
     let more = findings.len().checked_sub(MAX_FINDINGS_PER_RULE + 1);
     shown.chain(more.map(|more| format!("{prefix}: and {} more", more + 1))).collect()
-}
-
-/// Opens the file as immutable if it has no WAL, so that SQLite creates no files next to it.
-pub(super) async fn open_read_only(file: &Path) -> Result<SqliteConnection, StoreError> {
-    let wal_is_empty = is_empty(&wal_path(file));
-    Ok(connect_options(file).read_only(true).immutable(wal_is_empty).connect().await?)
-}
-
-fn is_empty(file: &Path) -> bool {
-    fs::metadata(file).map_or(0, |file| file.len()) == 0
 }
 
 fn join_lines(text: &str) -> String {

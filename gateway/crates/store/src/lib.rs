@@ -58,6 +58,7 @@ pub use self::chunk::damaged_chunks::{
     damaged_chunks, is_reported_as_damaged, refresh_damaged_chunks, report_damaged_chunk,
 };
 pub use self::measurements::changed_devices::{ChangedDevices, DeviceWatcher};
+pub use self::measurements::corrections::TimeCorrection;
 pub use self::measurements::current_numbers;
 pub use self::measurements::unsaved::UnsavedMeasurements;
 pub use self::measurements::value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
@@ -383,6 +384,16 @@ fn connect_options(file: &Path) -> SqliteConnectOptions {
         .busy_timeout(BUSY_TIMEOUT)
         .statement_cache_capacity(256)
         .disable_statement_logging()
+}
+
+/// Opens the file as immutable if it has no WAL, so that SQLite creates no files next to it.
+async fn open_read_only(file: &Path) -> Result<SqliteConnection, StoreError> {
+    let wal_is_empty = is_empty(&wal_path(file));
+    Ok(connect_options(file).read_only(true).immutable(wal_is_empty).connect().await?)
+}
+
+fn is_empty(file: &Path) -> bool {
+    std::fs::metadata(file).map_or(0, |file| file.len()) == 0
 }
 
 /// The options that all pools of read connections share.

@@ -1,13 +1,12 @@
-//! Tells which release has written a database, from its newest migration.
+//! Determines which release has written a database, from its newest migration.
 
 use std::path::Path;
 
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{Connection as _, Row as _};
 
-use super::StoreError;
-use super::integrity::open_read_only;
 use super::migrations::MIGRATIONS;
+use super::{StoreError, open_read_only};
 
 /// Fails unless `file` is a database of this or an earlier version. It changes nothing.
 pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
@@ -43,7 +42,7 @@ pub(super) async fn check_schema_version(connection: &mut SqliteConnection) -> R
     if newest > newest_known { Err(StoreError::Newer) } else { Ok(newest.unwrap_or_default()) }
 }
 
-/// Whether an earlier release has written a database with this newest migration. A new database has 0.
+/// Whether a database with this schema version needs migrating. A new database has the version 0.
 pub(super) fn is_outdated(schema_version: i64) -> bool {
     schema_version > 0 && MIGRATIONS.iter().any(|migration| migration.version > schema_version)
 }

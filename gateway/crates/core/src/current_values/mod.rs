@@ -11,7 +11,8 @@
 //! its history. The history is searched only for *doubtful* numbers: those that a user may have deleted, and those from
 //! before the table existed (`numbers.rs`).
 //!
-//! `source_clocks.rs` has the one rule for what a reading's time means.
+//! `source_clocks.rs` has the one rule for what a reading's time means, and `reading_order.rs` keeps corrected readings
+//! in order with the others.
 
 mod adoption;
 pub mod checks;
@@ -19,6 +20,7 @@ pub mod forecasts;
 mod numbers;
 pub(crate) mod quality;
 mod reading;
+mod reading_order;
 pub(crate) mod retained;
 pub(crate) mod schedule;
 mod search;

@@ -16,26 +16,26 @@
 //! The history keeps the times of measurements as they are dated.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::reading::MAX_AHEAD_MS;
+use tidegate_base::reading::{MAX_AHEAD_MS, MAX_BEHIND_MS};
 
-use crate::device_data::object::{Arrival, Timing};
+use super::reading_order::ReadingOrder;
+use crate::device_data::object::{Arrival, DatedReading, Timing};
 use crate::devices::pair::DevicePair;
 
-/// A reading that is behind by no more than this is on time.
-const MAX_BEHIND_MS: i64 = 5_000;
 /// Two offsets are compared only if their readings have arrived at least this far apart.
 const MIN_SPAN_MS: i64 = 5_000;
 /// How much the delay of readings may vary, for example because a sender collects them.
 const MAX_JITTER_MS: i64 = 20_000;
+/// A reading that is up to this much further ahead than the known error refines that error.
+const MAX_REFINEMENT_MS: i64 = 1_000;
 /// A daily forecast for the next day has a steady offset too, so further apart, two offsets ahead prove nothing.
 const MAX_FORECAST_SPAN_MS: i64 = 3_600_000;
 /// A reading that may have waited longer at another broker says nothing about its source's clock.
 const MAX_DELAY_MS: u32 = 120_000;
-/// At this many devices, those without an error are forgotten. Each takes about 110 bytes.
+/// At this many devices, those without an error are forgotten. Each takes about 100 bytes.
 const MAX_DEVICES: usize = 50_000;
 
 /// The time from which rules count a reading. `current_ms` is its time by the gateway's clock. The result keeps the order
@@ -51,18 +51,6 @@ pub(crate) struct ClockError {
     pub(crate) ahead_ms: i64,
     /// The hash of the names in the reading that has shown it. A device can have several sources.
     pub(crate) series: u64,
-}
-
-/// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
-pub struct DatedReading<'a> {
-    /// The id of its device.
-    pub device: u64,
-    /// A hash of its names.
-    pub series: u64,
-    /// As its source has dated it.
-    pub time_ms: i64,
-    /// Receives the result.
-    pub arrival: &'a mut Arrival,
 }
 
 impl DatedReading<'_> {
@@ -94,8 +82,8 @@ struct SourceClock {
     sample: Option<Sample>,
     /// The hash of the last reading that was on time or a forecast.
     known_series: Option<u64>,
-    /// The times that a reading can have although it follows the newest corrected one, which counts from the range's end.
-    overtaken_ms: Range<i64>,
+    /// The latest time from which a corrected reading counts.
+    corrected_ms: Option<i64>,
 }
 
 /// The clocks of all devices.
@@ -105,6 +93,7 @@ pub struct SourceClocks(Mutex<ClockTable>);
 #[derive(Default)]
 struct ClockTable {
     by_device: FastHashMap<u64, SourceClock>,
+    order: ReadingOrder,
     /// The sum of the jumps of the gateway's clock that the errors include.
     jumps_ms: Option<i64>,
     /// The devices whose stored error is out of date.
@@ -112,10 +101,14 @@ struct ClockTable {
 }
 
 impl SourceClocks {
-    pub(super) fn new(errors: FastHashMap<u64, ClockError>) -> Self {
-        let restore = |(device, error)| (device, SourceClock { error: Some(error), ..SourceClock::default() });
-        let by_device = errors.into_iter().map(restore).collect();
-        Self(Mutex::new(ClockTable { by_device, jumps_ms: None, changed: BTreeSet::new() }))
+    pub(super) fn new(errors: FastHashMap<u64, ClockError>, now_ms: i64) -> Self {
+        let mut table = ClockTable::default();
+        for (device, error) in errors {
+            let clock = SourceClock { error: Some(error), corrected_ms: Some(now_ms), ..SourceClock::default() };
+            table.by_device.insert(device, clock);
+            table.order.assume_correction(device, error.series, now_ms);
+        }
+        Self(Mutex::new(table))
     }
 
     /// Sets the timing of readings that arrive together. It is harmless to show the same readings again. `jumps_ms` is the
@@ -123,7 +116,8 @@ impl SourceClocks {
     pub fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
         let mut table = self.0.lock();
         table.follow_jumps(jumps_ms);
-        let (mut on_time, mut others) = (Vec::new(), Vec::new());
+        let mut on_time = Vec::new();
+        let mut others = Vec::new();
         // Without an offset, the gateway has dated the reading. Without an arrival, it has made the reading itself.
         for reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
             if !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&reading.offset_ms()) {
@@ -139,14 +133,14 @@ impl SourceClocks {
                 clock.learn(readings);
                 for reading in readings {
                     reading.arrival.timing = clock.timing_of(reading);
-                    clock.note_correction(reading);
                 }
             });
         }
-        for mut reading in others.into_iter().chain(on_time) {
-            if let Some(clock) = table.by_device.get_mut(&reading.device) {
-                clock.keep_order(&mut reading);
-            }
+        for reading in &others {
+            table.note_correction(reading);
+        }
+        for reading in others.iter_mut().chain(&mut on_time) {
+            table.keep_order(reading);
         }
     }
 
@@ -204,6 +198,21 @@ impl ClockTable {
         }
     }
 
+    fn note_correction(&mut self, reading: &DatedReading<'_>) {
+        let Timing::Corrected { ahead_ms } = reading.arrival.timing else { return };
+        let current_ms = reading.time_ms - ahead_ms;
+        self.update(reading.device, |clock| clock.corrected_ms = clock.corrected_ms.max(Some(current_ms)));
+        self.order.note_correction(reading, current_ms);
+    }
+
+    fn keep_order(&mut self, reading: &mut DatedReading<'_>) {
+        let corrected_ms = self.by_device.get(&reading.device).and_then(|clock| clock.corrected_ms);
+        let may_be_hidden = corrected_ms.is_some_and(|corrected_ms| reading.time_ms < corrected_ms);
+        if may_be_hidden && reading.is_fresh() && reading.arrival.timing == Timing::AsDated {
+            self.order.move_if_hidden(reading);
+        }
+    }
+
     /// A jump of our clock changes the offsets of all sources at once.
     fn follow_jumps(&mut self, jumps_ms: i64) {
         let jump_ms = jumps_ms - self.jumps_ms.replace(jumps_ms).unwrap_or(jumps_ms);
@@ -227,32 +236,15 @@ impl SourceClock {
         self.sample.take_if(|sample| sample.series == series);
     }
 
-    fn note_correction(&mut self, reading: &DatedReading<'_>) {
-        let Timing::Corrected { ahead_ms } = reading.arrival.timing else { return };
-        let current_ms = reading.time_ms - ahead_ms;
-        // A previous end in the future is from before our own clock was set back.
-        if !(current_ms..=reading.arrival.received_ms).contains(&self.overtaken_ms.end) {
-            self.overtaken_ms = current_ms - MAX_BEHIND_MS..current_ms;
-        }
-    }
-
-    /// A corrected reading counts from about its arrival, while one that is on time can be a few seconds old. That
-    /// reading must still replace the corrected one before it, so it counts from the same time.
-    fn keep_order(&mut self, reading: &mut DatedReading<'_>) {
-        let is_overtaken =
-            self.overtaken_ms.contains(&reading.time_ms) && self.overtaken_ms.end <= reading.arrival.received_ms;
-        if is_overtaken && reading.is_fresh() && reading.arrival.timing == Timing::AsDated {
-            reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - self.overtaken_ms.end };
-            // An older reading that arrives next must not replace this one.
-            self.overtaken_ms.start = reading.time_ms;
-        }
-    }
-
     /// Learns from the newest of the readings, which are sorted by time.
     fn learn(&mut self, readings: &[DatedReading<'_>]) {
         let Some(newest) = readings.last() else { return };
         let offset_ms = newest.offset_ms();
-        if self.error.is_some_and(|error| (offset_ms - error.ahead_ms).abs() <= MAX_BEHIND_MS) {
+        if let Some(error) = self.error.as_mut().filter(|error| (offset_ms - error.ahead_ms).abs() <= MAX_BEHIND_MS) {
+            // Following the shortest delay keeps the correction constant, and each change of it costs a write.
+            if (error.ahead_ms..=error.ahead_ms + MAX_REFINEMENT_MS).contains(&offset_ms) {
+                error.ahead_ms = offset_ms;
+            }
             self.sample = None;
             return;
         }
@@ -314,6 +306,8 @@ impl SourceClock {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_base::reading::StoredReadings;
+
     use super::*;
 
     const START_MS: i64 = 1_800_000_000_000;
@@ -337,12 +331,7 @@ mod tests {
 
     impl Source {
         fn new() -> Self {
-            Self {
-                clocks: SourceClocks::new(FastHashMap::default()),
-                arrival: Arrival::default(),
-                series: 1,
-                jumps_s: 0,
-            }
+            Self { clocks: SourceClocks::default(), arrival: Arrival::default(), series: 1, jumps_s: 0 }
         }
 
         /// Sends readings with these offsets at once. All numbers are seconds.
@@ -354,6 +343,7 @@ mod tests {
             let readings = readings.map(|(offset, arrival)| DatedReading {
                 device: 1,
                 series: self.series,
+                values: StoredReadings::Discrete(&[]),
                 time_ms: time_of(offset),
                 arrival,
             });
@@ -409,62 +399,11 @@ mod tests {
         }
     }
 
-    /// A device whose readings of series 1 have been eight seconds behind. The last of them counts from 20,000 ms.
-    struct SlowDevice(SourceClocks);
-
-    impl SlowDevice {
-        fn new() -> Self {
-            let device = Self(SourceClocks::default());
-            assert_eq!(device.send(10_000, [(1, 2_000)]), [2_000]);
-            assert_eq!(device.send(20_000, [(1, 12_000)]), [20_000]);
-            device
-        }
-
-        /// Sends pairs of series and time at once, and returns the times from which they count.
-        fn send<const N: usize>(&self, received_ms: i64, readings: [(u64, i64); N]) -> [i64; N] {
-            let mut arrivals = [Arrival { received_ms, ..Arrival::default() }; N];
-            let dated = readings.iter().zip(&mut arrivals);
-            self.0.classify(
-                dated.map(|(&(series, time_ms), arrival)| DatedReading { device: 1, series, time_ms, arrival }),
-                0,
-            );
-            std::array::from_fn(|index| arrivals[index].current_ms(readings[index].1).expect("it is no forecast"))
-        }
-    }
-
     #[test]
-    fn readings_keep_their_order_when_a_slow_clock_catches_up() {
-        // Only series 1 ends the error. Series 2 is another source, or another combination of the same names.
-        for series in [1, 2] {
-            let device = SlowDevice::new();
-            assert_eq!(device.send(20_100, [(series, 17_000)]), [20_000]);
-            assert_eq!(device.send(20_200, [(series, 18_000)]), [20_000]);
-            assert_eq!(device.send(22_000, [(series, 21_000)]), [21_000]);
-        }
-    }
-
-    #[test]
-    fn slightly_late_reading_follows_the_corrected_one() {
-        let device = SlowDevice::new();
-        assert_eq!(device.send(20_100, [(1, 17_000)]), [20_000]);
-        assert_eq!(device.send(23_500, [(1, 18_000)]), [20_000]);
-    }
-
-    #[test]
-    fn reading_follows_a_corrected_one_in_its_own_batch() {
-        assert_eq!(SlowDevice::new().send(30_000, [(1, 22_000), (2, 27_000)]), [30_000, 30_000]);
-    }
-
-    #[test]
-    fn corrected_backlog_does_not_let_the_newest_correction_hide_a_reading() {
-        let device = SlowDevice::new();
-        assert_eq!(device.send(20_050, [(1, 1_000)]), [9_000]);
-        assert_eq!(device.send(20_100, [(2, 17_000)]), [20_000]);
-    }
-
-    #[test]
-    fn readings_out_of_order_stay_older_after_a_correction() {
-        assert_eq!(SlowDevice::new().send(20_100, [(2, 19_000), (2, 17_000)]), [20_000, 17_000]);
+    fn the_error_follows_the_shortest_delay_but_not_an_outlier() {
+        let source = Source::new();
+        source.send(&[(0, -HOUR), (10, -HOUR), (20, 1 - HOUR), (30, -HOUR), (40, 4 - HOUR)]);
+        assert_eq!(source.clocks.ahead_ms(1), (1 - HOUR) * 1000 - 7);
     }
 
     #[test]
@@ -517,7 +456,7 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded() {
-        let clocks = SourceClocks::new(FastHashMap::default());
+        let clocks = SourceClocks::default();
         let mut table = clocks.0.lock();
         for device in 0..=MAX_DEVICES as u64 {
             table.update(device, |clock| clock.note_on_time(1));

@@ -9,11 +9,11 @@ use rusqlite::OptionalExtension as _;
 use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{ValueName, is_historical};
+use tidegate_base::reading::{MAX_BEHIND_MS, ValueName, is_historical};
 use tidegate_store::chunk::Position;
 use tidegate_store::current_numbers::NumberSource;
 use tidegate_store::{
-    DeviceWatcher, LongReads, Snapshot, Statement, StoreError, UnsavedMeasurements, Value, ValueFeed,
+    DeviceWatcher, LongReads, Snapshot, Statement, StoreError, TimeCorrection, UnsavedMeasurements, Value, ValueFeed,
 };
 
 use super::source_clocks::{ClockError, SourceClocks};
@@ -22,11 +22,12 @@ use crate::discrete::cache::DiscreteCache;
 use crate::history::rows::MeasurementRef;
 use crate::measurements::measurement::series_hash;
 
-const UNSAVED: &str = "SELECT time, id, body, source, type,
-      (SELECT ahead FROM time_correction WHERE device = own.source AND measurement <= own.id ORDER BY measurement DESC),
-      EXISTS (SELECT 1 FROM time_correction WHERE device = own.source AND measurement <= own.id)
-    FROM measurement AS own
-    WHERE id > ? AND NOT EXISTS (SELECT 1 FROM forecast WHERE time = own.time AND id = own.id) ORDER BY id LIMIT ?";
+/// A measurement without a row in `time_correction` counts as it is dated, and was on time.
+const UNSAVED: &str = "SELECT own.time, own.id, own.body, own.source, own.type,
+      iif(correction.device IS NULL, 0, correction.ahead), ifnull(correction.on_time, 1)
+    FROM measurement AS own LEFT JOIN time_correction AS correction ON correction.device = own.source
+      AND correction.measurement = (SELECT max(measurement) FROM time_correction WHERE device = own.source AND measurement <= own.id)
+    WHERE own.id > ? AND NOT EXISTS (SELECT 1 FROM forecast WHERE time = own.time AND id = own.id) ORDER BY own.id LIMIT ?";
 const ROWS_PER_READ: i64 = 4096;
 
 /// A search that is under way may find what the commit deletes, so the count of a doubtful number rises too.
@@ -89,7 +90,7 @@ impl CurrentValues {
             next = last_id;
         }
         unsaved.start(watermark, reads.read_step(read_corrections).await?);
-        let clocks = SourceClocks::new(errors);
+        let clocks = SourceClocks::new(errors, now_ms);
         Ok(Self {
             discrete: DiscreteCache::new(),
             clocks,
@@ -168,10 +169,13 @@ fn read_saved_state(snapshot: &Snapshot) -> Result<(u64, FastHashMap<u64, ClockE
 }
 
 /// The last recorded correction of each device's times.
-fn read_corrections(snapshot: &Snapshot) -> Result<FastHashMap<u64, Option<i64>>, StoreError> {
+fn read_corrections(snapshot: &Snapshot) -> Result<FastHashMap<u64, TimeCorrection>, StoreError> {
     let mut statement =
-        snapshot.prepare("SELECT device, ahead, max(measurement) FROM time_correction GROUP BY device")?;
-    let rows = statement.query_map([], |row| Ok((row.get::<_, i64>(0)?.cast_unsigned(), row.get(1)?)))?;
+        snapshot.prepare("SELECT device, ahead, on_time, max(measurement) FROM time_correction GROUP BY device")?;
+    let rows = statement.query_map([], |row| {
+        let correction = TimeCorrection { ahead_ms: row.get(1)?, is_on_time: row.get(2)? };
+        Ok((row.get::<_, i64>(0)?.cast_unsigned(), correction))
+    })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
@@ -191,14 +195,15 @@ fn read_unsaved(snapshot: &Snapshot, after_id: u64, now_ms: i64) -> Result<Unsav
         let MeasurementRef { position, source, kind, body } = MeasurementRef::from_row(row)?;
         last_id = Some(position.id);
         bytes += body.len();
-        let has_correction: bool = row.get(6)?;
         // A forecast is skipped. It is saved when it becomes current, unless it is cancelled first.
-        let ahead_ms: Option<i64> = if has_correction { row.get(5)? } else { Some(0) };
+        let ahead_ms: Option<i64> = row.get(5)?;
         if let Some(ahead_ms) = ahead_ms.filter(|_| !is_historical(kind)) {
             let time_ms = position.time_ms - ahead_ms;
+            let is_on_time: bool = row.get(6)?;
+            // The arrival is not stored. Its estimate must not put a measurement on time that was not.
+            let arrival_ms = if is_on_time { time_ms } else { now_ms.max(time_ms + MAX_BEHIND_MS + 1) };
             let body = Bytes::copy_from_slice(body);
-            let source =
-                NumberSource { device: source, position, time_ms, arrival_ms: now_ms, body, is_doubtful: false };
+            let source = NumberSource { device: source, position, time_ms, arrival_ms, body, is_doubtful: false };
             sources.push((series_hash(&source.body), source));
         }
     }

@@ -12,7 +12,6 @@ use tidegate_store::ObjectRow;
 use super::ingestible::Ingestible;
 use super::object::{Arrival, NewObject, Timing};
 use crate::current_values::schedule::schedule_statement;
-use crate::current_values::source_clocks::DatedReading;
 use crate::error::ApiError;
 use crate::measurements::measurement::Measurement;
 use crate::processing_mode::ProcessingOptions;
@@ -108,8 +107,7 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
 fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
     let readings = new.iter_mut().filter(|object| object.has_live_numbers()).zip(0..).map(|(object, sequence)| {
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
-        let NewObject { source, series_hash, time_ms, .. } = *object;
-        DatedReading { device: source, series: series_hash, time_ms, arrival: &mut object.arrival }
+        object.as_dated_reading(object.source)
     });
     app.current_values.clocks.classify(readings, app.topics.to_wall_ms(0));
     let Some(observer) = app.observer() else { return Vec::new() };

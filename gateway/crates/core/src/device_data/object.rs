@@ -59,8 +59,32 @@ impl NewObject {
 
     /// The numbers of a measurement.
     pub(crate) fn readings(&self) -> StoredReadings<'_> {
-        self.typed.as_deref().map_or(StoredReadings::Measurement(&self.body), StoredReadings::Typed)
+        readings_of(&self.body, self.typed.as_deref())
     }
+
+    /// The measurement as a reading of `device` whose timing is to be set.
+    pub(crate) fn as_dated_reading(&mut self, device: u64) -> DatedReading<'_> {
+        let values = readings_of(&self.body, self.typed.as_deref());
+        DatedReading { device, series: self.series_hash, values, time_ms: self.time_ms, arrival: &mut self.arrival }
+    }
+}
+
+fn readings_of<'a>(body: &'a [u8], typed: Option<&'a TypedMeasurement>) -> StoredReadings<'a> {
+    typed.map_or(StoredReadings::Measurement(body), StoredReadings::Typed)
+}
+
+/// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
+pub struct DatedReading<'a> {
+    /// The id of its device.
+    pub device: u64,
+    /// A hash of its names.
+    pub series: u64,
+    /// Its values, which are read only if its device has corrected readings.
+    pub values: StoredReadings<'a>,
+    /// As its source has dated it.
+    pub time_ms: i64,
+    /// Receives the result.
+    pub arrival: &'a mut Arrival,
 }
 
 /// How a message with values has reached the gateway.

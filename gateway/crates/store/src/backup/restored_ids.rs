@@ -9,17 +9,16 @@ use std::path::Path;
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{ConnectOptions as _, Connection as _};
 
-use crate::integrity::open_read_only;
 use crate::wal::unclean_stop::{self, ID_JUMP};
-use crate::{StoreError, connect_options};
+use crate::{StoreError, connect_options, open_read_only};
 
-/// 2027-01-01, from which the clock's time counts for a database that has never been restored.
+/// 2027-01-01. Elapsed time is measured from this date if the database has never been restored.
 const CLOCK_START_MS: i64 = 1_798_761_600_000;
-/// A time after 2051 is ignored, because it could advance stream offsets beyond their 40 bits.
+/// A time more than 25 years later is ignored, because it could advance stream offsets beyond their 40 bits.
 const CLOCK_END_MS: i64 = CLOCK_START_MS + 25 * 365 * 86_400_000;
 /// The counters advance at these rates, which exceed what a gateway uses on average.
 const MESSAGE_IDS_PER_MS: i64 = 100;
-const OTHER_IDS_PER_MS: i64 = 1;
+const OBJECTS_AND_RECORDS_PER_MS: i64 = 1;
 
 struct Counters {
     message_id: i64,
@@ -57,20 +56,20 @@ async fn skip_ids(copy: &mut SqliteConnection, used: Option<Counters>, now_ms: i
     let mut transaction = copy.begin().await?;
     let elapsed_ms = advance_restore_time(&mut transaction, now_ms).await?;
     let mut message_distance = elapsed_ms * MESSAGE_IDS_PER_MS;
-    let mut other_distance = elapsed_ms * OTHER_IDS_PER_MS;
+    let mut object_distance = elapsed_ms * OBJECTS_AND_RECORDS_PER_MS;
     if let Some(used) = used {
-        // The margin covers a lost WAL. It is small, so that the clock soon passes it for the next restore.
+        // The margin covers a lost WAL. It is small, because a later restore on a new machine must exceed it by the clock.
         let own = Counters::read(&mut transaction).await?;
         message_distance = message_distance.max(used.message_id - own.message_id + ID_JUMP);
         // No partition's offset has advanced further than the sequence number of all records.
         let lead = (used.object_id - own.object_id).max(used.record_seq - own.record_seq);
-        other_distance = other_distance.max(lead + ID_JUMP);
+        object_distance = object_distance.max(lead + ID_JUMP);
     }
     // The first start recognizes an unused copy because these two values are equal.
     let sql = "UPDATE meta SET v = v + ?
                WHERE k = 'first_id_after_copy' AND v = (SELECT v FROM meta WHERE k = 'object_id')";
-    sqlx::query(sql).bind(other_distance).execute(&mut *transaction).await?;
-    unclean_stop::skip_object_ids_and_offsets(&mut transaction, other_distance).await?;
+    sqlx::query(sql).bind(object_distance).execute(&mut *transaction).await?;
+    unclean_stop::skip_object_ids_and_offsets(&mut transaction, object_distance).await?;
     unclean_stop::skip_message_ids(&mut transaction, message_distance).await?;
     Ok(transaction.commit().await?)
 }

@@ -1,64 +1,106 @@
-//! Records how the times of measurements were corrected for a wrong clock, and which measurements were forecasts.
+//! Records how the times of measurements were corrected for a wrong clock, and which were late or forecasts.
 //!
 //! A stored measurement has only its own time, but a start after a crash must order the unsaved ones as they were ordered
 //! on arrival. A row is written only when a device's correction changes, so a steady error costs no write per reading.
 
 use tidegate_base::fast_hash::FastHashMap;
 
+use super::current_numbers::is_on_time;
 use crate::{ObjectRow, Statement, Value};
 
-/// A correction varies with the delay of a reading. Smaller changes are not recorded.
-const TOLERANCE_MS: u64 = 5_000;
+/// What decides the order of a measurement, besides its own time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeCorrection {
+    /// What to subtract from its time. `None` stands for a forecast.
+    pub ahead_ms: Option<i64>,
+    /// Whether its corrected time is within five seconds of its arrival.
+    pub is_on_time: bool,
+}
 
-/// The last recorded correction of each device, unless that is 0. `None` stands for a forecast.
+impl TimeCorrection {
+    /// The usual case, which needs no row.
+    const NONE: Self = Self { ahead_ms: Some(0), is_on_time: true };
+
+    fn of(row: &ObjectRow) -> Self {
+        Self {
+            ahead_ms: row.current_ms.map(|current_ms| row.time_ms - current_ms),
+            is_on_time: row.current_ms.is_some_and(|current_ms| is_on_time(current_ms, row.created_ms)),
+        }
+    }
+}
+
+/// The last row of each device in `time_correction`, which applies to all its later measurements.
 #[derive(Default)]
-pub(super) struct TimeCorrections(pub(super) FastHashMap<u64, Option<i64>>);
+pub(super) struct TimeCorrections {
+    /// Each correction comes with the first id to which it applies. A missing device has [`TimeCorrection::NONE`].
+    by_device: FastHashMap<u64, (TimeCorrection, u64)>,
+    /// The highest id that has been committed.
+    max_id: u64,
+}
 
 /// A row of `time_correction`.
 pub(super) struct CorrectionChange {
     device: u64,
     measurement: u64,
-    ahead_ms: Option<i64>,
+    correction: TimeCorrection,
+    /// Ids are allocated before their commits, so higher ones may already be stored. The row must not apply to those.
+    is_overtaken: bool,
 }
 
 impl TimeCorrections {
+    pub(super) fn new(corrections: FastHashMap<u64, TimeCorrection>) -> Self {
+        let unusual = corrections.into_iter().filter(|(_, correction)| *correction != TimeCorrection::NONE);
+        Self { by_device: unusual.map(|(device, correction)| (device, (correction, 0))).collect(), max_id: 0 }
+    }
+
     /// The rows that must be committed with these measurements.
     pub(super) fn changes(&self, measurements: &[ObjectRow]) -> Vec<CorrectionChange> {
         let mut changes = Vec::new();
         let mut changed = FastHashMap::default();
+        let mut max_id = self.max_id;
         for row in measurements {
-            let ahead_ms = row.current_ms.map(|current_ms| row.time_ms - current_ms);
-            let recorded_ms = changed.get(&row.source).or_else(|| self.0.get(&row.source)).copied().unwrap_or(Some(0));
-            let is_close = ahead_ms.zip(recorded_ms).is_some_and(|(new, old)| new.abs_diff(old) <= TOLERANCE_MS);
-            if ahead_ms != recorded_ms && !is_close {
-                changed.insert(row.source, ahead_ms);
-                changes.push(CorrectionChange { device: row.source, measurement: row.id, ahead_ms });
+            let is_overtaken = row.id < max_id;
+            max_id = max_id.max(row.id);
+            let correction = TimeCorrection::of(row);
+            let last_row = changed.get(&row.source).or_else(|| self.by_device.get(&row.source));
+            let (recorded, first_id) = last_row.copied().unwrap_or((TimeCorrection::NONE, 0));
+            if correction == recorded && row.id >= first_id {
+                continue;
             }
+            if !is_overtaken {
+                changed.insert(row.source, (correction, row.id));
+            }
+            changes.push(CorrectionChange { device: row.source, measurement: row.id, correction, is_overtaken });
         }
         changes
     }
 
     /// Call this after the commit.
     pub(super) fn record(&mut self, measurements: &[ObjectRow]) {
-        for change in self.changes(measurements) {
-            if change.ahead_ms == Some(0) {
-                self.0.remove(&change.device);
-            } else {
-                self.0.insert(change.device, change.ahead_ms);
-            }
+        for change in self.changes(measurements).into_iter().filter(|change| !change.is_overtaken) {
+            self.by_device.insert(change.device, (change.correction, change.measurement));
         }
+        self.max_id = measurements.iter().map(|row| row.id).fold(self.max_id, u64::max);
+    }
+
+    /// Forgets the devices that have needed no correction since the id `watermark`.
+    pub(super) fn forget_ended(&mut self, watermark: u64) {
+        self.by_device.retain(|_, (correction, first_id)| *correction != TimeCorrection::NONE || *first_id > watermark);
     }
 }
 
 impl CorrectionChange {
-    pub(super) fn to_statement(&self) -> Statement {
-        let sql = "INSERT OR REPLACE INTO time_correction(device, measurement, ahead) VALUES (?, ?, ?)";
-        let values = vec![
-            Value::Int(self.device.cast_signed()),
-            Value::Int(self.measurement.cast_signed()),
-            self.ahead_ms.map_or(Value::Null, Value::Int),
-        ];
-        Statement { sql, values }
+    pub(super) fn to_statements(&self) -> impl Iterator<Item = Statement> + use<> {
+        const KEEP_FOR_LATER_IDS: &str = "INSERT OR IGNORE INTO time_correction(device, measurement, ahead, on_time)
+            SELECT ?1, ?2 + 1, iif(max(measurement) IS NULL, 0, ahead), ifnull(on_time, 1) FROM time_correction
+            WHERE device = ?1 AND measurement <= ?2";
+        const INSERT: &str =
+            "INSERT OR REPLACE INTO time_correction(device, measurement, ahead, on_time) VALUES (?, ?, ?, ?)";
+        let mut values = vec![Value::Int(self.device.cast_signed()), Value::Int(self.measurement.cast_signed())];
+        let keep = self.is_overtaken.then(|| Statement { sql: KEEP_FOR_LATER_IDS, values: values.clone() });
+        values.push(self.correction.ahead_ms.map_or(Value::Null, Value::Int));
+        values.push(Value::Int(self.correction.is_on_time.into()));
+        keep.into_iter().chain([Statement { sql: INSERT, values }])
     }
 }
 
@@ -69,4 +111,52 @@ pub(super) fn prune_statement() -> Statement {
                OR EXISTS (SELECT 1 FROM time_correction WHERE device = own.device AND measurement > own.measurement
                           AND measurement <= (SELECT v FROM meta WHERE k = 'saved_measurement'))";
     Statement { sql, values: Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use proptest::prelude::*;
+    use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
+
+    use super::*;
+    use crate::measurements::empty_row;
+
+    /// Measurements of two devices with shuffled ids. They arrive at the time 0.
+    fn measurements() -> impl Strategy<Value = Vec<ObjectRow>> {
+        let times = vec![(0, Some(0)), (-9_000, Some(-9_000)), (-9_000, Some(0)), (-9_001, Some(0)), (90_000, None)];
+        let to_row = |(id, (device, (time_ms, current_ms)))| ObjectRow { time_ms, current_ms, ..empty_row(id, device) };
+        prop::collection::vec((1..=2u64, prop::sample::select(times)), 1..12)
+            .prop_map(move |readings| Vec::from_iter((1..).zip(readings).map(to_row)))
+            .prop_shuffle()
+    }
+
+    fn stored_correction(connection: &Connection, row: &ObjectRow) -> TimeCorrection {
+        let sql = "SELECT ahead, on_time FROM time_correction WHERE device = ? AND measurement <= ?
+                   ORDER BY measurement DESC";
+        let read = |row: &rusqlite::Row<'_>| Ok(TimeCorrection { ahead_ms: row.get(0)?, is_on_time: row.get(1)? });
+        let found = connection.query_row(sql, [row.source, row.id].map(u64::cast_signed), read);
+        found.optional().unwrap().unwrap_or(TimeCorrection::NONE)
+    }
+
+    proptest! {
+        #[test]
+        fn each_correction_is_stored_exactly_in_any_order_of_commits(rows in measurements(), per_commit in 1..4usize) {
+            let connection = Connection::open_in_memory().unwrap();
+            connection.execute_batch("CREATE TABLE measurement(id, source); CREATE TABLE meta(k, v);").unwrap();
+            connection.execute_batch(include_str!("../../migrations/0061_time_corrections.sql")).unwrap();
+            connection.execute_batch(include_str!("../../migrations/0069_late_measurements.sql")).unwrap();
+            let mut corrections = TimeCorrections::default();
+            for commit in rows.chunks(per_commit) {
+                for statement in corrections.changes(commit).iter().flat_map(CorrectionChange::to_statements) {
+                    connection.execute(statement.sql, params_from_iter(&statement.values)).unwrap();
+                }
+                corrections.record(commit);
+            }
+            for row in &rows {
+                prop_assert_eq!(stored_correction(&connection, row), TimeCorrection::of(row), "id {}", row.id);
+            }
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::Number;
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::reading::{MAX_AHEAD_MS, NamedValue, for_each_value};
+use tidegate_base::reading::{MAX_AHEAD_MS, MAX_BEHIND_MS, NamedValue, for_each_value};
 
 use crate::chunk::Position;
 use crate::{Statement, Value};
@@ -13,7 +13,7 @@ const MAX_UNIT_CHARS: usize = 100;
 /// A number outlasts its history, so a device that keeps inventing names loses those that it has reported longest ago.
 const MAX_ROWS_PER_DEVICE: i64 = 4000;
 /// A measurement that is dated this close to its arrival is on time.
-const ON_TIME_MS: i64 = 5_000;
+const ON_TIME_MS: i64 = MAX_BEHIND_MS;
 
 /// The first two terms of the condition are [`NumberSource::supersedes`]. The third is the horizon of a skipped number.
 const SAVE: &str =
@@ -61,10 +61,14 @@ impl NumberSource {
         is_newer || (time_ms > self.horizon_ms() && since_id < self.position.id)
     }
 
-    /// A measurement that is on time also replaces one that is only slightly ahead, as it does for rules.
+    /// A measurement that is on time also replaces one that is only slightly ahead, as it does for rules. Its horizon
+    /// does not depend on its exact arrival, which a start after a crash does not know.
     fn horizon_ms(&self) -> i64 {
-        let is_on_time = self.time_ms.abs_diff(self.arrival_ms) <= ON_TIME_MS.unsigned_abs();
-        self.arrival_ms.saturating_add(if is_on_time { ON_TIME_MS } else { MAX_AHEAD_MS })
+        if is_on_time(self.time_ms, self.arrival_ms) {
+            self.time_ms.saturating_add(ON_TIME_MS)
+        } else {
+            self.arrival_ms.saturating_add(MAX_AHEAD_MS)
+        }
     }
 
     fn horizon(&self) -> Horizon {
@@ -105,6 +109,10 @@ impl NumberSource {
         let horizon = self.horizon();
         Some(PendingSave { values, own: horizon, earliest: horizon })
     }
+}
+
+pub(super) fn is_on_time(time_ms: i64, arrival_ms: i64) -> bool {
+    time_ms.abs_diff(arrival_ms) <= ON_TIME_MS.unsigned_abs()
 }
 
 /// The `measurement` with this id replaces a number that is dated after `time_ms`, and was current before it arrived.

@@ -1,7 +1,7 @@
 //! What a commit of measurements updates besides their rows.
 
 pub(crate) mod changed_devices;
-mod corrections;
+pub(crate) mod corrections;
 pub mod current_numbers;
 pub(crate) mod index;
 pub(crate) mod series;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
 
-use super::corrections::{CorrectionChange, TimeCorrections, prune_statement};
+use super::corrections::{CorrectionChange, TimeCorrection, TimeCorrections, prune_statement};
 use super::current_numbers::{NumberSource, save_newest_statements};
 use crate::chunk::Position;
 use crate::{ObjectRow, Statement, Transaction, Value};
@@ -63,10 +63,10 @@ impl UnsavedMeasurements {
 
     /// Starts to follow the commits. Call this after the last [`UnsavedMeasurements::restore`]. `corrections` has the
     /// last row of each device in `time_correction`.
-    pub fn start(&self, watermark: u64, corrections: FastHashMap<u64, Option<i64>>) {
+    pub fn start(&self, watermark: u64, corrections: FastHashMap<u64, TimeCorrection>) {
         let mut state = self.0.lock();
         state.watermark = Some(watermark);
-        state.corrections = TimeCorrections(corrections);
+        state.corrections = TimeCorrections::new(corrections);
     }
 
     /// The measurements of these devices, in the order in which to apply them. Call this before reading the table, so
@@ -95,7 +95,7 @@ impl UnsavedMeasurements {
     pub(crate) fn statements_for(&self, measurements: &[ObjectRow]) -> Vec<Statement> {
         let corrections = self.0.lock().corrections.changes(measurements);
         let watermark = self.lower_watermark_for(measurements).map(watermark_statement);
-        corrections.iter().map(CorrectionChange::to_statement).chain(watermark).collect()
+        corrections.iter().flat_map(CorrectionChange::to_statements).chain(watermark).collect()
     }
 
     /// Ids are allocated before their commits, so one may be below the watermark. Returns the watermark that
@@ -163,7 +163,9 @@ impl UnsavedMeasurements {
     pub(crate) fn finish_save(&self) {
         let mut state = self.0.lock();
         let max_id = state.max_id;
-        let corrections = std::mem::take(&mut state.corrections);
+        let mut corrections = std::mem::take(&mut state.corrections);
+        // The previous watermark is used, because a late commit can be below the new one.
+        corrections.forget_ended(state.watermark.unwrap_or_default());
         let saved = UnsavedState {
             watermark: Some(max_id),
             max_id,
@@ -309,8 +311,9 @@ mod tests {
             count
         };
         assert_eq!(count_writes(&[0, 0]), 0);
-        assert_eq!(count_writes(&[90_000, 90_400]), 1);
-        assert_eq!(count_writes(&[91_000]), 0);
+        assert_eq!(count_writes(&[90_000, 90_000]), 1);
+        assert_eq!(count_writes(&[90_000]), 0);
+        assert_eq!(count_writes(&[90_001]), 1);
         assert_eq!(count_writes(&[0, -90_000]), 2);
     }
 

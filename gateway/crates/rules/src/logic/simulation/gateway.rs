@@ -4,8 +4,9 @@
 use std::mem;
 use std::sync::Arc;
 
-use tidegate_core::current_values::source_clocks::{DatedReading, SourceClocks};
-use tidegate_core::device_data::object::Timing;
+use tidegate_base::reading::StoredReadings;
+use tidegate_core::current_values::source_clocks::SourceClocks;
+use tidegate_core::device_data::object::{DatedReading, Timing};
 use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest};
 use tidegate_store::PreviousRun;
@@ -218,7 +219,8 @@ impl Gateway {
         time_ms: i64,
         arrival: &mut Arrival,
     ) -> Option<i64> {
-        let reading = DatedReading { device: source.id(), series: 0, time_ms, arrival };
+        let values = StoredReadings::Measurement(br#""v":{"v":{"value":0}}"#);
+        let reading = DatedReading { device: source.id(), series: 0, values, time_ms, arrival };
         self.clocks.classify(std::iter::once(reading), world.clock.jumps_ms);
         arrival.current_ms(time_ms)
     }

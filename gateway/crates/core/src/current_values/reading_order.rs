@@ -1,0 +1,193 @@
+//! Keeps a corrected reading from hiding the next reading of the same value.
+//!
+//! A corrected reading counts from about its arrival, because its delay in transit cannot be told from its clock's
+//! error. A reading with a correct time can be a few seconds old, and would then look older than the corrected one before
+//! it. So the later reading counts from the corrected time too, with all its values. Readings that share no value with a
+//! corrected one keep their own times.
+
+use std::hash::BuildHasher as _;
+
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::reading::MAX_BEHIND_MS;
+
+use crate::device_data::object::{DatedReading, Timing};
+
+/// The table is cleared when it reaches this size. An entry takes about 50 bytes.
+const MAX_VALUES: usize = 50_000;
+
+/// The id of a device, and the hash of a value's name or of all names in a reading.
+type ValueKey = (u64, u64);
+
+#[derive(Clone, Copy)]
+struct Correction {
+    /// The time from which the value's newest reading counts.
+    current_ms: i64,
+    /// A reading that is dated before this time is really older.
+    earliest_successor_ms: i64,
+}
+
+impl Correction {
+    fn at(current_ms: i64) -> Self {
+        Self { current_ms, earliest_successor_ms: current_ms - MAX_BEHIND_MS }
+    }
+}
+
+/// The newest corrected reading of each value.
+#[derive(Default)]
+pub(super) struct ReadingOrder(FastHashMap<ValueKey, Correction>);
+
+impl ReadingOrder {
+    /// Assumes that readings with the hash `series` have been corrected up to `now_ms`. After a restart, only that hash
+    /// is known, and not their names.
+    pub(super) fn assume_correction(&mut self, device: u64, series: u64, now_ms: i64) {
+        self.insert((device, series), Correction::at(now_ms));
+    }
+
+    /// Records that the reading counts from `current_ms`.
+    pub(super) fn note_correction(&mut self, reading: &DatedReading<'_>, current_ms: i64) {
+        for key in keys_of(reading) {
+            let is_backlog = self.get(key, reading).is_some_and(|known| known.current_ms > current_ms);
+            if !is_backlog {
+                self.insert(key, Correction::at(current_ms));
+            }
+        }
+    }
+
+    /// Corrects the time of a reading that a corrected one would hide.
+    pub(super) fn move_if_hidden(&mut self, reading: &mut DatedReading<'_>) {
+        let keys = keys_of(reading);
+        let known =
+            keys.iter().copied().chain([(reading.device, reading.series)]).filter_map(|key| self.get(key, reading));
+        let newer: Vec<_> = known.filter(|correction| correction.current_ms > reading.time_ms).collect();
+        let Some(current_ms) = newer.iter().map(|correction| correction.current_ms).max() else { return };
+        if newer.iter().any(|correction| reading.time_ms < correction.earliest_successor_ms) {
+            return;
+        }
+        reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - current_ms };
+        for key in keys {
+            self.insert(key, Correction { current_ms, earliest_successor_ms: reading.time_ms });
+        }
+    }
+
+    /// Ignores a correction that lies after the reading's arrival, because the gateway's clock has been set back since.
+    fn get(&self, key: ValueKey, reading: &DatedReading<'_>) -> Option<Correction> {
+        self.0.get(&key).copied().filter(|correction| correction.current_ms <= reading.arrival.received_ms)
+    }
+
+    fn insert(&mut self, key: ValueKey, correction: Correction) {
+        if self.0.len() >= MAX_VALUES {
+            self.0.clear();
+        }
+        self.0.insert(key, correction);
+    }
+}
+
+fn keys_of(reading: &DatedReading<'_>) -> Vec<ValueKey> {
+    let hasher = foldhash::fast::FixedState::default();
+    let mut keys = Vec::new();
+    reading.values.for_each(|value| keys.push((reading.device, hasher.hash_one(value.name))));
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::reading::{DiscreteValue, StoredReadings};
+
+    use super::*;
+    use crate::current_values::source_clocks::{ClockError, SourceClocks};
+    use crate::device_data::object::Arrival;
+
+    struct Device(SourceClocks);
+
+    impl Device {
+        /// Its readings of `a` have been eight seconds behind. The last of them counts from 20,000 ms.
+        fn with_slow_clock() -> Self {
+            let device = Self(SourceClocks::default());
+            assert_eq!(device.send(10_000, [("a", 2_000)]), [2_000]);
+            assert_eq!(device.send(20_000, [("a", 12_000)]), [20_000]);
+            device
+        }
+
+        /// Sends readings at once, and returns the times from which they count. Each has one letter for each of its
+        /// values, and a time.
+        fn send<const N: usize>(&self, received_ms: i64, readings: [(&str, i64); N]) -> [i64; N] {
+            let to_value = |name: char| (name.to_string(), DiscreteValue::OnOff(true));
+            let values = readings.map(|(names, _)| Vec::from_iter(names.chars().map(to_value)));
+            let mut arrivals = [Arrival { received_ms, ..Arrival::default() }; N];
+            let dated = arrivals.iter_mut().enumerate().map(|(index, arrival)| DatedReading {
+                device: 1,
+                series: readings[index].0.bytes().map(u64::from).sum(),
+                values: StoredReadings::Discrete(&values[index]),
+                time_ms: readings[index].1,
+                arrival,
+            });
+            self.0.classify(dated, 0);
+            std::array::from_fn(|index| arrivals[index].current_ms(readings[index].1).expect("it is no forecast"))
+        }
+    }
+
+    #[test]
+    fn readings_keep_their_order_when_a_slow_clock_catches_up() {
+        // Only a reading with the same names ends the error.
+        for names in ["a", "ab"] {
+            let device = Device::with_slow_clock();
+            assert_eq!(device.send(20_100, [(names, 17_000)]), [20_000]);
+            assert_eq!(device.send(20_200, [(names, 18_000)]), [20_000]);
+            assert_eq!(device.send(22_000, [(names, 21_000)]), [21_000]);
+        }
+    }
+
+    #[test]
+    fn other_values_keep_their_times_and_do_not_affect_the_order() {
+        let device = Device::with_slow_clock();
+        assert_eq!(device.send(20_100, [("b", 19_000)]), [19_000]);
+        assert_eq!(device.send(20_200, [("a", 17_000)]), [20_000]);
+    }
+
+    #[test]
+    fn value_that_shared_a_moved_reading_is_not_hidden_either() {
+        let device = Device::with_slow_clock();
+        assert_eq!(device.send(20_100, [("ab", 17_000)]), [20_000]);
+        assert_eq!(device.send(20_200, [("b", 18_000)]), [20_000]);
+    }
+
+    #[test]
+    fn slightly_late_reading_follows_the_corrected_one() {
+        let device = Device::with_slow_clock();
+        assert_eq!(device.send(20_100, [("a", 17_000)]), [20_000]);
+        assert_eq!(device.send(23_500, [("a", 18_000)]), [20_000]);
+    }
+
+    #[test]
+    fn reading_follows_a_corrected_one_in_its_own_batch() {
+        assert_eq!(Device::with_slow_clock().send(30_000, [("a", 22_000), ("ab", 27_000)]), [30_000, 30_000]);
+    }
+
+    #[test]
+    fn backlog_does_not_replace_the_newest_correction() {
+        let device = Device::with_slow_clock();
+        assert_eq!(device.send(20_050, [("a", 1_000)]), [9_000]);
+        assert_eq!(device.send(20_100, [("ab", 17_000)]), [20_000]);
+    }
+
+    #[test]
+    fn reading_that_arrives_out_of_order_stays_older() {
+        assert_eq!(Device::with_slow_clock().send(20_100, [("a", 19_000), ("a", 17_000)]), [20_000, 17_000]);
+    }
+
+    #[test]
+    fn reading_from_just_before_a_restart_follows_the_stored_values() {
+        let error = ClockError { ahead_ms: -8_000, series: b'a'.into() };
+        let device = Device(SourceClocks::new([(1, error)].into_iter().collect(), 20_000));
+        assert_eq!(device.send(20_050, [("b", 18_000)]), [18_000]);
+        assert_eq!(device.send(20_100, [("a", 17_000)]), [20_000]);
+        assert_eq!(device.send(22_000, [("a", 21_000)]), [21_000]);
+    }
+
+    #[test]
+    fn the_table_is_bounded() {
+        let mut order = ReadingOrder::default();
+        (0..=MAX_VALUES as u64).for_each(|device| order.assume_correction(device, 0, 0));
+        assert_eq!(order.0.len(), 1);
+    }
+}
