@@ -149,9 +149,16 @@ async fn ids_increase_from_one_restore_of_a_backup_to_the_next() {
 
 #[tokio::test]
 async fn an_interrupted_restore_can_be_repeated() {
+    // The clock alone does not advance the ids this far.
+    const USED_ID: i64 = 900_000_000_000;
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     succeed(&gateway, &["backup", "--complete", "box.tar"]);
+    gateway.stop().await;
+    let database = rusqlite::Connection::open(gateway.data_dir().join("tidegate.db")).unwrap();
+    database.execute("UPDATE meta SET v = ? WHERE k = 'object_id'", [USED_ID]).unwrap();
+    drop(database);
+    gateway.start_process().await;
     gateway.kill9();
     let restore = ["restore", "box.tar", "--data", "data", "--config-dir", "etc", "--force"];
     for step in 1..=2 {
@@ -164,6 +171,8 @@ async fn an_interrupted_restore_can_be_repeated() {
     assert!(!format!("{:?}", files_in(&gateway.data_dir())).contains("restore.tmp"));
     gateway.start_process().await;
     gateway.get(&format!("/inventory/managedObjects/{device}")).await.expect(200);
+    let new_id: i64 = gateway.device("valve").await.parse().unwrap();
+    assert!(new_id > USED_ID, "{new_id}");
 }
 
 #[tokio::test]

@@ -151,7 +151,10 @@ impl StagedRestore {
 
     /// Advances the backup's counters beyond the ids that an earlier restore may have assigned.
     pub async fn skip_used_ids(&self, now_ms: i64) -> Result<(), StoreError> {
-        match tidegate_store::skip_ids_for_restore(&self.database(), &self.data_dir.join(FILE_NAME), now_ms).await {
+        // An interrupted restore has already moved the database.
+        let moved = self.kept_dir().join(FILE_NAME);
+        let replaced = if moved.exists() { moved } else { self.data_dir.join(FILE_NAME) };
+        match tidegate_store::skip_ids_for_restore(&self.database(), &replaced, now_ms).await {
             // The rest of a damaged database is still worth restoring.
             Err(StoreError::Damaged(_)) => Ok(()),
             result => result,
