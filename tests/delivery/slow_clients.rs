@@ -267,6 +267,7 @@ async fn memory_for_unread_responses_is_limited() {
         sockets.push(request_large_list(&gateway).await);
     }
     let lost = async || gateway.metric("tidegate_answers_lost_total").await;
+    // The limit holds two of the 60 responses.
     eventually("responses beyond the limit are dropped", async || (lost().await >= 58.0).then_some(())).await;
     // All 60 responses would take 240 MB. The allocator keeps the memory of the dropped ones for a moment.
     let peak_kib = gateway.peak_rss_kib() - before;

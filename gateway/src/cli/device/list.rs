@@ -17,7 +17,7 @@ use tidegate_core::devices::sort_key::DeviceSortKey;
 use super::SERIAL_TYPE;
 use super::lookup::{fetch_by_area, fetch_by_ids};
 use super::values::{
-    PAGE_SIZE, fetch_with_values, named_values, overruling_status, value_with_unit, warn_of_missing_values,
+    PAGE_SIZE, contradicting_status, fetch_with_values, named_values, value_with_unit, warn_of_missing_values,
 };
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
@@ -161,7 +161,7 @@ fn value_table(devices: &[Device], max_value_chars: usize) -> Vec<String> {
 
 fn value_entry(device: &Device, name: &str, latest: &LatestValue) -> String {
     let value =
-        overruling_status(device, name, latest).map_or_else(|| value_with_unit(latest), |online| online.to_string());
+        contradicting_status(device, name, latest).map_or_else(|| value_with_unit(latest), |online| online.to_string());
     format!("{name}={value}")
 }
 

@@ -7,7 +7,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 
 use super::lookup::expand_number;
 use super::manage::TargetArgs;
-use super::values::{fetch_device, named_values, overruling_status, value_with_unit, warn_of_missing_values};
+use super::values::{contradicting_status, fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, optional_cell, print, table};
 
@@ -51,7 +51,7 @@ fn describe(device: &Device) -> Vec<String> {
     };
     let is_diagnostic = |name: &str| device.descriptions.get(name).is_some_and(|description| description.is_diagnostic);
     let mut values = named_values(device.values.as_ref(), &device.ambiguous_values);
-    values.retain(|(name, latest)| overruling_status(device, name, latest).is_none());
+    values.retain(|(name, latest)| contradicting_status(device, name, latest).is_none());
     let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
     for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
         if !values.is_empty() {

@@ -51,10 +51,10 @@ pub(super) fn named_values<'a>(
     values
 }
 
-/// The device's status, if this value is a report of `online` that contradicts it. For example, the last report still
+/// The device's status, if it contradicts this report of `online`. For example, the last report still
 /// says `true` while the link to the device's site is down.
-pub(super) fn overruling_status(device: &Device, name: &str, latest: &LatestValue) -> Option<bool> {
-    device.online.filter(|online| name == ONLINE && json!(latest.value) == !online)
+pub(super) fn contradicting_status(device: &Device, name: &str, latest: &LatestValue) -> Option<bool> {
+    device.online.filter(|online| name == ONLINE && json!(latest.value).as_bool() == Some(!online))
 }
 
 /// Adds the quality, unless that is good.
