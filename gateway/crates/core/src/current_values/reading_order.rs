@@ -3,7 +3,7 @@
 //! A corrected reading counts from about its arrival, because its delay in transit cannot be told from its clock's
 //! error. A reading with a correct time can be a few seconds old, and would then look older than the corrected one before
 //! it. So the later reading counts from the corrected time too, with all its values. Readings that share no value with a
-//! corrected one keep their own times.
+//! corrected one keep their own times, and so does a reading that is certainly outdated for one of its values.
 
 use std::hash::BuildHasher as _;
 
@@ -19,66 +19,70 @@ const MAX_VALUES: usize = 50_000;
 type ValueKey = (u64, u64);
 
 #[derive(Clone, Copy)]
-struct Correction {
-    /// The time from which the value's newest reading counts.
+struct NewestReading {
+    /// The time from which the reading counts.
     current_ms: i64,
     /// A reading that is dated before this time is really older.
     earliest_successor_ms: i64,
 }
 
-impl Correction {
-    fn at(current_ms: i64) -> Self {
+impl NewestReading {
+    fn corrected(current_ms: i64) -> Self {
         Self { current_ms, earliest_successor_ms: current_ms - MAX_BEHIND_MS }
     }
 }
 
-/// The newest corrected reading of each value.
+/// The newest reading of each value, for devices that may have a wrong clock.
 #[derive(Default)]
-pub(super) struct ReadingOrder(FastHashMap<ValueKey, Correction>);
+pub(super) struct ReadingOrder(FastHashMap<ValueKey, NewestReading>);
 
 impl ReadingOrder {
     /// Assumes that readings with the hash `series` have been corrected up to `now_ms`. After a restart, only that hash
     /// is known, and not their names.
     pub(super) fn assume_correction(&mut self, device: u64, series: u64, now_ms: i64) {
-        self.insert((device, series), Correction::at(now_ms));
+        self.insert((device, series), NewestReading::corrected(now_ms));
     }
 
     /// Records that the reading counts from `current_ms`.
     pub(super) fn note_correction(&mut self, reading: &DatedReading<'_>, current_ms: i64) {
-        for key in keys_of(reading) {
-            let is_backlog = self.get(key, reading).is_some_and(|known| known.current_ms > current_ms);
-            if !is_backlog {
-                self.insert(key, Correction::at(current_ms));
+        self.record(keys_of(reading), reading, NewestReading::corrected(current_ms));
+    }
+
+    /// Records a reading that has needed no correction, and moves it if a corrected one would hide it.
+    pub(super) fn place_uncorrected(&mut self, reading: &mut DatedReading<'_>) {
+        let keys = keys_of(reading);
+        let all_keys = keys.iter().copied().chain([(reading.device, reading.series)]);
+        let known: Vec<_> = all_keys.filter_map(|key| self.get(key, reading)).collect();
+        let is_outdated = known.iter().any(|newest| reading.time_ms < newest.earliest_successor_ms);
+        let mut current_ms = reading.time_ms;
+        if !is_outdated {
+            current_ms = known.iter().map(|newest| newest.current_ms).fold(current_ms, i64::max);
+        }
+        if current_ms > reading.time_ms {
+            reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - current_ms };
+        }
+        self.record(keys, reading, NewestReading { current_ms, earliest_successor_ms: reading.time_ms });
+    }
+
+    /// Skips the values that have a newer reading.
+    fn record(&mut self, keys: Vec<ValueKey>, reading: &DatedReading<'_>, newest: NewestReading) {
+        for key in keys {
+            if self.get(key, reading).is_none_or(|known| known.current_ms <= newest.current_ms) {
+                self.insert(key, newest);
             }
         }
     }
 
-    /// Corrects the time of a reading that a corrected one would hide.
-    pub(super) fn move_if_hidden(&mut self, reading: &mut DatedReading<'_>) {
-        let keys = keys_of(reading);
-        let known =
-            keys.iter().copied().chain([(reading.device, reading.series)]).filter_map(|key| self.get(key, reading));
-        let newer: Vec<_> = known.filter(|correction| correction.current_ms > reading.time_ms).collect();
-        let Some(current_ms) = newer.iter().map(|correction| correction.current_ms).max() else { return };
-        if newer.iter().any(|correction| reading.time_ms < correction.earliest_successor_ms) {
-            return;
-        }
-        reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - current_ms };
-        for key in keys {
-            self.insert(key, Correction { current_ms, earliest_successor_ms: reading.time_ms });
-        }
+    /// Ignores an entry that lies after the reading's arrival, because the gateway's clock has been set back since.
+    fn get(&self, key: ValueKey, reading: &DatedReading<'_>) -> Option<NewestReading> {
+        self.0.get(&key).copied().filter(|newest| newest.current_ms <= reading.arrival.received_ms)
     }
 
-    /// Ignores a correction that lies after the reading's arrival, because the gateway's clock has been set back since.
-    fn get(&self, key: ValueKey, reading: &DatedReading<'_>) -> Option<Correction> {
-        self.0.get(&key).copied().filter(|correction| correction.current_ms <= reading.arrival.received_ms)
-    }
-
-    fn insert(&mut self, key: ValueKey, correction: Correction) {
+    fn insert(&mut self, key: ValueKey, newest: NewestReading) {
         if self.0.len() >= MAX_VALUES {
             self.0.clear();
         }
-        self.0.insert(key, correction);
+        self.0.insert(key, newest);
     }
 }
 
@@ -173,6 +177,17 @@ mod tests {
     #[test]
     fn reading_that_arrives_out_of_order_stays_older() {
         assert_eq!(Device::with_slow_clock().send(20_100, [("a", 19_000), ("a", 17_000)]), [20_000, 17_000]);
+    }
+
+    #[test]
+    fn moving_a_reading_never_replaces_a_value_that_is_certainly_newer() {
+        // The second time is that of the arrival, as for a reading that the gateway has dated.
+        for time_ms in [29_000, 29_500] {
+            let device = Device::with_slow_clock();
+            assert_eq!(device.send(29_500, [("b", time_ms)]), [time_ms]);
+            assert_eq!(device.send(30_000, [("a", 22_000)]), [30_000]);
+            assert_eq!(device.send(30_100, [("ab", 27_000)]), [27_000]);
+        }
     }
 
     #[test]

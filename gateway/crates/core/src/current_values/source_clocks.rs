@@ -58,6 +58,10 @@ impl DatedReading<'_> {
         self.time_ms - self.arrival.received_ms
     }
 
+    fn is_on_time(&self) -> bool {
+        (-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&self.offset_ms())
+    }
+
     fn is_fresh(&self) -> bool {
         !self.arrival.is_retained && !self.arrival.is_late && self.arrival.max_delay_ms <= MAX_DELAY_MS
     }
@@ -118,12 +122,15 @@ impl SourceClocks {
         table.follow_jumps(jumps_ms);
         let mut on_time = Vec::new();
         let mut others = Vec::new();
-        // Without an offset, the gateway has dated the reading. Without an arrival, it has made the reading itself.
-        for reading in readings.filter(|reading| reading.arrival.received_ms != 0 && reading.offset_ms() != 0) {
-            if !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&reading.offset_ms()) {
+        // Without an arrival, the gateway has made the reading itself.
+        for reading in readings.filter(|reading| reading.arrival.received_ms != 0) {
+            if !reading.is_on_time() {
                 others.push(reading);
             } else if reading.is_fresh() {
-                table.update(reading.device, |clock| clock.note_on_time(reading.series));
+                // Without an offset, the gateway has dated the reading.
+                if reading.offset_ms() != 0 {
+                    table.update(reading.device, |clock| clock.note_on_time(reading.series));
+                }
                 on_time.push(reading);
             }
         }
@@ -206,10 +213,12 @@ impl ClockTable {
     }
 
     fn keep_order(&mut self, reading: &mut DatedReading<'_>) {
-        let corrected_ms = self.by_device.get(&reading.device).and_then(|clock| clock.corrected_ms);
-        let may_be_hidden = corrected_ms.is_some_and(|corrected_ms| reading.time_ms < corrected_ms);
-        if may_be_hidden && reading.is_fresh() && reading.arrival.timing == Timing::AsDated {
-            self.order.move_if_hidden(reading);
+        let Some(clock) = self.by_device.get(&reading.device) else { return };
+        let may_be_hidden = clock.corrected_ms.is_some_and(|corrected_ms| reading.time_ms < corrected_ms);
+        let may_precede_correction = reading.is_on_time() && (clock.error.is_some() || clock.sample.is_some());
+        if (may_be_hidden || may_precede_correction) && reading.is_fresh() && reading.arrival.timing == Timing::AsDated
+        {
+            self.order.place_uncorrected(reading);
         }
     }
 
