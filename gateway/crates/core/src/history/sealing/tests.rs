@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::sync::LazyLock;
+
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::tz::TimeZone;
 use rusqlite::Connection;
@@ -13,6 +15,7 @@ use tidegate_engine::consumer::GroupLimits;
 use tidegate_engine::writer::{Change, ConsumerLimits, WriteError, Writer};
 use tidegate_store::chunk::{Chunk, MAX_ROW_BYTES, Position, Summary};
 use tidegate_store::{FILE_NAME, ObjectRow, Statement, Store};
+use tokio::runtime::Runtime;
 
 use super::backfill::{self, PastMeasurement};
 use super::boundaries::Boundaries;
@@ -28,6 +31,10 @@ const HOUR_MS: i64 = 60 * MINUTE_MS;
 const NOW_MS: i64 = 2000 * DAY_MS + 12 * HOUR_MS;
 const ROWS: &str = "SELECT count(*) FROM measurement";
 const CHUNK_LENGTHS: &str = "SELECT count FROM measurement_chunk ORDER BY source, last_time, last_id";
+
+/// A writer's thread outlives its test by a moment. On the test's own runtime, it could poll a timer during the shutdown,
+/// and that panic would end the whole test process.
+static WRITER_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 struct Fixture {
     history: History,
@@ -57,6 +64,7 @@ impl Fixture {
         let ledger = Ledger::load(&mut writer, readers.clone(), BacklogLimits::default(), clock.clone()).await.unwrap();
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
+        let _entered = WRITER_RUNTIME.enter();
         let (writer, _) = Writer::spawn(writer, ledger, clock, limits);
         Self {
             history: History::new(long_reads, writer),
