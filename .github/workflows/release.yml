@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   build:
     runs-on: ubuntu-24.04
     # A package runs on the Debian release that it was built on, and on newer ones.
@@ -40,7 +43,7 @@ jobs:
           if-no-files-found: error
 
   attach:
-    needs: build
+    needs: [advisories, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

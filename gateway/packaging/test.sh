@@ -101,6 +101,7 @@ inside() {
     printf '%s\n' '#!/bin/bash -ex' "${lines[@]}"
     cat <<'END'
 tidegate plugin upload /other.wasm --name other
+systemctl show --property Environment tidegate | grep "TIDEGATE_BOOT_ID=$(tr -d - </proc/sys/kernel/random/boot_id)"
 systemctl reload tidegate
 before=$(systemctl show --property MainPID tidegate)
 dpkg --install /newer.deb

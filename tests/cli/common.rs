@@ -4,6 +4,7 @@ use std::process::{Output, Stdio};
 
 use serde_json::{Value, json};
 
+use super::shell::assert_fails;
 use crate::harness::{
     Gateway, MockEndpoint, MockReply, PASSWORD, component, eventually, measurement_subscription, own_admin,
     tenant_subscription,
@@ -142,7 +143,40 @@ async fn listing_ends_when_the_server_repeats_a_page() {
     let url = cache.url("");
     let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", own_admin()), ("TIDEGATE_PASSWORD", PASSWORD)];
     for arguments in [["input", "list"], ["mqtt", "retained"]] {
+        cache.script([MockReply::Challenge("Tidegate")]);
         let (succeeded, _, stderr) = gateway.command(&arguments, &env, arguments[0]).await;
         assert!(!succeeded && stderr.contains("the server repeats a page"), "{arguments:?}: {stderr}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_is_not_sent_to_a_server_that_is_no_gateway() {
+    let (gateway, mut endpoint) = tokio::join!(Gateway::shared(), MockEndpoint::start());
+    let url = endpoint.url("/hook");
+    let not_a_gateway = "the server is not Tidegate";
+    for (command, reply, reason) in [
+        ("output update hook", MockReply::Status(204), not_a_gateway),
+        ("input create in --topic a/# --decoder json", MockReply::Json(json!({})), not_a_gateway),
+        ("bridge list", MockReply::Challenge("Webhooks"), not_a_gateway),
+        ("listen --subscription a --subscriber b", MockReply::Status(404), not_a_gateway),
+        ("device send pump 200,c8y_T,T,1", MockReply::Status(200), not_a_gateway),
+        ("status", MockReply::Text(503, "restarting".to_owned()), "restarting"),
+    ] {
+        endpoint.set_default(reply);
+        assert_fails(&gateway, &format!("{command} --url {url}"), reason);
+        let requests = endpoint.drain();
+        assert!(!requests.is_empty(), "{command}");
+        assert!(requests.iter().all(|request| !request.headers.contains_key("authorization")), "{requests:?}");
+    }
+}
+
+#[tokio::test]
+async fn check_of_the_server_is_no_refused_login() {
+    let gateway = Gateway::start().await;
+    assert!(gateway.run(&["input", "list"], "").0);
+    gateway.get("/tidegate/v1/status").user("admin", "wrong").await.expect(401);
+    let is_refusal = |line: &&str| line.contains("a login was refused");
+    let first =
+        eventually("a refusal is logged", async || gateway.stderr().lines().find(is_refusal).map(str::to_owned));
+    assert!(first.await.contains("credentials"), "{}", gateway.stderr());
 }

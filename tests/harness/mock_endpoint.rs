@@ -13,7 +13,7 @@ use flate2::read::GzDecoder;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full, StreamBody, combinators::BoxBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{CONTENT_ENCODING, LOCATION, RETRY_AFTER};
+use hyper::header::{CONTENT_ENCODING, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response};
@@ -39,6 +39,8 @@ pub(crate) enum MockReply {
     RetryAfter(String),
     /// 503 with a `Retry-After` date this far in the future.
     RetryAt(Duration),
+    /// 401 with a Basic challenge for this realm.
+    Challenge(&'static str),
     /// 307 with this location.
     Redirect(String),
     /// 200 with this body.
@@ -236,6 +238,9 @@ async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Resu
         MockReply::RetryAfter(value) => response.status(503).header(RETRY_AFTER, value),
         MockReply::RetryAt(duration) => {
             response.status(503).header(RETRY_AFTER, httpdate::fmt_http_date(SystemTime::now() + *duration))
+        }
+        MockReply::Challenge(realm) => {
+            response.status(401).header(WWW_AUTHENTICATE, format!("Basic realm=\"{realm}\""))
         }
         MockReply::Redirect(location) => response.status(307).header(LOCATION, location),
         MockReply::Json(_) | MockReply::Endless => response.status(200),

@@ -80,6 +80,17 @@ async fn upload_uses_and_keeps_precompiled_code() {
     assert!(cached.exists(), "precompiled code is kept, since the machine may have no compiler");
 }
 
+// wasmtime itself would load the code of an earlier patch release, which lacks the later security fixes.
+#[test]
+fn precompiled_file_is_named_after_the_full_version_of_wasmtime() {
+    let lock = include_str!(concat!(repository_root!(), "/Cargo.lock"));
+    let (_, entry) = lock.split_once("name = \"wasmtime\"\nversion = \"").unwrap();
+    let (version, _) = entry.split_once('"').unwrap();
+    let dir = TempDir::new().unwrap();
+    let (succeeded, out, error) = compile(dir.path(), &["sampling"], &[]);
+    assert!(succeeded && out.ends_with(&format!(".{version}.cwasm\n")), "{out}{error}");
+}
+
 #[test]
 fn compile_errors_are_reported() {
     let dir = TempDir::new().unwrap();

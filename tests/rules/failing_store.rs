@@ -277,7 +277,10 @@ async fn a_delayed_safe_command_for_an_absent_device_outlasts_the_degraded_mode(
 // A run on a read-only disk may have switched the cable, and a reboot removes the only record of that run.
 #[tokio::test]
 async fn safe_values_are_sent_again_after_a_reboot() {
-    let mut gateway = Gateway::start().await;
+    // The service hides the kernel's file, so the test passes the boot id as the unit does.
+    let unit = include_str!(concat!(repository_root!(), "/gateway/packaging/debian/tidegate.service"));
+    let variable = unit.lines().find_map(|line| line.strip_prefix("Environment=")?.strip_suffix("=%b")).unwrap();
+    let mut gateway = Gateway::builder().env(variable, "6f1c0d5e8a7b4c3d9e2f1a0b5c6d7e8f").start().await;
     create_plug_input(&gateway).await;
     register_device(&gateway, "room", "room").await;
     let mut actuators = Actuators::connect(&gateway).await;
@@ -294,16 +297,24 @@ async fn safe_values_are_sent_again_after_a_reboot() {
     }
     actuators.client.ping().await;
     gateway.stop().await;
-    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(gateway.data_dir().join("tidegate.db"));
-    let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
-    sqlx::raw_sql("UPDATE meta SET v = v + 1 WHERE k = 'boot_id'").execute(&mut database).await.unwrap();
-    sqlx::Connection::close(database).await.unwrap();
 
+    gateway.set_env(variable, "0a9b8c7d6e5f4a3b8c1d0e9f8a7b6c5d");
     gateway.start_process().await;
     let mut actuators = Actuators::connect(&gateway).await;
     actuators.expect("cable", "OFF").await;
     publish(&mut actuators.client, "up/room", temperature(23)).await;
     actuators.expect("unfired", "OFF").await;
+
+    // Two unknown ids do not prove that the machine has kept running.
+    gateway.set_env(variable, "");
+    for _ in 0..2 {
+        actuators.client.ping().await;
+        gateway.restart().await;
+        actuators = Actuators::connect(&gateway).await;
+        let mut sent = [actuators.client.receive().await, actuators.client.receive().await].map(|sent| sent.topic_name);
+        sent.sort();
+        assert_eq!(sent, ["down/cable", "down/unfired"]);
+    }
 }
 
 #[tokio::test]

@@ -630,3 +630,27 @@ async fn check_finds_inconsistent_rows() {
     let misplaced = "a measurement that is missing or duplicated in the index by source: measurement ";
     assert_eq!(printed.matches(misplaced).count(), 2, "{printed}");
 }
+
+#[tokio::test]
+async fn database_files_are_private_in_a_directory_that_others_can_read() {
+    let mut gateway = Gateway::builder().without_database().start().await;
+    let data = gateway.data_dir();
+    let mode = |name: &str| fs::metadata(data.join(name)).unwrap().permissions().mode() & 0o777;
+    let database = ["tidegate.db", "tidegate.db-wal", "tidegate.db-shm"];
+    assert_eq!(database.map(mode), [0o600; 3]);
+
+    // A kill leaves the log behind.
+    gateway.kill9();
+    let copies = ["damaged-1.db", "damaged-1.db-wal", "before-upgrade-69.db"];
+    for name in copies.into_iter().chain(["notes.txt"]) {
+        fs::write(data.join(name), "").unwrap();
+    }
+    for name in database.into_iter().chain(copies).chain(["notes.txt"]) {
+        fs::set_permissions(data.join(name), fs::Permissions::from_mode(0o644)).unwrap();
+    }
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).unwrap();
+    gateway.start_process().await;
+    assert_eq!(database.map(mode), [0o600; 3]);
+    assert_eq!(copies.map(mode), [0o600; 3]);
+    assert_eq!(mode("notes.txt"), 0o644, "the file is not the gateway's");
+}

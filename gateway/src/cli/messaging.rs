@@ -104,6 +104,7 @@ fn at_target(error: anyhow::Error) -> anyhow::Error {
     let hint = match error.downcast_ref::<client::Error>() {
         None if error.is::<StdoutClosed>() => return error,
         Some(client::Error::Unreachable(_)) => "\nStart it, or correct --to.".to_owned(),
+        Some(client::Error::NotAGateway { .. }) => "\nCorrect --to.".to_owned(),
         Some(client::Error::Untrusted(_)) => "\nFor the other gateway, the option is --to-ca.".to_owned(),
         Some(client::Error::Refused { status: StatusCode::UNAUTHORIZED, .. }) => {
             format!("\nCheck --to-user (tenant/user) and {PASSWORD_VARIABLE}.")

@@ -1,8 +1,7 @@
 //! `tidegate status`: prints the health of a running gateway and reflects it in the exit status.
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use clap::Args;
-use hyper::StatusCode;
 use tidegate_admin::monitoring::losses::LOSSES_PATH;
 use tidegate_admin::monitoring::status::{STATUS_PATH, Status, StatusPart};
 
@@ -31,11 +30,8 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     if args.acknowledge {
         client.delete(LOSSES_PATH).await?;
     }
-    let response = client.get(STATUS_PATH).await;
-    let is_not_found = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
-    let wrong_server = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
-    let status = if is_not_found { response.context(wrong_server)? } else { response? };
-    let Status { parts, .. } = decode(&status).ok().context(wrong_server)?;
+    let status = client.get(STATUS_PATH).await?;
+    let Status { parts, .. } = decode(&status)?;
     if args.json {
         print(&[&status])?;
     } else {

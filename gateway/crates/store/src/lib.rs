@@ -14,6 +14,7 @@
 mod backup;
 pub mod chunk;
 mod disk_space;
+mod file_modes;
 mod installation;
 mod integrity;
 mod measurements;
@@ -218,6 +219,7 @@ impl Store {
     pub fn open<'a>(dir: &'a Path, config: &'a config::StoreConfig) -> LocalBoxFuture<'a, Result<Self, StoreError>> {
         Box::pin(async move {
             disk_space::release_start_reserve(dir);
+            file_modes::restrict_existing(dir);
             // SQLite reports a full or read-only disk in many ways, most of them as an I/O error.
             Self::open_on_disk(dir, config).await.map_err(|error| {
                 let may_be_disk = DiskFault::of_error(&error).is_some() || matches!(error, StoreError::Database(_));
@@ -258,6 +260,7 @@ impl Store {
         let wal = WalInspection::inspect(&file);
         integrity::ensure_usable(&file).await?;
         let wal = wal.map_err(|error| file_error(&error))?;
+        file_modes::create_private(&file).map_err(|error| file_error(&error))?;
         if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
             wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| file_error(&error))?;
         }

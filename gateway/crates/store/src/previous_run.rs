@@ -26,15 +26,21 @@ pub enum PreviousRun {
     /// Like `Copy`, because a run in the degraded mode may have ended without saving. It may also have replaced any stored
     /// command. The database never records this value.
     Degraded = 3,
-    /// `Clean` or `Unclean`, but the machine has booted since. A run in the degraded mode then leaves no trace if its disk
-    /// was not writable. The database never records this value.
+    /// `Clean` or `Unclean`, but the machine may have booted since. A run in the degraded mode then leaves no trace if its
+    /// disk was not writable. The database never records this value.
     BeforeReboot = 4,
 }
 
-/// Identifies the current boot of the machine. It is 0 if the system does not tell.
-fn boot_id() -> i64 {
-    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    uuid.trim().rsplit('-').next().and_then(|digits| i64::from_str_radix(digits, 16).ok()).unwrap_or(0)
+/// Identifies the current boot of the machine by the last 48 bits of the kernel's boot id.
+///
+/// The service's sandbox hides the file, so systemd passes the id in a variable, without hyphens.
+fn boot_id() -> Option<i64> {
+    const STORED_DIGITS: usize = 12;
+    let from_kernel = |_| std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let uuid = std::env::var("TIDEGATE_BOOT_ID").or_else(from_kernel).ok()?;
+    let uuid = uuid.trim();
+    let digits = uuid.get(uuid.len().checked_sub(STORED_DIGITS)?..)?;
+    i64::from_str_radix(digits, 16).ok()
 }
 
 impl PreviousRun {
@@ -59,11 +65,14 @@ impl PreviousRun {
             // The database may have sessions that were ended later, such as that of a stolen phone.
             sqlx::query("DELETE FROM login_session").execute(&mut *connection).await?;
         }
+        let boot_id = boot_id();
         let insert = sqlx::query("INSERT OR IGNORE INTO meta(k, v) VALUES ('boot_id', ?)");
-        insert.bind(boot_id()).execute(&mut *connection).await?;
+        insert.bind(boot_id.unwrap_or_default()).execute(&mut *connection).await?;
         let last_boot_id: i64 =
             sqlx::query_scalar("SELECT v FROM meta WHERE k = 'boot_id'").fetch_one(connection).await?;
-        Ok(if worst != Self::Copy && last_boot_id != boot_id() { Self::BeforeReboot } else { worst })
+        // An unknown id counts as a reboot, because sending a safe value once more does no harm.
+        let is_same_boot = boot_id == Some(last_boot_id);
+        Ok(if worst != Self::Copy && !is_same_boot { Self::BeforeReboot } else { worst })
     }
 
     fn from_number(number: i64) -> Self {
@@ -79,7 +88,7 @@ impl PreviousRun {
     #[must_use]
     pub fn reset_statement(self) -> Option<Statement> {
         let sql = "INSERT OR REPLACE INTO meta(k, v) VALUES ('previous_run', 0), ('boot_id', ?)";
-        (self != Self::Clean).then(|| Statement { sql, values: vec![Value::Int(boot_id())] })
+        (self != Self::Clean).then(|| Statement { sql, values: vec![Value::Int(boot_id().unwrap_or_default())] })
     }
 }
 

@@ -33,6 +33,7 @@ use tidegate_base::tls::fingerprint::Fingerprint;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_server::access::DEFAULT_TENANT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OnceCell;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
@@ -43,6 +44,7 @@ use super::terminal::escape_line;
 pub(crate) mod consumer;
 pub(crate) mod mqtt;
 pub(crate) mod retry;
+mod server_check;
 
 /// Time allowed for one request, from connecting to the last byte of the response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,6 +83,9 @@ pub(crate) enum Error {
     /// The gateway's certificate is not trusted, or the TLS handshake failed.
     #[error("the gateway cannot be trusted: {0}")]
     Untrusted(String),
+    /// The server did not respond with the gateway's challenge.
+    #[error("the server is not Tidegate, so the password was not sent ({server} answers {status})")]
+    NotAGateway { server: String, status: StatusCode },
     /// The gateway responded with an error status.
     #[error("{message} ({request}: {status})")]
     Refused {
@@ -128,6 +133,9 @@ impl Error {
     pub(crate) fn hint(&self) -> Option<&'static str> {
         match self {
             Self::Unreachable(_) => Some("Start the gateway, or set its address with TIDEGATE_URL or --url."),
+            Self::NotAGateway { .. } => {
+                Some("TIDEGATE_URL or --url is the gateway's address. The option for another server is --uri.")
+            }
             Self::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
                 Some("Check TIDEGATE_USER (tenant/user) and TIDEGATE_PASSWORD.")
             }
@@ -194,6 +202,8 @@ pub(crate) struct GatewayClient {
     /// The path of the base URL, without a trailing slash.
     prefix: String,
     authorization: Option<HeaderValue>,
+    /// Filled once the server has answered as a gateway. `None` if the client needs no such check.
+    server_check: Option<Arc<OnceCell<()>>>,
     /// Sent with every HTTP request.
     extra_header: Option<Arc<(HeaderName, HeaderValue)>>,
     /// User and password, for MQTT.
@@ -215,7 +225,12 @@ impl GatewayClient {
             HeaderValue::try_from(format!("Basic {credentials}")).map_err(|_| Error::InvalidCredentials)?;
         authorization.set_sensitive(true);
         let login = Arc::new((user.to_owned(), password.to_owned()));
-        Ok(Self { authorization: Some(authorization), login, ..Self::anonymous(args, None)? })
+        Ok(Self {
+            authorization: Some(authorization),
+            server_check: Some(Arc::default()),
+            login,
+            ..Self::anonymous(args, None)?
+        })
     }
 
     /// Creates a client that does not log in. `ca_fingerprint` replaces `--ca` and the system's CAs.
@@ -240,6 +255,7 @@ impl GatewayClient {
             remote: RemoteHost { host, port: uri.port_u16().unwrap_or(default_port), tls },
             prefix: uri.path().trim_end_matches('/').to_owned(),
             authorization: None,
+            server_check: None,
             extra_header: None,
             login: Arc::default(),
             ca: args.ca.clone(),
@@ -255,6 +271,7 @@ impl GatewayClient {
     /// Opens a WebSocket with an optional subprotocol. `path` starts with a slash and may include a query.
     async fn websocket(&self, path: &str, protocol: Option<&'static str>) -> Result<Socket, ConnectError> {
         let opening = async {
+            self.check_server().await?;
             let stream = self.connect().await?;
             let mut request = self.websocket_url(path).into_client_request()?;
             if let Some(protocol) = protocol {
@@ -416,6 +433,11 @@ impl GatewayClient {
     }
 
     async fn open(&self) -> Result<HttpConnection, Error> {
+        self.check_server().await?;
+        self.open_unchecked().await
+    }
+
+    async fn open_unchecked(&self) -> Result<HttpConnection, Error> {
         let stream = TokioIo::new(IgnoreBrokenPipe(self.connect().await?));
         let (sender, connection) = http1::handshake(stream).await.map_err(transport_error)?;
         // The task ends when the sender is dropped or the gateway closes the connection.
@@ -634,7 +656,7 @@ mod tests {
     #[tokio::test]
     async fn large_read_from_a_hung_gateway_times_out() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = client(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let client = client(&format!("http://{}", listener.local_addr().unwrap())).unwrap().for_any_server();
         let hang = async {
             let (socket, _) = listener.accept().await.unwrap();
             socket.peek(&mut [0]).await.unwrap();

@@ -167,7 +167,7 @@ pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: Out
         OutputCommand::Update(args) => args.options.uri.as_ref(),
         _ => None,
     };
-    // The first request would send the user's password to the endpoint.
+    // The endpoint may be another gateway, which would pass the client's check and get the user's password.
     ensure!(endpoint != Some(&gateway.url), "--url is the gateway's address: give the endpoint only as --uri");
     let outputs = OutputCommands { client: gateway.client()?, json, subscription };
     match command {

@@ -5,8 +5,8 @@
 //! therefore belong to the gateway's user and not be writable by others. Each file ends with a checksum of its name and
 //! content, which detects corruption. A file that fails a check is never loaded; the component is compiled again.
 //!
-//! Code that was [compiled on another machine](super::precompiled) is looked up by component and target alone. It is
-//! never deleted here, because this build may have no compiler.
+//! Code that was [compiled on another machine](super::precompiled) is looked up by component, target and wasmtime's
+//! version. It is never deleted here, because this build may have no compiler.
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -189,9 +189,12 @@ fn file_name(engine: &Engine, digest: &str) -> String {
     precompiled_file_name(digest, target_file_name(engine))
 }
 
-/// The name of a precompiled file for this target. wasmtime checks compatibility when it loads the file.
+/// The name of a precompiled file for this target.
+///
+/// When wasmtime loads a file, it compares the settings and its major version. Patch releases fix security holes in the
+/// generated code, so the name has the full version.
 pub(crate) fn precompiled_file_name(digest: &str, target: &str) -> String {
-    format!("{digest}{PRECOMPILED_SEPARATOR}{target}.cwasm")
+    format!("{digest}{PRECOMPILED_SEPARATOR}{target}.{}.cwasm", wasmtime_environ::VERSION)
 }
 
 /// The checksum covers the file name too, so that a renamed file is rejected.

@@ -1,7 +1,7 @@
 //! Ahead-of-time compilation for other machines, whose gateway has no compiler or should not have to run it.
 //!
-//! Packages use this, as do builds without the `compiler` feature, which saves a third of the binary. wasmtime checks
-//! that its version and settings match those of the code. Uploads are never machine code.
+//! Packages use this, as do builds without the `compiler` feature, which saves a third of the binary. Code is loaded
+//! only if wasmtime's version and settings match. Uploads are never machine code.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -17,8 +17,10 @@ use super::shared_state::HandlerState;
 use crate::access::limits::ConnectionOwner;
 use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles, decode_basic};
 
-/// The default `WWW-Authenticate` challenge of a 401.
-const BASIC_CHALLENGE: &str = "Basic realm=\"Tidegate\"";
+/// The default `WWW-Authenticate` challenge of a 401. The command line recognizes a gateway by it.
+pub const BASIC_CHALLENGE: &str = "Basic realm=\"Tidegate\"";
+/// Marks a request without credentials that only asks for the challenge, and so is not a refused login.
+pub const PROBE_HEADER: &str = "tidegate-probe";
 /// The challenge if the client sent a token (RFC 6750, section 3).
 const BEARER_CHALLENGE: &str = "Bearer realm=\"Tidegate\", error=\"invalid_token\"";
 /// Maximum length of the `Host` header: a name of 255 bytes and a port.
@@ -83,6 +85,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
                     .map(|(login, password)| app.refused_logins.claimed_user(peer, &login, password.as_bytes()));
                 app.refused_logins.count_user_and_delay(peer, error.reason(), user.unwrap_or_default()).await;
             }
+            Err(AuthError::Missing) if parts.headers.contains_key(PROBE_HEADER) => {}
             Err(error) => app.refused_logins.count(peer, error.reason()),
         }
         let principal = verified.map_err(|error| {

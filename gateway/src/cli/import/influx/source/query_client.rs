@@ -59,7 +59,7 @@ impl QueryClient {
         };
         let user = Some(options.influx_user.clone().unwrap_or_default());
         let args = ClientArgs { url: options.source.clone(), user, ca: options.influx_ca.clone() };
-        GatewayClient::new(&args, &password).map(Self).map_err(explain)
+        Ok(Self(GatewayClient::new(&args, &password).map_err(explain)?.for_any_server()))
     }
 
     /// Returns the rows of all series in the result.
