@@ -6,6 +6,7 @@ mod client_limits;
 mod logins;
 #[cfg(target_os = "linux")]
 mod memory;
+mod packet_ids;
 mod protocol_rules;
 mod version_3_1;
 mod version_5;

@@ -306,7 +306,7 @@ async fn client_that_publishes_without_acknowledging_is_disconnected() {
     let requests = MqttPublish::new("s/us".into(), 0, "600\n".repeat(4_000).into(), None, false, false);
     let requests = requests.to_bytes().unwrap();
     // Reach the limit of unacknowledged replies.
-    for _ in 0..9 {
+    for _ in 0..5 {
         client.send_bytes(&requests).await;
         for _ in 0..4_000 {
             client.message().await;

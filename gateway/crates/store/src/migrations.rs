@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 68] = files![
+const FILES: [(&str, &str); 69] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -83,6 +83,7 @@ const FILES: [(&str, &str); 68] = files![
     "0067_rollouts",
     "0068_influx_policy_names",
     "0069_late_measurements",
+    "0070_mqtt_packet_ids",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -118,7 +119,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 68] = [
+    const RELEASED: [(i64, &str); 69] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -187,5 +188,6 @@ mod tests {
         (67, "1857d19669d0"),
         (68, "cad106aff3e3"),
         (69, "a5cb3c988f3a"),
+        (70, "6e9acb691ac1"),
     ];
 }

@@ -207,7 +207,8 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
             max_keep_alive_seconds: app.config.mqtt.keep_alive_seconds,
             max_payload_bytes: app.config.mqtt.payload_bytes,
         },
-    );
+    )
+    .await;
     let router = router.merge(mqtt::websocket::router(mqtt_server.clone(), ApiError::from));
     let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.core).into() };
     let influx_router = tidegate_influx::routes::own_router(app.influx.clone());

@@ -45,8 +45,6 @@ pub(super) struct ClientSession {
     consumers: Vec<TopicConsumer>,
     /// `None` unless the client has subscribed to a dashboard topic.
     json_readers: Option<JsonReaders>,
-    /// The number of the most recently attached consumer.
-    last_consumer_number: u32,
 }
 
 enum ClientRole {
@@ -83,15 +81,7 @@ impl ClientSession {
     fn new(app: Arc<App>, login: &MqttLogin, role: ClientRole) -> Self {
         let client_id = login.client_id.as_str().into();
         let is_clean_session = login.session_expiry_seconds == 0 || !login.has_client_id;
-        Self {
-            app,
-            client_id,
-            is_clean_session,
-            role,
-            consumers: Vec::new(),
-            json_readers: None,
-            last_consumer_number: 0,
-        }
+        Self { app, client_id, is_clean_session, role, consumers: Vec::new(), json_readers: None }
     }
 
     /// Returns the name of a user's consumer. A client id of letters and digits, like the consumer names in tokens, is
@@ -123,8 +113,7 @@ impl ClientSession {
     }
 
     async fn attach(&mut self, request: AttachRequest) -> Result<&mut TopicConsumer, Reason> {
-        self.last_consumer_number += 1;
-        let consumer = TopicConsumer::attach(&self.app, request, self.last_consumer_number).await?;
+        let consumer = TopicConsumer::attach(&self.app, request).await?;
         self.consumers.push(consumer);
         Ok(self.consumers.last_mut().expect("invariant: just pushed"))
     }
@@ -231,7 +220,7 @@ fn authorize_json_reader(rest_client: &RestClient) -> Result<Principal, Reason> 
 }
 
 fn ids_of(consumer: &TopicConsumer, tags: &[DeliveryTag]) -> Vec<u64> {
-    tags.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id).collect()
+    tags.iter().filter(|(key, _)| *key == consumer.key).map(|(_, id)| *id).collect()
 }
 
 fn not_authorized(explanation: impl std::fmt::Display) -> Reason {

@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use tidegate_base::telemetry::LogThrottle;
 use tidegate_core::App;
 use tidegate_server::mqtt::codec::{IncomingPublication, SubscriptionOptions};
-use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent};
+use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent, UNTRACKED};
 use tokio::select;
 
 use super::device_identity::DeviceIdentity;
@@ -17,7 +17,6 @@ use super::publication_queue::{
 };
 use super::rest_client::RequestFailure;
 use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
-use super::topic_consumer::UNTRACKED;
 
 /// The topics on which devices receive replies.
 const REPLY_TOPICS: [&str; 6] =

@@ -14,13 +14,13 @@ use tidegate_core::App;
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_server::mqtt::codec::{Reason, ReasonCode};
 use tidegate_server::mqtt::message::QUEUE_ENTRY_BYTES;
-use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent};
+use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent, UNTRACKED};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use super::temporary_consumer::is_temporary;
-use super::topic_consumer::{TopicConsumer, UNTRACKED};
+use super::topic_consumer::TopicConsumer;
 
 /// Follows the subscription's name in the MQTT topic.
 pub(super) const DASHBOARD_TOPIC_SUFFIX: &str = "/json";
@@ -87,7 +87,7 @@ impl JsonReaders {
             return Err(Reason::new(ReasonCode::TopicFilterInvalid, explanation));
         }
         check_consumer_limit(app, &key, 1)?;
-        let consumer = TopicConsumer::attach(app, request, 0).await?;
+        let consumer = TopicConsumer::attach(app, request).await?;
         // Other clients may have passed the first check at the same time.
         check_consumer_limit(app, &key, 0)?;
         let topic: Arc<str> = filter.into();

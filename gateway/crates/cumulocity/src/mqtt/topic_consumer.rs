@@ -1,5 +1,6 @@
 //! A Notifications 2.0 consumer that receives over MQTT. It is an ordinary consumer of its topic.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,19 +11,16 @@ use tidegate_engine::failed_deliveries::FailurePolicy;
 use tidegate_engine::output::plain_message::PlainMessage;
 use tidegate_engine::writer::AttachError;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions, encode_properties};
-use tidegate_server::mqtt::session::{DeliveryTag, OutgoingPublication};
+use tidegate_server::mqtt::session::OutgoingPublication;
 use tidegate_store::StoreError;
 
 use super::consumer_filter::{ConsumerFilter, NOTIFICATION_TOPIC_PREFIX, PayloadFormat};
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 
-/// The tag of messages whose acknowledgement is not tracked. Consumers are numbered from 1.
-pub(super) const UNTRACKED: DeliveryTag = (0, 0);
-
 /// A topic that a client has subscribed to.
 pub(super) struct TopicConsumer {
-    /// Identifies the consumer within its session.
-    pub(super) number: u32,
+    /// Identifies the consumer in delivery tags. It is a hash of its names, so each connection has the same one.
+    pub(super) key: u64,
     /// The filter that the client has subscribed with.
     pub(super) filter: Arc<str>,
     /// The MQTT topic name.
@@ -39,16 +37,19 @@ pub(super) struct TopicConsumer {
 }
 
 impl TopicConsumer {
-    pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, Reason> {
+    pub(super) async fn attach(app: &App, request: AttachRequest) -> Result<Self, Reason> {
         let topic: Arc<str> = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
+        let names = (&request.topic.name, &request.consumer);
+        let key = BuildHasherDefault::<DefaultHasher>::default().hash_one(names);
         let connection = app.writer.attach(request).await.map_err(|error| attach_refusal(&error))?;
-        let (key, name) = (connection.topic().key(), connection.consumer_name());
+        let queue = connection.topic().key();
+        let name = connection.consumer_name();
         // The consumers of a non-persistent topic end with their connections anyway.
-        let temporary =
-            (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
+        let temporary = (is_temporary(name) && !queue.non_persistent)
+            .then(|| TemporaryConsumer::new(app, queue.clone(), name.into()));
         let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
         Ok(Self {
-            number,
+            key,
             filter: topic.clone(),
             topic,
             format: PayloadFormat::Frame,
@@ -132,7 +133,7 @@ impl TopicConsumer {
             topic: self.topic.clone(),
             payload,
             properties,
-            tag: (self.number, id),
+            tag: (self.key, id),
             needs_ack: options.qos > 0,
             subscription_id: options.identifier,
         };

@@ -65,6 +65,11 @@ impl ClientIds {
 }
 
 impl ClientIdLease {
+    /// The client id with its scope.
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
     /// Resolves when a newer connection requests the id.
     pub(super) async fn taken_over(&self) {
         self.signals.taken_over.cancelled().await;

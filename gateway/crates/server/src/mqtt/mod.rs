@@ -6,6 +6,7 @@ pub mod codec;
 mod connection;
 pub mod listener;
 pub mod message;
+mod packet_ids;
 mod refusal_log;
 mod server;
 pub mod session;

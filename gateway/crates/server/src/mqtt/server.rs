@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::client_ids::ClientIds;
 use super::codec::{Reason, ReasonCode};
 use super::connection;
+use super::packet_ids::PacketIdRegistry;
 use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
 use crate::http::refused_logins::RefusedLogins;
@@ -38,6 +39,7 @@ struct Inner {
     shared: Arc<SharedState>,
     session_factories: Vec<Box<dyn SessionFactory>>,
     client_ids: ClientIds,
+    packet_ids: PacketIdRegistry,
     limits: ServerLimits,
     stopping: CancellationToken,
     connections: TaskTracker,
@@ -45,16 +47,16 @@ struct Inner {
 
 impl MqttServer {
     /// Creates a server with one session factory per protocol family.
-    #[must_use]
-    pub fn new(
+    pub async fn new(
         shared: Arc<SharedState>,
         session_factories: Vec<Box<dyn SessionFactory>>,
         limits: ServerLimits,
     ) -> Self {
         let client_ids = ClientIds::default();
+        let packet_ids = PacketIdRegistry::load(&shared.store, shared.writer.clone()).await;
         let stopping = CancellationToken::new();
         let connections = TaskTracker::new();
-        Self(Arc::new(Inner { shared, session_factories, client_ids, limits, stopping, connections }))
+        Self(Arc::new(Inner { shared, session_factories, client_ids, packet_ids, limits, stopping, connections }))
     }
 
     /// Serves a connection in a new task. See [`MqttLogin`] for `certificate_name`.
@@ -94,6 +96,10 @@ impl MqttServer {
         &self.0.shared.refused_logins
     }
 
+    pub(super) fn packet_ids(&self) -> &PacketIdRegistry {
+        &self.0.packet_ids
+    }
+
     pub(super) fn limits(&self) -> ServerLimits {
         self.0.limits
     }
@@ -109,5 +115,6 @@ impl MqttServer {
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.connections.wait()).await.is_err() {
             tracing::warn!("some MQTT connections did not end in time");
         }
+        self.0.packet_ids.save().await;
     }
 }

@@ -100,7 +100,7 @@ pub struct SessionStart {
     pub has_ordinary_topics: bool,
 }
 
-/// A message to send to the client. The connection assigns its packet id, so a later connection cannot resume it.
+/// A message to send to the client. The connection assigns its packet id.
 pub struct OutgoingPublication {
     /// The topic.
     pub topic: Arc<str>,
@@ -129,8 +129,12 @@ impl SendQuota {
     pub(super) const NONE: Self = Self { messages: 0, deliveries: 0 };
 }
 
-/// Identifies an outgoing message to its session.
-pub type DeliveryTag = (u32, u64);
+/// Identifies an outgoing message to its session. A message that is sent again must have the same tag, also on a later
+/// connection and after a restart, because the tag decides its packet id.
+pub type DeliveryTag = (u64, u64);
+
+/// The tag of messages whose acknowledgement the session does not need.
+pub const UNTRACKED: DeliveryTag = (0, 0);
 
 /// The reason why a subscription is refused.
 #[derive(Debug, PartialEq, Eq)]

@@ -374,7 +374,7 @@ pub(super) const TABLES: [TableSpec; 95] = [
 ];
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
-pub(super) const UNREPORTED: [TableSpec; 5] = [
+pub(super) const UNREPORTED: [TableSpec; 6] = [
     // The next query builds it again.
     TableSpec { recognizes: |_| false, ..table("influx_own_index", "", "0") },
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
@@ -385,6 +385,8 @@ pub(super) const UNREPORTED: [TableSpec; 5] = [
     TableSpec { recognizes: |_| false, ..table("installation", "", ANY) },
     // The next start ends all sessions.
     TableSpec { recognizes: |_| false, ..table("login_session", "", ANY) },
+    // The messages get new packet ids, as after a crash.
+    TableSpec { recognizes: |_| false, ..table("mqtt_packet_id", "", "0") },
 ];
 
 fn starts_with(value: &Value, prefix: &str) -> bool {

@@ -33,6 +33,7 @@ pub(super) struct AcceptedClient {
     pub(super) will: Option<Box<LastWill>>,
     pub(super) keep_alive_timeout: Option<Duration>,
     pub(super) has_session_expiry: bool,
+    pub(super) is_resumed: bool,
     pub(super) awaiting_pubrel: Vec<u16>,
 }
 
@@ -168,6 +169,7 @@ async fn open_session(
         // MQTT allows one and a half times the keep-alive interval.
         keep_alive_timeout: (!keep_alive.is_zero()).then(|| keep_alive * 3 / 2),
         has_session_expiry: session_expiry_seconds > 0,
+        is_resumed: start.is_resumed,
         awaiting_pubrel: start.awaiting_pubrel,
     })
 }

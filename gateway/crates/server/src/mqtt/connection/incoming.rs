@@ -4,12 +4,12 @@ use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::handshake::RECEIVE_MAXIMUM;
-use super::packet_ids::PacketIds;
 use super::{Connection, ConnectionEnd, PendingPublication};
 use crate::mqtt::codec::decode::{ClientPacket, PLAIN_PUBACK_BYTES};
 use crate::mqtt::codec::encode::put_pingresp;
 use crate::mqtt::codec::{AckType, IncomingPublication, PacketAck, Reason, ReasonCode, SubscribeRequest};
 use crate::mqtt::message::MAX_SESSION_PACKET_ID;
+use crate::mqtt::packet_ids::PacketIds;
 use crate::mqtt::refusal_log::REFUSAL_LOG_THROTTLE;
 use crate::mqtt::session::{DeliveryTag, SubscribeError};
 use crate::mqtt::topics::SYS_PREFIX;

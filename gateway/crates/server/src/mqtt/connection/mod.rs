@@ -10,7 +10,6 @@
 mod handshake;
 mod incoming;
 mod outgoing;
-mod packet_ids;
 mod reader;
 mod send_quota;
 mod writer;
@@ -27,7 +26,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use self::handshake::RECEIVE_MAXIMUM;
-use self::packet_ids::PacketIds;
 use self::reader::BufferedReader;
 use self::send_quota::QuotaSharing;
 use self::writer::{BufferedWriter, CLOSE_TIMEOUT};
@@ -36,6 +34,7 @@ use super::client_ids::ClientIdLease;
 use super::codec::decode::PacketDecoder;
 use super::codec::encode::PacketEncoder;
 use super::codec::{AckType, LastWill, Reason, ReasonCode};
+use super::packet_ids::PacketIds;
 use super::session::{DeliveryTag, Disconnection, DrainContext, OutgoingPublication, SendQuota, Session};
 use crate::access::ClientConnection;
 use crate::access::limits::{ConnectionHandle, ConnectionLimit};
@@ -50,9 +49,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// An estimate of the memory of a tracked packet id.
 const PACKET_ID_BYTES: usize = 24;
-/// We stop polling the session when this many of its messages are unacknowledged or waiting. The remaining packet ids
-/// suffice for its last batch.
-const MAX_UNACKNOWLEDGED: usize = 1 << 15;
+/// We stop polling the session when this many of its messages are unacknowledged or waiting.
+const MAX_UNACKNOWLEDGED: usize = 1 << 14;
 /// After a takeover, how long we keep reading from the old connection, and the idle time that ends this early.
 const TAKEOVER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKEOVER_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -133,6 +131,8 @@ struct Connection<S> {
     will: Option<Box<LastWill>>,
     /// Whether the CONNECT asked for a persistent session.
     has_session_expiry: bool,
+    /// Whether the CONNACK reported a session. Otherwise no message is a duplicate for the client.
+    is_resumed: bool,
     /// Oldest first.
     pending: VecDeque<PendingPublication>,
     /// The size of the pending publications.
@@ -185,6 +185,7 @@ where
         client_id: accepted.client_id,
         will: accepted.will,
         has_session_expiry: accepted.has_session_expiry,
+        is_resumed: accepted.is_resumed,
         pending: VecDeque::new(),
         pending_bytes: 0,
         may_have_deferred: false,
@@ -193,7 +194,7 @@ where
         awaiting_pubrel: accepted.awaiting_pubrel.into_iter().collect(),
         waiting: VecDeque::new(),
         waiting_bytes: 0,
-        unacknowledged: PacketIds::default(),
+        unacknowledged: server.packet_ids().resume(lease.id()),
         unsent: Vec::new(),
     };
     // The span has the highest level, so that it is enabled whenever one of its log lines is.
@@ -226,10 +227,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         loop {
             if self.quota_sharing.deliveries_go_next && self.send_quota().deliveries > 0 {
                 // Boxed, so that this rare path does not enlarge the future of every connection.
-                Box::pin(self.handle_session_events()).await?;
+                Box::pin(self.handle_session_events(server)).await?;
                 self.quota_sharing.deliveries_go_next = false;
             }
-            self.send_waiting()?;
+            self.send_waiting();
             // The socket usually accepts everything at once, which saves a loop iteration.
             if self.outgoing.is_empty() || self.outgoing.try_send().await? {
                 self.on_flushed().await;
@@ -281,7 +282,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 }
                 ready = session_ready => {
                     ready?;
-                    self.handle_session_events().await?;
+                    self.handle_session_events(server).await?;
                 }
                 () = &mut keep_alive, if keep_alive_timeout.is_some() => {
                     if self.incoming.is_waiting_for_memory() {
@@ -330,7 +331,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     fn tracking_bytes(&self) -> usize {
         let will_bytes = self.will.as_ref().map_or(0, |will| incoming::publication_bytes(&will.publication));
         let waiting_bytes = self.waiting_bytes + self.waiting.len() * ENTRY_OVERHEAD_BYTES;
-        let packet_id_bytes = (self.unacknowledged.len() + self.awaiting_pubrel.len()) * PACKET_ID_BYTES;
+        let packet_ids = self.unacknowledged.len() + self.unacknowledged.reserved_count() + self.awaiting_pubrel.len();
+        let packet_id_bytes = packet_ids * PACKET_ID_BYTES;
         self.client_id.len() + will_bytes + self.decoder.alias_bytes() + waiting_bytes + packet_id_bytes
     }
 
@@ -363,6 +365,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Publishes the will, completes the pending publications, and closes the socket.
     async fn close(mut self, end: ConnectionEnd, lease: ClientIdLease, server: &MqttServer) {
         self.incoming.discard_buffer();
+        server.packet_ids().suspend(lease.id(), &mut self.unacknowledged);
         // An evicted connection must free its memory now.
         if matches!(end, ConnectionEnd::Evicted(_)) && !self.outgoing.is_empty() {
             self.outgoing.abort();

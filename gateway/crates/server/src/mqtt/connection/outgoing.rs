@@ -7,10 +7,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::writer::MAX_COPIED_PAYLOAD_BYTES;
 use super::{Connection, ConnectionEnd, PendingPublication};
+use crate::mqtt::MqttServer;
 use crate::mqtt::codec::encode::Publish;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::{ApplicationMessage, MessageDelivery};
-use crate::mqtt::session::{SendQuota, SessionEvent};
+use crate::mqtt::packet_ids::AllocatedId;
+use crate::mqtt::session::{SendQuota, SessionEvent, UNTRACKED};
 
 /// An estimate of the bytes that a PUBLISH adds to its topic and payload.
 const PUBLISH_OVERHEAD_BYTES: usize = 16;
@@ -30,7 +32,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     }
 
     /// Takes the session's events and writes the resulting packets.
-    pub(super) async fn handle_session_events(&mut self) -> Result<(), ConnectionEnd> {
+    pub(super) async fn handle_session_events(&mut self, server: &MqttServer) -> Result<(), ConnectionEnd> {
         let events = self.session.take_events(self.send_quota()).await;
         let event_bytes = |event: &SessionEvent| match event {
             SessionEvent::Message(message) => PUBLISH_OVERHEAD_BYTES + message.topic.len() + message.payload.len(),
@@ -44,9 +46,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         for event in events {
             match event {
                 SessionEvent::Message(message) => {
+                    if message.needs_ack && message.tag != UNTRACKED && !server.packet_ids().is_range_recorded() {
+                        Box::pin(server.packet_ids().record_range()).await;
+                    }
                     self.waiting_bytes += message.payload.len();
                     self.waiting.push_back(message);
-                    self.send_waiting()?;
+                    self.send_waiting();
                 }
                 SessionEvent::Delivery(delivery) => self.send_delivery(&delivery)?,
                 SessionEvent::Release(packet_id) => self.put_ack(AckType::PubRel, packet_id, ReasonCode::Success),
@@ -103,24 +108,26 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         self.encoder.put_ack(&mut self.outgoing.buffer, kind, packet_id, code, "");
     }
 
-    /// Writes the waiting messages, as far as the client's receive maximum allows.
-    pub(super) fn send_waiting(&mut self) -> Result<(), ConnectionEnd> {
-        while !self.waiting.is_empty() {
-            let has_quota = self.send_quota().messages > 0;
-            let Some(message) = self.waiting.pop_front_if(|message| has_quota || !message.needs_ack) else { break };
+    /// Writes the waiting messages, as far as the client's receive maximum and the packet ids allow.
+    pub(super) fn send_waiting(&mut self) {
+        while let Some(next) = self.waiting.front() {
+            let allocated = match next.needs_ack {
+                true if self.send_quota().messages == 0 => None,
+                true => self.unacknowledged.allocate(next.tag),
+                false => Some(AllocatedId::default()),
+            };
+            let Some(AllocatedId { packet_id, is_resent }) = allocated else { break };
+            let Some(message) = self.waiting.pop_front() else { break };
             self.waiting_bytes -= message.payload.len();
             if message.needs_ack {
                 self.quota_sharing.record_message();
             }
-            let packet_id = match message.needs_ack {
-                true => self.unacknowledged.allocate(message.tag).ok_or(ConnectionEnd::TooManyUnacknowledged)?,
-                false => 0,
-            };
             let publish = Publish {
                 topic: &message.topic,
                 payload: &message.payload,
                 qos: message.needs_ack.into(),
                 packet_id,
+                is_duplicate: is_resent && self.is_resumed,
                 subscription_ids: message.subscription_id.as_slice(),
                 properties: &message.properties,
                 ..Publish::default()
@@ -134,7 +141,6 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 self.unsent.push(message.tag);
             }
         }
-        Ok(())
     }
 
     fn send_delivery(&mut self, delivery: &MessageDelivery) -> Result<(), Reason> {
