@@ -83,7 +83,7 @@ async fn a_retry_holds_back_only_its_own_device() {
     gateway.measure(&valve, "t", 3).await;
     expect(&mut client, 3, 1).await;
 
-    gateway.call("POST", &format!("{CONSUMER}/skip?messageId=1")).await.expect_error(409, "only that one");
+    gateway.call("POST", &format!("{CONSUMER}/skip?messageId=0")).await.expect_error(409, "only that one");
     gateway.call("POST", &format!("{CONSUMER}/skip")).await.expect(200);
     expect(&mut client, 2, 1).await;
 }
