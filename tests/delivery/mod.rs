@@ -6,6 +6,7 @@ mod dashboards;
 #[cfg(target_os = "linux")]
 mod home_assistant;
 pub(crate) mod live_stream;
+pub(crate) mod losses;
 mod named_subscriptions;
 mod non_persistent_topics;
 mod notifications;

@@ -300,16 +300,17 @@ async fn status_reports_drops_limits_and_a_missing_anonymous_user() {
     publish(&mut sensor, "state", [b'x'; 8_000], true).await;
     assert_contains(
         &status(&gateway, &plant).await,
-        &[
-            "dropped: 2 messages dropped since startup (queue_full)",
-            "for client \"logger\"",
-            "filling: 4 of 5 persistent sessions are in use",
-            "filling: the retained messages use 8",
-        ],
+        &["filling: 4 of 5 persistent sessions are in use", "filling: the retained messages use 8"],
     );
-    assert_contains(&status(&gateway, ADMIN).await, &["2 messages of tenant plant1 dropped", "\"logger\""]);
-    let without_clients = status(&gateway, "edge/guest").await;
-    assert!(without_clients.contains("queue_full") && !without_clients.contains("logger"), "{without_clients}");
+    let lost = gateway.wait_for_status("losses", "lost").await;
+    assert_contains(&lost, &["MQTT client \"logger\"", "of tenant plant1 lost 2 messages", "the queue was full"]);
+    for path in ["/tidegate/v1/status", "/tidegate/v1/losses"] {
+        let without_clients = gateway.get(path).user("edge/guest", PASSWORD).await.expect(200).text();
+        assert!(
+            without_clients.contains("lost 2 messages") && !without_clients.contains("logger"),
+            "{without_clients}"
+        );
+    }
     gateway.add_user("edge", "watcher", "ROLE_TENANT_STATISTICS_READ").await;
     assert_eq!(status(&gateway, "edge/watcher").await, summary, "other tenants are hidden");
     assert_contains(

@@ -299,8 +299,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
     for value in 2..=3 {
         gateway.measure(&device, "t", value).await;
     }
-    let dropped = ("dropped", "and 1 older dropped because the list was full");
-    wait_for_lines(&[dropped]).await;
+    crate::delivery::losses::wait_for_losses(&gateway, json!([["hook", "dead-letters-full", 1]])).await;
 
     let archive = create("Pumps", "archive", true, json!({"uri": picky.url("/")})).await;
     cloud.set_default(MockReply::Text(403, "quoted operation".to_owned()));
@@ -311,7 +310,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
     let resume =
         format!("archive of Pumps: messages wait until they expire; continue with `tidegate output enable {archive}`");
     let failing = [("failing", "quoted reading"), ("failing", "uplink of Idle: cannot exchange operations")];
-    wait_for_lines(&[failing[0], failing[1], dropped, ("paused", &resume)]).await;
+    wait_for_lines(&[failing[0], failing[1], ("rejected", &advice), ("paused", &resume)]).await;
     let (is_healthy, output) = run_status(&gateway);
     assert!(!is_healthy && output.contains("hook of Pumps: 1 dead letter (") && output.contains("403"), "{output}");
     gateway.add_user("edge", "watcher", "ROLE_TIDEGATE_METRICS_READ").await;

@@ -200,7 +200,7 @@ async fn backlogs_dead_letters_and_inputs_evict_no_history() {
     let endpoint = MockEndpoint::start().await;
     endpoint.set_default(MockReply::Status(400));
     let push = json!({"uri": endpoint.url("/"), "format": "raw"});
-    let output = json!({"subscription": "Sub1", "subscriber": "absent", "push": push});
+    let output = json!({"subscription": "Sub1", "subscriber": "absent", "takeOver": true, "push": push});
     let output = gateway.post("/tidegate/v1/consumers", &output).await.expect(201).json();
     gateway.wait_for_backlog("Sub1", "absent", 0).await;
     assert_history("dead letters").await;

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
+use tidegate_admin::monitoring::status::UNFED_QUEUE;
 use tidegate_base::text::pluralize;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -113,7 +114,9 @@ async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerNa
     if args.scope.json {
         return print(&[consumer]);
     }
-    print(&labelled_lines(headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?))))
+    let fields = headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?));
+    let is_unfed = queue.subscriptions == 0 && queue.output.is_none();
+    print(&labelled_lines(fields.chain(is_unfed.then(|| ("PROBLEM", UNFED_QUEUE.to_owned())))))
 }
 
 async fn skip(

@@ -2,11 +2,14 @@
 
 use anyhow::bail;
 use clap::Args;
-use tidegate_admin::monitoring::losses::LOSSES_PATH;
+use tidegate_admin::monitoring::losses::{LOSSES_PATH, UnacknowledgedLossList};
 use tidegate_admin::monitoring::status::{STATUS_PATH, Status, StatusPart};
 
-use super::client::{ClientArgs, decode};
-use super::terminal::{print, table};
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::terminal::{eprint, print, table};
+
+/// Keeps the URL of a request short.
+const IDS_PER_REQUEST: usize = 50;
 
 /// `tidegate status`
 #[derive(Args, Debug)]
@@ -16,7 +19,7 @@ pub(crate) struct StatusArgs {
     /// Print the gateway's response as JSON
     #[arg(long)]
     json: bool,
-    /// First acknowledge the losses from a recovery or a replaced key, so that they are no longer problems
+    /// First print the losses and acknowledge them, so that they are no longer problems
     #[arg(long)]
     acknowledge: bool,
 }
@@ -28,7 +31,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     if args.acknowledge {
-        client.delete(LOSSES_PATH).await?;
+        acknowledge_losses(&client).await?;
     }
     let status = client.get(STATUS_PATH).await?;
     let Status { parts, .. } = decode(&status)?;
@@ -43,4 +46,21 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         1 => bail!("1 item needs attention"),
         count => bail!("{count} items need attention"),
     }
+}
+
+/// Acknowledges exactly the losses that it prints. They go to stderr, so that stdout has only the status.
+async fn acknowledge_losses(client: &GatewayClient) -> anyhow::Result<()> {
+    let UnacknowledgedLossList { losses } = decode(&client.get(LOSSES_PATH).await?)?;
+    let (losses, forbidden): (Vec<_>, Vec<_>) = losses.into_iter().partition(|loss| loss.may_acknowledge);
+    for losses in losses.chunks(IDS_PER_REQUEST) {
+        let ids: Vec<_> = losses.iter().map(|loss| &*loss.id).collect();
+        client.delete(&format!("{LOSSES_PATH}?id={}", ids.join(","))).await?;
+        for loss in losses {
+            eprint(&format!("acknowledged: {}", loss.about));
+        }
+    }
+    if let Some(loss) = forbidden.first() {
+        bail!("your user lacks the role to acknowledge this loss: {}", loss.about);
+    }
+    Ok(())
 }

@@ -159,7 +159,14 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/audit", Roles("TIDEGATE_AUDIT_READ")),
     ("POST", "/tidegate/v1/backup", Roles("TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/backup/complete", Roles("TIDEGATE_OPERATOR")),
-    ("DELETE", "/tidegate/v1/losses", Roles("TIDEGATE_OPERATOR")),
+    (
+        "GET",
+        "/tidegate/v1/losses",
+        Roles(
+            "TENANT_STATISTICS_READ TIDEGATE_METRICS_READ NOTIFICATION_2_ADMIN TIDEGATE_MQTT_ADMIN TIDEGATE_OPERATOR",
+        ),
+    ),
+    ("DELETE", "/tidegate/v1/losses", Roles("NOTIFICATION_2_ADMIN TIDEGATE_MQTT_ADMIN TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/compact", Roles("TIDEGATE_OPERATOR")),
     ("GET", "/tidegate/v1/bridges", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),
     ("GET", "/tidegate/v1/bridges/{name}", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),

@@ -332,7 +332,7 @@ async fn overflow_is_reported_and_is_no_recovery_of_the_endpoint() {
     assert!(!gateway.stderr().contains("recovered"), "{}", gateway.stderr());
 
     let kept = get(&gateway, &format!("{QUEUE}/messages")).await["messages"].as_array().unwrap().len();
-    let drops = format!("output hook: messages dropped since startup: {} because the queue was full", 12 - kept);
+    let drops = format!("output hook lost {} messages from ", 12 - kept);
     expect_plain(&gateway, "status", 1, &[&drops, "failing"]);
     expect_plain(&gateway, "output update hook --set quotaBytes=5000", 1, &["use its own option"]);
 }

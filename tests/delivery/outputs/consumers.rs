@@ -96,19 +96,34 @@ async fn push_consumer_takes_over_a_disconnected_consumer_and_its_backlog() {
     for index in [0, 2] {
         consumer.ack(&frames[index]).await;
     }
-    gateway.post(PATH, &consumer_request("subA", &endpoint.url("/"))).await.expect_error(409, "already connected");
+    let unasked = consumer_request("subA", &endpoint.url("/"));
+    let mut request = unasked.clone();
+    request["takeOver"] = json!(true);
+    gateway.post(PATH, &request).await.expect_error(409, "already connected");
     consumer.close().await;
-    eventually("the WebSocket consumer has disconnected", async || {
-        match gateway.post(PATH, &consumer_request("subA", &endpoint.url("/"))).await.status {
-            201 => Some(()),
-            409 => None,
-            status => panic!("{status}"),
-        }
+    gateway.post(PATH, &unasked).await.expect_error(409, "already has a consumer 'subA'");
+    eventually("the WebSocket consumer has disconnected", async || match gateway.post(PATH, &request).await.status {
+        201 => Some(()),
+        409 => None,
+        status => panic!("{status}"),
     })
     .await;
     assert_eq!(values(&endpoint.take(4).await), [2, 4, 5, 6]);
     let topic = gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
     assert_eq!(topic["consumers"][0]["push"], true, "{topic}");
+}
+
+#[tokio::test]
+async fn number_of_a_device_is_not_taken_for_an_external_id() {
+    let (gateway, device) = start_gateway("").await;
+    let endpoint = MockEndpoint::start().await;
+    let mut request = json!({"subscriber": "one", "device": device, "push": {"uri": endpoint.url("/")}});
+    let advice = format!("write id:{device}");
+    gateway.post(PATH, &request).await.expect_error(422, &advice);
+    request["device"] = json!(format!("id:{device}"));
+    let path = format!("{PATH}/{}", gateway.post(PATH, &request).await.expect(201).json()["id"].as_str().unwrap());
+    gateway.put(&path, &json!({"device": device})).await.expect_error(422, &advice);
+    gateway.put(&path, &json!({"device": device, "deviceIdType": "c8y_Serial"})).await.expect(200);
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::json;
 
 use super::{CONFIG, edit_bridge, expect_messages, get_bridge, put_bridge, wait_for_bridge, wait_for_text};
+use crate::delivery::losses::losses;
 use crate::devices::inputs::{
     INPUTS, connect, create_input, json_input, publish, reading, wait_for_status, wait_for_values, with_fields,
 };
@@ -25,7 +26,7 @@ async fn retained_messages_catch_up_and_incoming_ones_wait_for_a_full_input() {
     remote.subscribe("site/up/#", 1).await;
     let bridge = json!({
         "uri": format!("mqtt://{address}"), "user": user, "password": PASSWORD, "remotePrefix": "site/",
-        "out": ["up/#", "both/#"], "in": ["down/#", "both/#"],
+        "out": ["up/#", "both/#"], "in": ["down/#", "both/#"], "queueQos0": false,
     });
     put_bridge(&gateway, "office", &bridge).await.expect(201);
     expect_messages(&mut local, &["both/lamp new", "both/mode eco"]).await;
@@ -51,6 +52,8 @@ async fn retained_messages_catch_up_and_incoming_ones_wait_for_a_full_input() {
     local.retain("up/count", "once").await;
     edit_bridge(&gateway, "office", json!({"enabled": true, "in": ["down/#"]})).await;
     expect_messages(&mut remote, &["site/up/state offline", "site/up/count once", "site/up/state online"]).await;
+    wait_for_bridge(&gateway, "office", json!({"dropped": 1})).await;
+    assert_eq!(losses(&gateway).await, json!([["office", "disconnected", 1]]));
     assert_eq!(remote.publish("site/both/t", 1, "2").await, 0x10, "the removed filter is still subscribed");
 
     let input = with_fields(json_input("down/+"), &json!({"quotaBytes": 1024, "onFull": "reject"}));
@@ -79,7 +82,7 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     let mut gateway = Gateway::with_config(&format!("{CONFIG}[mqtt]\nsession_seconds = 1\nqueue_seconds = 1")).await;
     let mut broker = MockBroker::start().await;
     let offline = json!({"uri": format!("mqtt://{}", broker.addr), "enabled": false});
-    let main = json!({"out": ["kept", "removed", "set/+"], "queueQos0": true});
+    let main = json!({"out": ["kept", "removed", "set/+"]});
     put_bridge(&gateway, "main", &with_fields(main, &offline)).await.expect(201);
     put_bridge(&gateway, "small", &with_fields(json!({"out": ["big"], "queueBytes": 1024}), &offline))
         .await
@@ -96,8 +99,14 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     let is_stored = async || (gateway.metric("tidegate_mqtt_messages_stored_total").await == 6.0).then_some(());
     eventually("the QoS 0 message is stored", is_stored).await;
     let client_id = get_bridge(&gateway, "main").await["status"]["clientId"].take();
+    eventually("the loss is saved", async || {
+        let saved = sqlx::query("SELECT 1 FROM loss WHERE count = 2");
+        saved.fetch_optional(&mut gateway.database().await).await.unwrap().map(drop)
+    })
+    .await;
     gateway.kill9();
     gateway.start_process().await;
+    assert_eq!(losses(&gateway).await, json!([["small", "evicted", 2]]));
 
     let mut input = json_input("home/+");
     input["decoder"]["settings"]["commands"] = json!({"level": {"topic": "set/{1}", "payload": "{value}"}});

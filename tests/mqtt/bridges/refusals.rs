@@ -17,7 +17,10 @@ async fn other_broker_costs_only_the_messages_that_it_never_accepts() {
     let gateway = Gateway::with_config(CONFIG).await;
     tokio::join!(stated_refusals(&gateway), closed_connections(&gateway), loops(&gateway));
     let status = gateway.get("/tidegate/v1/status").await.expect(200).text();
-    assert!(status.contains("closing (1 dropped)") && status.contains("leads back to this gateway"), "{status}");
+    assert!(
+        status.contains("bridge closing lost 1 message at ") && status.contains("leads back to this gateway"),
+        "{status}"
+    );
     assert_eq!(gateway.metric("tidegate_bridge_messages_dropped_total").await, 3.0);
     denials(&gateway).await;
 }

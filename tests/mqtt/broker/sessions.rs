@@ -110,6 +110,8 @@ async fn offline_sessions_expire() {
     broker.wait_until_session_ends("brief").await;
     assert_eq!(broker.publisher.publish("hall", 1, "").await, UNMATCHED);
     broker.wait_for_drops("session_ended", 1).await;
+    let lost = broker.gateway.wait_for_status("losses", "lost").await;
+    assert!(lost.contains("lost 1 message from") && lost.contains("the session expired"), "{lost}");
     assert_eq!(broker.drain(&mut connected, "attic").await, NOTHING, "a connected session does not expire");
 
     // DISCONNECT can change the interval, unless it was 0.

@@ -74,7 +74,7 @@ words! {
         Leftover = "leftover",
         /// Connections were closed at a limit.
         Limited = "limited",
-        /// Stored data is lost.
+        /// Stored data or messages are lost, and nobody has acknowledged that.
         Lost = "lost",
         /// Something that the set-up names does not exist, or has never arrived.
         Missing = "missing",
@@ -132,6 +132,8 @@ words! {
         Kafka = "kafka",
         /// Refused logins.
         Logins = "logins",
+        /// The lost messages that nobody has acknowledged.
+        Losses = "losses",
         /// The MQTT broker.
         Mqtt = "mqtt",
         /// All plugins.

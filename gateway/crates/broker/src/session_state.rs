@@ -14,7 +14,7 @@ use tidegate_server::mqtt::topics::{TopicFilter, filters_overlap};
 
 use super::commit::ack_waits::AckPace;
 use super::commit::resendable_rows::ResendableRows;
-use super::limits::drops::{DropReason, DropStatistics};
+use super::limits::drops::{DropReason, DropReceiver, DropStatistics};
 use super::permissions::TopicAccess;
 use super::queue::{SendWindow, SessionQueue};
 use super::topics::replays::ReplayDetector;
@@ -270,6 +270,7 @@ impl SessionState {
             is_connected,
             is_persistent,
             queues_qos_0: self.queues_qos_0,
+            counts_missed_qos_0: self.is_bridge,
         })
     }
 
@@ -333,6 +334,12 @@ impl SessionState {
         }
     }
 
+    pub(super) fn as_drop_receiver(&self) -> DropReceiver<'_> {
+        // A bridge that has never connected has no such time.
+        let offline_since_ms = (self.connection.is_none() && self.since_ms > 0).then_some(self.since_ms);
+        DropReceiver { tenant: &self.tenant, user: &self.user, client_id: &self.client_id, offline_since_ms }
+    }
+
     pub(super) fn count_drops(&mut self, statistics: &mut DropStatistics, reason: DropReason, count: usize) {
         if count == 0 {
             return;
@@ -344,6 +351,6 @@ impl SessionState {
             tracing::warn!(client, user, reason, "an MQTT session has started to lose messages");
         }
         self.dropped += count as u64;
-        statistics.record(&self.tenant, &self.user, &self.client_id, reason, count as u64);
+        statistics.record(self.as_drop_receiver(), reason, count as u64);
     }
 }

@@ -58,6 +58,7 @@ fn add_step(batch: &mut Change, step: Change) {
         events,
         messages,
         link,
+        losses,
         // These describe the producer of the batch, so a step does not set them.
         may_stay_in_memory: _,
         extra_reserve_bytes: _,
@@ -78,5 +79,6 @@ fn add_step(batch: &mut Change, step: Change) {
     batch.measurements.extend(measurements);
     batch.events.extend(events);
     batch.messages.extend(messages);
+    batch.losses.extend(losses);
     batch.link = link;
 }

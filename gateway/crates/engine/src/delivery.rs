@@ -149,7 +149,8 @@ pub struct Delivery {
 impl Delivery {
     /// Starts delivery at the consumer's first unacknowledged message.
     #[must_use]
-    pub fn new(connection: ConsumerConnection, bodies: BodyCache, epochs: &ConnectionEpochs) -> Self {
+    pub fn new(mut connection: ConsumerConnection, bodies: BodyCache, epochs: &ConnectionEpochs) -> Self {
+        connection.sends_what_it_reads = true;
         Self { connection, bodies, epoch: epochs.next() }
     }
 

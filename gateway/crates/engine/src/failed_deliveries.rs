@@ -10,6 +10,7 @@ use tidegate_base::text::shorten;
 use crate::backlog::is_gap;
 use crate::dead_letters::ConsumerDeadLetters;
 use crate::delivery::Delivery;
+use crate::losses::LossReason;
 
 const MAX_REASON_CHARS: usize = 300;
 /// When a message is sent again that could not become a dead letter.
@@ -88,7 +89,10 @@ impl FailurePolicy {
                     list.set_aside(id, &frame, &reason).await.map_err(|error| log_failure(&error))?;
                 }
             }
-            None => messages_dropped("rejected").increment(1),
+            None => {
+                messages_dropped("rejected").increment(1);
+                connection.record_loss(LossReason::Refused);
+            }
         }
         connection.give_up(id);
         Ok(())

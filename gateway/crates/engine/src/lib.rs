@@ -9,6 +9,7 @@
 //! - [`pipeline`] and [`writer`]: from a request to its commit.
 //! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
 //! - [`failed_deliveries`] and [`dead_letters`]: the messages that a receiver refuses.
+//! - [`losses`]: the record of the messages that a receiver will never get.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
 //! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
@@ -26,6 +27,7 @@ pub mod delivery;
 pub mod failed_deliveries;
 pub mod held_retries;
 mod id_map;
+pub mod losses;
 pub mod object_ids;
 pub mod output;
 pub mod pipeline;

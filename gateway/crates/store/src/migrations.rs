@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 69] = files![
+const FILES: [(&str, &str); 70] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -84,6 +84,7 @@ const FILES: [(&str, &str); 69] = files![
     "0068_influx_policy_names",
     "0069_late_measurements",
     "0070_mqtt_packet_ids",
+    "0071_losses",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -119,7 +120,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 69] = [
+    const RELEASED: [(i64, &str); 70] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -189,5 +190,6 @@ mod tests {
         (68, "cad106aff3e3"),
         (69, "a5cb3c988f3a"),
         (70, "6e9acb691ac1"),
+        (71, "f417227140c9"),
     ];
 }

@@ -96,6 +96,9 @@ struct CreateArgs {
     /// Read the non-persistent queue of that subscription
     #[arg(long)]
     non_persistent: bool,
+    /// Replace the subscription's disconnected consumer of this name, and send its waiting messages
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     options: OutputOptions,
     #[command(flatten)]
@@ -223,7 +226,7 @@ impl OutputCommands {
 
     async fn create(
         &self,
-        CreateArgs { name, paused, non_persistent, options, queue }: &CreateArgs,
+        CreateArgs { name, paused, non_persistent, take_over, options, queue }: &CreateArgs,
     ) -> anyhow::Result<()> {
         // Otherwise one refused message would block the output until it expires.
         let mut push = json!({"deadLetters": true});
@@ -246,6 +249,7 @@ impl OutputCommands {
             subscriber: name.clone(),
             non_persistent: Some(*non_persistent),
             paused: Some(*paused),
+            take_over: take_over.then_some(true),
             push,
         });
         let created = self.save(Method::POST, OUTPUTS_PATH, fields, queue).await?;

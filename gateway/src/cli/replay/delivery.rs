@@ -70,7 +70,7 @@ impl ReplayOptions {
 }
 
 async fn latest(client: &GatewayClient, path: &str) -> anyhow::Result<ReplayStatus> {
-    let ReceiverReplay { replay, gap, refusal } = decode(&client.get(path).await?)?;
+    let ReceiverReplay { replay, gap, refusal, .. } = decode(&client.get(path).await?)?;
     if let Some(GapPeriod { from, to }) = gap {
         eprint(&format!("note: this receiver has missed messages; to send them, add --from {from} --to {to}"));
     }

@@ -124,6 +124,7 @@ impl TenantCleanup {
             self.writer.set_topic_settings(key, TopicSettings::default()).await?;
         }
         self.writer.set_tenant_settings(tenant.name.clone(), TopicSettings::default()).await?;
+        self.topics.losses().forget_tenant(&tenant.name);
         Ok(self.writer.commit_bookkeeping(vec![tenant.mark_cleaned_up()]).await?)
     }
 }

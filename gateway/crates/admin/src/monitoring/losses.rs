@@ -1,32 +1,47 @@
-//! What the gateway has given up in order to keep running. Each loss stays a problem until a person acknowledges it.
+//! `/tidegate/v1/losses`: what the gateway has lost. Each loss stays a problem until a person acknowledges it.
 //!
-//! The losses are lines in a file, because they concern the database and must be recorded before it is replaced.
+//! Lost messages are in the engine's record. What the gateway has given up in order to keep running is here, as lines in
+//! a file, because it concerns the database and must be recorded before that is replaced.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use axum::extract::State;
-use hyper::StatusCode;
+use axum::response::Response;
+use hyper::{StatusCode, Uri};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::process::data_dir::{UNSEEN_LOSSES_FILE, write_private_file};
 use tidegate_base::text::text_encoding::read_small_text;
 use tidegate_core::error::ApiError;
+use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_engine::audit;
+use tidegate_engine::losses::{Loss, LossId};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::access::Role;
-use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::query;
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
+use super::lost_messages::{LostMessages, describe, manages, visible_losses};
+use super::status::sees_all_tenants;
 use crate::{AdminRoute, AdminStateExtractor};
 
-/// The path that acknowledges the losses.
+/// The path that lists and acknowledges the losses.
 pub const LOSSES_PATH: &str = "/tidegate/v1/losses";
 /// Older losses are only in the log.
 const MAX_LOSSES: usize = 20;
+/// Limit on the losses that one entry of the audit log quotes.
+const MAX_AUDITED_LOSSES: usize = 20;
+const TAG: &str = "Operation of the gateway";
 
-/// The losses that nobody has acknowledged, oldest first.
+/// The losses of the gateway itself that nobody has acknowledged, oldest first.
 pub struct UnacknowledgedLosses {
     file: PathBuf,
     lines: Mutex<Vec<String>>,
@@ -52,7 +67,7 @@ impl UnacknowledgedLosses {
         lines.push(loss);
         let excess = lines.len().saturating_sub(MAX_LOSSES);
         lines.drain(..excess);
-        if let Err(error) = write_private_file(&self.file, (lines.join("\n") + "\n").as_bytes()) {
+        if let Err(error) = self.write(&lines) {
             tracing::warn!(%error, "cannot write {UNSEEN_LOSSES_FILE}, so the next start will not show this loss");
         }
     }
@@ -61,28 +76,136 @@ impl UnacknowledgedLosses {
         self.lines.lock().clone()
     }
 
-    fn acknowledge(&self) -> io::Result<Vec<String>> {
+    /// Removes the selected losses, and returns them.
+    fn acknowledge(&self, is_selected: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
         let mut lines = self.lines.lock();
-        match fs::remove_file(&self.file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound && !lines.is_empty() => Err(error),
-            _ => Ok(std::mem::take(&mut lines)),
+        let (selected, kept): (Vec<_>, Vec<_>) = lines.iter().cloned().partition(|line| is_selected(line));
+        if selected.is_empty() {
+            return Ok(selected);
         }
+        if !kept.is_empty() {
+            self.write(&kept)?;
+        } else if let Err(error) = fs::remove_file(&self.file)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
+        }
+        *lines = kept;
+        Ok(selected)
+    }
+
+    fn write(&self, lines: &[String]) -> io::Result<()> {
+        write_private_file(&self.file, (lines.join("\n") + "\n").as_bytes())
     }
 }
 
+fn line_id(line: &str) -> String {
+    let mut hasher = DefaultHasher::new();
+    line.hash(&mut hasher);
+    format!("{:x}", hasher.finish())
+}
+
+/// The losses that nobody has acknowledged.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct UnacknowledgedLossList {
+    /// Those of the gateway itself, and then the lost messages, the most recent first.
+    pub losses: Vec<ListedLoss>,
+}
+
+/// A recovered database, a replaced key, or lost messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct ListedLoss {
+    /// Identifies the loss as it is now. It changes when the loss grows, and when the gateway restarts.
+    pub id: String,
+    /// A human-readable description.
+    pub about: String,
+    /// Whether the caller has the role to acknowledge it.
+    pub may_acknowledge: bool,
+    /// Absent for a loss of the gateway itself.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    messages: Option<LostMessages>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(LOSSES_PATH).delete(Access::Role(Role::TidegateOperator), acknowledge, describe_acknowledge)]
+    let readers = Access::AnyRole(&[
+        Role::TenantStatisticsRead,
+        Role::TidegateMetricsRead,
+        Role::Notification2Admin,
+        Role::TidegateMqttAdmin,
+        Role::TidegateOperator,
+    ]);
+    let managers = Access::AnyRole(&[Role::Notification2Admin, Role::TidegateMqttAdmin, Role::TidegateOperator]);
+    vec![HttpRoute::new(LOSSES_PATH).get(readers, list, describe_list).delete(
+        managers,
+        acknowledge,
+        describe_acknowledge,
+    )]
+}
+
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the losses that nobody has acknowledged")
+        .description("Users who can read the metrics see the whole gateway. Other users see only their own tenant.")
+        .response(200, "The losses.", schema::<UnacknowledgedLossList>())
+}
+
+async fn list(State(app): AdminStateExtractor, Caller { principal, .. }: Caller) -> Response {
+    let own_losses = if sees_all_tenants(&principal) { app.losses.list() } else { Vec::new() };
+    let own_losses = own_losses.into_iter().map(|about| ListedLoss {
+        id: line_id(&about),
+        about,
+        may_acknowledge: principal.allows(Role::TidegateOperator),
+        messages: None,
+    });
+    let lost_messages = visible_losses(&app, &principal).into_iter().map(|(id, loss)| ListedLoss {
+        id: id.to_string(),
+        about: describe(&loss, &principal),
+        may_acknowledge: manages(&principal, &loss),
+        messages: Some(LostMessages::new(&loss, &principal)),
+    });
+    ok(&UnacknowledgedLossList { losses: own_losses.chain(lost_messages).collect() })
 }
 
 fn describe_acknowledge() -> Operation {
-    Operation::new("Operation of the gateway", "Acknowledge the losses in the status")
-        .description("Ends the `lost` problems that report a recovered database or a replaced key.")
+    let ids = "The ids of listed losses, separated by commas. What was lost since that list stays a problem. Without this \
+               parameter, all present losses are acknowledged.";
+    Operation::new(TAG, "Acknowledge losses")
+        .description(
+            "Ends the `lost` problems that the caller may acknowledge. ROLE_NOTIFICATION_2_ADMIN covers the tenant's \
+             queues, consumers and outputs, ROLE_TIDEGATE_MQTT_ADMIN its bridges and MQTT sessions, and \
+             ROLE_TIDEGATE_OPERATOR the whole gateway.",
+        )
+        .parameter(Parameter::query("id", ids))
         .empty_response(204, "The losses are no longer problems.")
+        .errors(&[422])
 }
 
-async fn acknowledge(State(app): AdminStateExtractor) -> Result<StatusCode, ApiError> {
-    let losses = app.losses.acknowledge().map_err(|_| WriteError::Unwritable)?;
-    audit::action("acknowledge", "losses", "all", || json!({"losses": losses}));
+async fn acknowledge(
+    State(app): AdminStateExtractor,
+    Caller { principal, .. }: Caller,
+    uri: Uri,
+) -> Result<StatusCode, ApiError> {
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["id"])?;
+    let ids: Vec<&str> = query.iter().flat_map(|(_, ids)| ids.split(',')).collect();
+    let mut acknowledged = Vec::new();
+    if principal.allows(Role::TidegateOperator) {
+        let is_selected = |line: &str| ids.is_empty() || ids.contains(&&*line_id(line));
+        acknowledged = app.losses.acknowledge(is_selected).map_err(|_| WriteError::Unwritable)?;
+    }
+    let seen_ids: Vec<_> = ids.iter().filter_map(|id| LossId::parse(id)).collect();
+    for (id, loss) in visible_losses(&app, &principal).into_iter().filter(|(_, loss)| manages(&principal, loss)) {
+        let seen =
+            if ids.is_empty() { Some(id) } else { seen_ids.iter().copied().find(|seen| seen.has_same_entry(id)) };
+        let count = seen.map_or(0, |seen| app.topics.losses().acknowledge(&loss, seen));
+        if count > 0 {
+            acknowledged.push(describe(&Loss { count, ..loss }, &principal));
+        }
+    }
+    acknowledged.truncate(MAX_AUDITED_LOSSES);
+    audit::action("acknowledge", "losses", "all", || json!({"losses": acknowledged}));
+    app.writer.wait_until_written().await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -99,7 +222,8 @@ mod tests {
             UnacknowledgedLosses::load(dir.path()).add(number.to_string());
         }
         let expected: Vec<_> = (1..=MAX_LOSSES).map(|number| number.to_string()).collect();
-        assert_eq!(UnacknowledgedLosses::load(dir.path()).acknowledge().unwrap(), expected);
+        assert_eq!(UnacknowledgedLosses::load(dir.path()).acknowledge(|line| line == "1").unwrap(), ["1"]);
+        assert_eq!(UnacknowledgedLosses::load(dir.path()).acknowledge(|_| true).unwrap(), expected[1..]);
         assert_eq!(UnacknowledgedLosses::load(dir.path()).list(), [""; 0]);
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod endpoint_health;
 pub(crate) mod health;
 pub mod losses;
+mod lost_messages;
 pub(crate) mod metrics;
 pub(crate) mod quarantined_plugins;
 pub mod restore_check;

@@ -407,7 +407,8 @@ const MQTT_BROKER: &[Metric] = &[
             memory (`memory_full`), the message waited for `mqtt.queue_seconds` (`queue_age`), its MQTT 5 expiry \
             interval passed (`message_expired`), the session expired or was removed with the message in its queue \
             (`session_ended`), the message exceeds the client's maximum packet size (`too_large`), the user may no \
-            longer read the topic (`forbidden`), the stored message could not be read (`unreadable`).",
+            longer read the topic (`forbidden`), the stored message could not be read (`unreadable`), a bridge \
+            without `queueQos0` was disconnected (`disconnected`).",
         alert: "Any reason except `message_expired` and `forbidden`.",
     },
     metric! {

@@ -41,7 +41,8 @@ struct BridgeSpec {
     password: Option<Secret>,
     #[serde(flatten)]
     routes: RouteFields,
-    /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. Default: `false`.
+    /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. Default: `true`, unless an
+    /// outgoing filter has `maxQos` 0.
     queue_qos0: Option<bool>,
     /// The size of the outgoing queue, above which the oldest messages are dropped. Default: 64 MiB.
     #[schemars(range(min = 1024, max = 2_147_483_648_u32))]
@@ -198,8 +199,8 @@ impl BridgeDefinition {
             is_round_robin: spec.round_robin.unwrap_or(false),
             notification,
             dialects,
+            queues_qos_0: spec.queue_qos0.unwrap_or_else(|| routes.outgoing.iter().all(|route| route.max_qos > 0)),
             routes,
-            queues_qos_0: spec.queue_qos0.unwrap_or(false),
             is_enabled: spec.enabled.unwrap_or(true),
             has_clean_session: spec.clean_session.unwrap_or(false),
         })

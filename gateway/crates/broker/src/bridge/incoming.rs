@@ -148,7 +148,7 @@ impl IncomingMessages {
     }
 
     pub(super) fn add_unusable(&mut self, message: &RemoteMessage, reason: &str, link: &BridgeLink<'_>) {
-        link.status.lock().record_drop(&message.topic, reason);
+        link.record_drop(&message.topic, reason);
         self.push(Arrival::Skipped, message.ack());
     }
 
@@ -216,7 +216,7 @@ impl IncomingMessages {
         let Some(oldest) = self.pending.front_mut() else { return };
         oldest.is_complete = true;
         match (&oldest.topic, refusal) {
-            (Some(topic), Some(reason)) => link.status.lock().record_drop(topic, &reason.text),
+            (Some(topic), Some(reason)) => link.record_drop(topic, &reason.text),
             (Some(_), None) => link.status.lock().received += 1,
             (None, _) => {}
         }

@@ -34,6 +34,12 @@ impl BridgeLink<'_> {
         self.client.encoder.limits.max_in_flight.saturating_sub(own)
     }
 
+    /// Counts a message that one of the two brokers has refused.
+    pub(super) fn record_drop(&self, topic: &str, reason: &str) {
+        self.status.lock().record_drop(topic, reason);
+        self.local.record_refusal();
+    }
+
     /// Tells the other broker whether the bridge is connected, if it has a notification topic there.
     pub(super) fn notify(&mut self, is_connected: bool) -> Result<(), ClientFailure> {
         if let Some(notification) = self.notification {

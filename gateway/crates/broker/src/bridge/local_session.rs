@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
 use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_server::mqtt::topics::SYS_PREFIX;
@@ -124,6 +125,13 @@ impl LocalSession {
             status.queued_bytes = session.queue.waiting_bytes();
             status.dropped += session.dropped;
         });
+    }
+
+    pub(super) fn record_refusal(&self) {
+        let state = self.broker.state.lock();
+        if let Some(session) = state.sessions.get(&self.id) {
+            state.drops.record_loss(session.as_drop_receiver(), LossReason::Refused, 1);
+        }
     }
 
     pub(super) fn is_store_rejecting(&self) -> bool {

@@ -144,7 +144,7 @@ impl<'a> OutgoingMessages<'a> {
         }
         if delivery.options.ticket.is_some() {
             // A command that is held here could not be withdrawn. Its sender decides whether to repeat it.
-            link.status.lock().record_drop(&delivery.message.topic, "the broker does not accept the message");
+            link.record_drop(&delivery.message.topic, "the broker does not accept the message");
             return self.finish(packet_id, delivery.options.qos, link);
         }
         self.held_back.push_back(delivery);
@@ -159,7 +159,7 @@ impl<'a> OutgoingMessages<'a> {
     ) -> Result<(), ClientFailure> {
         let MessageDelivery { message, options, packet_id, .. } = &delivery;
         match publish(&delivery, link) {
-            Err(reason) => link.status.lock().record_drop(&message.topic, &reason),
+            Err(reason) => link.record_drop(&message.topic, &reason),
             Ok(0) => link.status.lock().sent += 1,
             Ok(_) => {
                 let bytes = message.bytes();
@@ -211,7 +211,7 @@ impl<'a> OutgoingMessages<'a> {
             if !failure.kind.is_permanent() {
                 return Err(failure);
             }
-            link.status.lock().record_drop(&sent.delivery.message.topic, &failure.reason);
+            link.record_drop(&sent.delivery.message.topic, &failure.reason);
             return self.finish(packet_id, qos, link);
         }
         link.status.lock().sent += 1;
@@ -235,7 +235,7 @@ impl<'a> OutgoingMessages<'a> {
             self.forbidden.insert(topic);
         }
         if self.forbidden.contains(topic) || !can_wait(&delivery) {
-            link.status.lock().record_drop(topic, reason);
+            link.record_drop(topic, reason);
             return self.finish(packet_id, delivery.options.qos, link);
         }
         self.last_progress = Instant::now();
@@ -265,7 +265,7 @@ impl<'a> OutgoingMessages<'a> {
             && let Some(Some(sent)) = self.in_flight.remove(&packet_id)
         {
             let reason = format!("the broker accepts other messages, but not this one ({})", failure.reason);
-            link.status.lock().record_drop(&sent.delivery.message.topic, &reason);
+            link.record_drop(&sent.delivery.message.topic, &reason);
             // The connection has failed already.
             let _ = self.finish(packet_id, sent.delivery.options.qos, link);
         }

@@ -58,12 +58,16 @@ pub struct BridgeStatus {
     pub dropped: u64,
     /// The topic and reason of the last refused message, or that the other broker has lost the session.
     pub last_drop: Option<String>,
-    /// When `last_drop` was set.
+    /// When the other broker last turned out to have lost the session.
     #[serde(skip)]
-    pub last_drop_at: Option<Instant>,
+    pub session_lost_at: Option<Instant>,
 }
 
 impl BridgeStatus {
+    /// Explains `session_lost_at`.
+    pub const LOST_SESSION: &str =
+        "the other broker has lost the bridge's session, so incoming messages may be missing; turn on its persistence";
+
     pub(super) fn set_state(&mut self, state: BridgeState, error: Option<String>) {
         self.state = state.into();
         self.error = error;
@@ -74,11 +78,9 @@ impl BridgeStatus {
 
     /// The number of lost messages is unknown.
     pub(super) fn record_lost_session(&mut self) {
-        let text = "the other broker has lost the bridge's session, so incoming messages may be missing; turn on its \
-                    persistence";
-        tracing::warn!(client = self.client_id, "{text}");
-        self.last_drop = Some(text.to_owned());
-        self.last_drop_at = Some(Instant::now());
+        tracing::warn!(client = self.client_id, "{}", Self::LOST_SESSION);
+        self.last_drop = Some(Self::LOST_SESSION.to_owned());
+        self.session_lost_at = Some(Instant::now());
     }
 
     pub(super) fn record_drop(&mut self, topic: &str, reason: &str) {
@@ -88,7 +90,6 @@ impl BridgeStatus {
         }
         self.dropped += 1;
         self.last_drop = Some(format!("{topic:?}: {reason}"));
-        self.last_drop_at = Some(Instant::now());
     }
 }
 

@@ -1,11 +1,17 @@
 //! Counts the messages that a session should have received but never will.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Instant;
 
 use metrics::{Counter, counter};
 use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
+use tidegate_engine::backlog::TopicRegistry;
+use tidegate_engine::losses::{Loss, LossReason, LossSubject};
+
+use crate::topics::subscriptions::BRIDGE_USER_PREFIX;
+
+/// Clients choose their ids, which can be longer than a screen.
+const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -28,10 +34,12 @@ pub enum DropReason {
     Forbidden,
     /// The stored message is missing or damaged.
     Unreadable,
+    /// The message has QoS 0, and its bridge was disconnected and does not queue those.
+    Disconnected,
 }
 
 impl DropReason {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::QueueFull,
         Self::AllQueuesFull,
         Self::MemoryFull,
@@ -41,6 +49,7 @@ impl DropReason {
         Self::TooLarge,
         Self::Forbidden,
         Self::Unreadable,
+        Self::Disconnected,
     ];
 
     /// The label in metrics.
@@ -56,6 +65,7 @@ impl DropReason {
             Self::TooLarge => "too_large",
             Self::Forbidden => "forbidden",
             Self::Unreadable => "unreadable",
+            Self::Disconnected => "disconnected",
         }
     }
 
@@ -74,6 +84,21 @@ impl DropReason {
             Self::TooLarge => "the messages were too large for the client; raise its maximum packet size",
             Self::Forbidden => "the user lost the permission while the messages were queued",
             Self::Unreadable => "the stored messages are missing or damaged; run tidegate check",
+            Self::Disconnected => "the bridge was disconnected; set its queueQos0",
+        }
+    }
+
+    /// `None` if a publisher or an administrator has asked for the drop.
+    fn loss_reason(self) -> Option<LossReason> {
+        match self {
+            Self::QueueFull | Self::AllQueuesFull => Some(LossReason::Evicted),
+            Self::MemoryFull => Some(LossReason::Lag),
+            Self::QueueAge => Some(LossReason::Expired),
+            Self::SessionEnded => Some(LossReason::SessionEnded),
+            Self::TooLarge => Some(LossReason::TooLarge),
+            Self::Unreadable => Some(LossReason::Unreadable),
+            Self::Disconnected => Some(LossReason::Disconnected),
+            Self::MessageExpired | Self::Forbidden => None,
         }
     }
 
@@ -89,41 +114,55 @@ pub struct DropSummary {
     pub reason: DropReason,
     /// The number of messages, counted once per session.
     pub count: u64,
-    /// When the latest was dropped.
-    pub last_at: Instant,
-    /// The client that missed the latest.
-    pub client_id: Arc<str>,
-    /// That client's user.
-    pub user: Arc<str>,
 }
 
-pub(crate) struct DropStatistics(HashMap<(Tenant, DropReason), DropSummary>);
+/// The session that misses messages.
+#[derive(Clone, Copy)]
+pub(crate) struct DropReceiver<'a> {
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) user: &'a str,
+    pub(crate) client_id: &'a str,
+    pub(crate) offline_since_ms: Option<i64>,
+}
+
+pub(crate) struct DropStatistics {
+    counts: HashMap<(Tenant, DropReason), u64>,
+    /// Has the record of losses, and the clock of the sessions.
+    topics: TopicRegistry,
+}
 
 impl DropStatistics {
     /// Also exports the counters as 0.
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(topics: TopicRegistry) -> Self {
         DropReason::ALL.into_iter().for_each(|reason| reason.counter().increment(0));
-        Self(HashMap::new())
+        Self { counts: HashMap::new(), topics }
     }
 
-    pub(crate) fn record(
-        &mut self,
-        tenant: &Tenant,
-        user: &Arc<str>,
-        client_id: &Arc<str>,
-        reason: DropReason,
-        count: u64,
-    ) {
+    pub(crate) fn record(&mut self, session: DropReceiver<'_>, reason: DropReason, count: u64) {
         reason.counter().increment(count);
-        let key = (tenant.clone(), reason);
-        let count = count + self.0.get(&key).map_or(0, |previous| previous.count);
-        self.0.insert(
-            key,
-            DropSummary { reason, count, last_at: Instant::now(), client_id: client_id.clone(), user: user.clone() },
-        );
+        *self.counts.entry((session.tenant.clone(), reason)).or_default() += count;
+        if let Some(reason) = reason.loss_reason() {
+            self.record_loss(session, reason, count);
+        }
+    }
+
+    /// Queues do not know when each stored message arrived, so the period is the session's absence so far.
+    pub(crate) fn record_loss(&self, session: DropReceiver<'_>, reason: LossReason, count: u64) {
+        let subject = match session.user.strip_prefix(BRIDGE_USER_PREFIX) {
+            Some(name) => LossSubject::Bridge { name: name.into() },
+            None => LossSubject::Session {
+                client: shorten(session.client_id, MAX_CLIENT_ID_CHARS).into(),
+                user: session.user.into(),
+            },
+        };
+        let now_ms = self.topics.now_ms();
+        let first_ms = session.offline_since_ms.map_or(now_ms, |since_ms| since_ms.min(now_ms));
+        let period = self.topics.to_wall_ms(first_ms)..=self.topics.to_wall_ms(now_ms);
+        self.topics.losses().record(Loss { tenant: session.tenant.clone(), subject, reason, count, period });
     }
 
     pub(crate) fn of_tenant(&self, tenant: &Tenant) -> Vec<DropSummary> {
-        DropReason::ALL.into_iter().filter_map(|reason| self.0.get(&(tenant.clone(), reason)).cloned()).collect()
+        let summarize = |reason| Some(DropSummary { reason, count: *self.counts.get(&(tenant.clone(), reason))? });
+        DropReason::ALL.into_iter().filter_map(summarize).collect()
     }
 }

@@ -368,11 +368,12 @@ impl SessionQueue {
     }
 
     /// Prepares for the next connection, which repeats the last step of each handshake. QoS 0 messages are discarded.
-    pub(super) fn disconnect(&mut self) {
+    /// Returns their number, without the copies of retained messages.
+    pub(super) fn disconnect(&mut self) -> usize {
         self.retained.retain(|message| message.options.qos > 0);
         self.retained.shrink_to_fit();
-        self.waiting.compact(|message| message.options.qos > 0);
-        self.tail.drop_volatile(0, |message| message.options.qos == 0);
+        let mut discarded = self.waiting.compact(|message| message.options.qos > 0);
+        discarded += self.tail.drop_volatile(0, |message| message.options.qos == 0);
         self.all_await_client = false;
         for entry in &mut self.in_flight {
             (entry.step, entry.uses_quota) = (HandshakeStep::ResendPublish, false);
@@ -383,6 +384,7 @@ impl SessionQueue {
         }
         self.skip_impossible_resends();
         self.in_flight.shrink_to_fit();
+        discarded
     }
 
     /// Keeps only the QoS 1 and 2 messages that clients have published, and that another client may get. Returns the

@@ -131,7 +131,10 @@ impl BrokerState {
         if !session.is_persistent() {
             return self.end_offline_session(id, now_ms);
         }
-        session.queue.disconnect();
+        let unsent = session.queue.disconnect();
+        if session.is_bridge {
+            session.count_drops(&mut self.drops, DropReason::Disconnected, unsent);
+        }
         self.writes.mark_session(id, session);
         self.memory.charge(session);
         let has_stored_will = std::mem::take(&mut session.has_stored_will);

@@ -252,6 +252,14 @@ impl BrokerState {
         receiver: &Receiver,
         stored: Option<&Arc<StoredMessage>>,
     ) -> usize {
+        if receiver.options.qos == 0
+            && let Some(session) = self.sessions.get_mut(&receiver.session)
+            && session.is_bridge
+            && session.connection.is_none()
+        {
+            session.count_drops(&mut self.drops, DropReason::Disconnected, 1);
+            return 0;
+        }
         self.change_queue(receiver, |queue, is_connected| {
             // During a commit, the session may have gone offline.
             if is_connected || receiver.options.qos > 0 {

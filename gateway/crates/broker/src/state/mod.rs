@@ -125,7 +125,7 @@ impl BrokerState {
             next_statistics_ms: i64::MAX,
             writes: PendingWrites::new(shared.writer.clone()),
             offers: OpenOffers::default(),
-            drops: DropStatistics::new(),
+            drops: DropStatistics::new(shared.topics.clone()),
             limits: LimitStatistics::new(),
             counters: BrokerCounters {
                 received: counter!("tidegate_mqtt_messages_received_total"),

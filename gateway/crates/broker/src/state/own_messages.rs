@@ -13,7 +13,7 @@ use tidegate_server::mqtt::transmission::{Outbound, Ticket};
 use super::BrokerState;
 use crate::limits::drops::DropReason;
 use crate::permissions::TopicAccess;
-use crate::topics::subscriptions::SessionId;
+use crate::topics::subscriptions::{Availability, SessionId};
 
 /// The publisher that the list of recent messages shows.
 pub const OWN_CLIENT_ID: &str = "(gateway)";
@@ -46,7 +46,10 @@ impl BrokerState {
         if let Some(limits) = recent_limits {
             tenant.recent.record(&message, &OWN_CLIENT_ID.into(), limits);
         }
-        let availability = |id| self.sessions.get(&id).filter(|_| is_addressed(id))?.availability(&message.topic);
+        let availability = |id| {
+            let session = self.sessions.get(&id).filter(|_| is_addressed(id))?;
+            session.availability(&message.topic).map(Availability::for_own_message)
+        };
         let (mut receivers, _) = tenant.subscriptions.receivers_of(&message, NO_SESSION, availability);
         for receiver in &mut receivers {
             let session = self.sessions.get(&receiver.session);

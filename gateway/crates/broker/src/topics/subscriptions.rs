@@ -68,6 +68,15 @@ pub(crate) struct Availability {
     pub(crate) is_persistent: bool,
     /// Whether it gets QoS 0 messages with QoS 1.
     pub(crate) queues_qos_0: bool,
+    /// Whether a QoS 0 message that it misses while offline is a loss.
+    pub(crate) counts_missed_qos_0: bool,
+}
+
+impl Availability {
+    /// The gateway sends a message with QoS 0 if it must arrive at most once and never late, as a toggle must.
+    pub(crate) fn for_own_message(self) -> Self {
+        Self { queues_qos_0: false, counts_missed_qos_0: false, ..self }
+    }
 }
 
 /// A session that gets a message.
@@ -227,7 +236,8 @@ fn to_receivers(
         let Some(max_qos) = accepting.clone().map(|options| options.qos).max() else { continue };
         let qos = max_qos.min(message.qos as u8).max(state.queues_qos_0.into());
         let is_durable = state.is_persistent && qos > 0;
-        if is_durable || state.is_connected {
+        // A bridge catches up on retained messages.
+        if is_durable || state.is_connected || (state.counts_missed_qos_0 && !message.retain) {
             let retain = message.retain && accepting.clone().any(|options| options.retain_as_published);
             let mut identifiers = accepting.filter_map(|options| options.identifier).peekable();
             // Most subscriptions have no identifier, and even an empty `collect` takes time.

@@ -15,12 +15,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::BodyCache;
 use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats, Demand};
+use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
 use super::topic_log::{TopicEntry, TopicLog, count_lost, position};
 use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
+use crate::losses::{Loss, LossReason};
 
 /// Identifies the consumer that a client connects to.
 pub struct AttachRequest {
@@ -41,6 +43,8 @@ pub struct ConsumerConnection {
     pub(super) topic: Arc<Topic>,
     pub(super) consumer: Box<str>,
     pub(super) member: MemberId,
+    /// Whether every message that is read goes to a client. An output also reads messages that it then fails to send.
+    pub(crate) sends_what_it_reads: bool,
     pub(super) unsubscribed: CancellationToken,
     pub(super) topics: TopicRegistry,
     pub(super) newest_id: watch::Receiver<u64>,
@@ -68,6 +72,7 @@ impl ConsumerConnection {
             ConnectedGroup {
                 group,
                 resent: None,
+                dropped: DroppedDeliveries::default(),
                 demand: Demand::Prompt,
                 deferred_since: None,
                 pending_gaps: gaps.newest_first().collect(),
@@ -85,6 +90,7 @@ impl ConsumerConnection {
                 topic: topic.clone(),
                 consumer: request.consumer.clone(),
                 member,
+                sends_what_it_reads: false,
                 unsubscribed: connected.unsubscribed.clone(),
                 topics: topics.clone(),
                 newest_id: topic.newest_id.subscribe(),
@@ -178,7 +184,12 @@ impl ConsumerConnection {
         let mut found = Vec::new();
         let mut remaining = Vec::new();
         if let Some(consumer) = self.topic.log().consumers.get(&self.consumer) {
-            found = consumer.gaps.encode_all(ids, &self.topic.key.tenant, &self.consumer);
+            let count_received = |ids| {
+                let Some(ConnectedGroup { group, dropped, .. }) = &consumer.connected else { return 0 };
+                // Without pipelining, the client may have rejected its message.
+                dropped.count_received(ids, (self.sends_what_it_reads && group.is_pipelined()).then_some(self.member))
+            };
+            found = consumer.gaps.encode_all(ids, &self.topic.key.tenant, &self.consumer, count_received);
             for &id in ids.iter().filter(|id| !is_gap(**id)) {
                 match consumer.replayed.frame(id) {
                     Some(replayed) => found.push(replayed),
@@ -197,13 +208,26 @@ impl ConsumerConnection {
         if found.len() < ids.len() {
             self.add_resent(ids, &mut found);
             let deleted = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
-            let lost = self.remove_in_flight(deleted.copied().collect(), |_, _, _| ()).len() as u64;
-            // For a persistent topic, the commit that deleted the messages has counted the loss.
-            if self.topic.key.non_persistent {
-                count_lost(lost);
-            }
+            self.remove_unreadable(deleted.copied().collect());
         }
         Ok(found)
+    }
+
+    /// Removes claimed messages whose bodies are deleted.
+    fn remove_unreadable(&self, ids: Vec<u64>) {
+        if self.topic.key.non_persistent {
+            let lost = self.remove_in_flight(ids, |_, _, _| ());
+            count_lost(lost.len() as u64);
+            for id in lost {
+                self.topics.record_non_persistent_loss(&self.topic.key, &self.consumer, id, LossReason::Lag);
+            }
+            return;
+        }
+        // The commit that deleted the messages counts the loss, and must not take them for acknowledged.
+        if let Some((connected, ..)) = self.connected_state(&mut self.topic.log().consumers) {
+            ids.iter().for_each(|id| connected.dropped.mark_unsent(*id));
+        }
+        self.remove_in_flight(ids, |_, _, _| ());
     }
 
     /// Adds the dead letter that is being sent again, whose message the topic may no longer have.
@@ -249,6 +273,12 @@ impl ConsumerConnection {
             stats.last_ack_ms = Some(self.topics.wall_ms());
             stats.oversized_bytes = None;
         })
+    }
+
+    /// Records that the consumer has just lost one message, which no commit drops or keeps.
+    pub fn record_loss(&self, reason: LossReason) {
+        let now_ms = self.topics.wall_ms();
+        self.topics.losses().record(Loss::of_consumer(&self.topic.key, &self.consumer, reason, 1, now_ms..=now_ms));
     }
 
     /// Removes a message that has become a dead letter.
@@ -314,6 +344,11 @@ impl ConsumerConnection {
         let Some((connected, stats, gaps)) = self.connected_state(&mut log.consumers) else { return Vec::new() };
         let mut group_changed = false;
         ids.retain(|id| {
+            if is_gap(*id) {
+                connected.dropped.acknowledge_gap(message_id(*id));
+            } else if let Some(reason) = connected.dropped.acknowledge(self.member, *id) {
+                self.topics.losses().retract(&self.topic.key, &self.consumer, reason.into(), 1);
+            }
             if gaps.contains(message_id(*id)) != is_gap(*id) {
                 return false;
             }

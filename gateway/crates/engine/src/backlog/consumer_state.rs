@@ -7,6 +7,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
 use super::missed_period::MissedPeriod;
 use super::redeliveries::{Redeliveries, ResentMessage};
@@ -76,6 +77,7 @@ pub(super) struct ConnectedGroup {
     /// The replayed messages that wait in the same way, oldest first.
     pub(super) pending_replayed: VecDeque<MessageRef>,
     pub(super) resent: Option<ResentMessage>,
+    pub(super) dropped: DroppedDeliveries,
 }
 
 impl ConnectedGroup {

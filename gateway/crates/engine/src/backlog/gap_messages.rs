@@ -10,6 +10,7 @@
 //! does not acknowledge the gap.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use tidegate_base::message::{Action, Tenant};
@@ -18,7 +19,9 @@ use tidegate_base::time::timestamps;
 use tidegate_store::{Statement, StoreError, Value, WriteConnection};
 
 use super::missed_messages::MissReason;
+use super::topic_key::TopicKey;
 use crate::consumer::{MessageRef, Slot};
+use crate::losses::Loss;
 
 /// Distinguishes a gap from the lost message with the same id, so that a late acknowledgement of that message does not
 /// acknowledge the gap.
@@ -68,6 +71,10 @@ impl Gap {
         }
     }
 
+    pub(super) fn to_loss(self, topic: &TopicKey, consumer: &str) -> Loss {
+        Loss::of_consumer(topic, consumer, self.reason.into(), self.missed, self.first_ms..=self.last_ms)
+    }
+
     /// Encodes the gap in the stored form of a message.
     fn encode(&self, tenant: &Tenant, consumer: &str) -> Bytes {
         let Self { reason, missed, first_ms, last_ms } = *self;
@@ -96,10 +103,21 @@ impl Gaps {
         }
     }
 
-    /// Encodes those of `ids` that are gaps.
-    pub(super) fn encode_all(&self, ids: &[u64], tenant: &Tenant, consumer: &str) -> Vec<(u64, Bytes)> {
-        let gaps = ids.iter().filter(|id| is_gap(**id));
-        gaps.filter_map(|id| Some((*id, self.0.get(&message_id(*id))?.encode(tenant, consumer)))).collect()
+    /// Encodes those of `ids` that are gaps. `count_received` says how many messages of a range the client has after all.
+    pub(super) fn encode_all(
+        &self,
+        ids: &[u64],
+        tenant: &Tenant,
+        consumer: &str,
+        count_received: impl Fn(RangeInclusive<u64>) -> u64,
+    ) -> Vec<(u64, Bytes)> {
+        let encode = |id: u64| {
+            let gap = self.0.get(&id)?;
+            let first_id = self.0.range(..id).next_back().map_or(0, |(previous_id, _)| previous_id + 1);
+            let missed = gap.missed.saturating_sub(count_received(first_id..=id));
+            Some(Gap { missed, ..*gap }.encode(tenant, consumer))
+        };
+        ids.iter().filter(|id| is_gap(**id)).filter_map(|id| Some((*id, encode(message_id(*id))?))).collect()
     }
 
     /// Removes the gaps among `ids` from both `self` and `ids`. Returns true if `self` had any of them.
@@ -194,7 +212,7 @@ mod tests {
         let mut ids = [6, 7];
         gaps.flag_gaps(&mut ids);
         assert_eq!(ids.map(message_id), [6, 7]);
-        let encoded = gaps.encode_all(&ids, &"t".into(), "sub");
+        let encoded = gaps.encode_all(&ids, &"t".into(), "sub", |_| 0);
         assert_eq!(encoded.len(), 1);
         assert_eq!(
             encoded[0],

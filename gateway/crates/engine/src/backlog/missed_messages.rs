@@ -1,9 +1,10 @@
 //! Messages that were deleted before a consumer acknowledged them, and the reason.
 
 use std::str::FromStr;
-use std::time::Instant;
 
 use tidegate_base::telemetry::messages_dropped;
+
+use crate::losses::LossReason;
 
 /// Why a consumer missed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,17 @@ impl MissReason {
             Self::Evicted => "evicted",
             Self::Parked => "parked",
             Self::Full => "full",
+        }
+    }
+}
+
+impl From<MissReason> for LossReason {
+    fn from(reason: MissReason) -> Self {
+        match reason {
+            MissReason::Expired => Self::Expired,
+            MissReason::Evicted => Self::Evicted,
+            MissReason::Parked => Self::Parked,
+            MissReason::Full => Self::Full,
         }
     }
 }
@@ -73,8 +85,6 @@ pub struct DropStatistics {
     pub expired: u64,
     /// Those for which the topic had no space.
     pub overflowed: u64,
-    /// When the last one was dropped.
-    pub last_drop: Option<Instant>,
 }
 
 impl DropStatistics {
@@ -88,6 +98,5 @@ impl DropStatistics {
             MissReason::Expired => self.expired += messages,
             MissReason::Evicted | MissReason::Parked | MissReason::Full => self.overflowed += messages,
         }
-        self.last_drop = Some(Instant::now());
     }
 }

@@ -35,6 +35,7 @@ mod backlog_clock;
 mod body_cache;
 mod consumer_connection;
 mod consumer_state;
+mod dropped_deliveries;
 mod gap_messages;
 mod held_messages;
 mod idle_topics;

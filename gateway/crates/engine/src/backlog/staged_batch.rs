@@ -24,6 +24,7 @@ use super::topic_registry::TopicRegistry;
 use super::{TopicMessage, gap_messages};
 use crate::backlog::topic_log::ParkMode;
 use crate::consumer::{Cursor, Slot};
+use crate::losses::Loss;
 
 /// How long a redundant cursor row may be left out. The row also has the time of the last acknowledgement.
 const CURSOR_ROW_INTERVAL_MS: i64 = 10_000;
@@ -59,6 +60,8 @@ pub(crate) struct StagedBatch {
     pub(super) time_offsets: BTreeMap<i64, (Arc<Topic>, TimeOffsets)>,
     /// The periods that have grown, with their topics and consumers.
     pub(super) missed_periods: Vec<(Arc<Topic>, Box<str>, MissedPeriod)>,
+    /// The losses that the commit causes.
+    pub(crate) losses: Vec<Loss>,
 }
 
 pub(super) struct AppendedMessage {
@@ -249,7 +252,7 @@ impl StagedBatch {
         self.topic_updates = topic_updates;
     }
 
-    /// Records the period for each consumer of the topic that missed messages, and a gap if gap messages are enabled.
+    /// Records the loss and its period for each consumer of the topic that missed messages, and a gap if gap messages are enabled.
     fn stage_gaps(&mut self, update: &TopicUpdate, topics: &TopicRegistry, next_id: u64) {
         let topic = &update.topic;
         let mut log = topic.log();
@@ -275,7 +278,9 @@ impl StagedBatch {
                 .iter()
                 .map(|missed| topics.gap_for(missed))
                 .chain((parked_miss_messages && is_parked).then_some(parked_gap));
-            let Some(gap) = gaps.chain(skipped).reduce(Gap::merge) else { continue };
+            let gaps: Vec<_> = gaps.chain(skipped).collect();
+            self.losses.extend(gaps.iter().map(|gap| gap.to_loss(topic.key(), name)));
+            let Some(gap) = gaps.into_iter().reduce(Gap::merge) else { continue };
             let first_ms = gap.first_ms - topics.times().max_error_ms();
             let period = MissedPeriod::new(first_ms, gap.last_ms, offsets).including(consumer.missed_period);
             if consumer.missed_period.map(MissedPeriod::stored_part) != Some(period.stored_part()) {

@@ -12,7 +12,7 @@ use super::consumer_state::ConsumerState;
 use super::held_messages::{HeldStatistics, HeldTotals};
 use super::missed_messages::DropStatistics;
 use super::topic::Topic;
-use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicLog};
+use super::topic_log::{TopicLog, non_persistent_id_to_ms};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::topic_key::TopicKey;
@@ -181,11 +181,6 @@ impl TopicRegistry {
             consumers,
         }
     }
-}
-
-/// Extracts the timestamp from a message id of a non-persistent topic.
-fn non_persistent_id_to_ms(id: u64) -> i64 {
-    (id >> NON_PERSISTENT_ID_BITS).cast_signed()
 }
 
 impl ConsumerState {

@@ -74,23 +74,23 @@ impl Topic {
     }
 
     /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.
-    pub(super) fn push_non_persistent(&self, id: u64, slot: Slot, body: Bytes) {
+    pub(super) fn push_non_persistent(&self, id: u64, slot: Slot, body: Bytes, on_loss: impl FnMut(&str, u64)) {
         let mut log = self.log();
         log.push(TopicEntry { id, len: body_len(&body), refs: 0, slot });
         log.appended.add(1, Instant::now());
         log.non_persistent_bodies.push_back(body);
-        let lost = log.shrink_non_persistent();
+        let lost = log.shrink_non_persistent(on_loss);
         drop(log);
         count_lost(lost);
         self.notify_consumers(id);
     }
 
     /// Drops the messages below `below` from a non-persistent topic.
-    pub(super) fn expire_non_persistent(&self, below: u64) {
+    pub(super) fn expire_non_persistent(&self, below: u64, mut on_loss: impl FnMut(&str, u64)) {
         let mut log = self.log();
         let mut expired = 0;
         while log.entries.front().is_some_and(|entry| entry.id < below) {
-            expired += log.pop_non_persistent();
+            expired += log.pop_non_persistent(&mut on_loss);
         }
         log.drops.record(MissReason::Expired, expired);
     }

@@ -72,6 +72,11 @@ pub(super) fn position(entries: &VecDeque<TopicEntry>, id: u64) -> Option<usize>
     id_map::search(entries, id, |entry| entry.id).ok()
 }
 
+/// Extracts the backlog time from a message id of a non-persistent topic.
+pub(super) fn non_persistent_id_to_ms(id: u64) -> i64 {
+    (id >> NON_PERSISTENT_ID_BITS).cast_signed()
+}
+
 pub(super) fn count_lost(messages: u64) {
     if messages > 0 {
         messages_dropped("lag").increment(messages);
@@ -179,22 +184,29 @@ impl TopicLog {
 
     /// Drops the oldest messages of a non-persistent topic until it fits its quota. Without consumers, only the newest
     /// message is kept. Returns the number of lost deliveries.
-    pub(super) fn shrink_non_persistent(&mut self) -> u64 {
+    pub(super) fn shrink_non_persistent(&mut self, mut on_loss: impl FnMut(&str, u64)) -> u64 {
         let mut lost = 0;
         while self.entries.len() > 1 && (self.bytes > self.policy.quota_bytes || self.consumers.is_empty()) {
-            lost += self.pop_non_persistent();
+            lost += self.pop_non_persistent(&mut on_loss);
         }
         lost
     }
 
-    /// Drops the oldest message of a non-persistent topic. Returns how many consumers had not received it.
-    pub(super) fn pop_non_persistent(&mut self) -> u64 {
+    /// Drops the oldest message of a non-persistent topic. Calls `on_loss` with its id for each consumer that had
+    /// not received it, and returns their number.
+    pub(super) fn pop_non_persistent(&mut self, mut on_loss: impl FnMut(&str, u64)) -> u64 {
         let Some(entry) = self.entries.pop_front() else { return 0 };
         self.non_persistent_bodies.pop_front();
         self.messages -= 1;
         self.bytes -= u64::from(entry.len);
-        let groups = self.consumers.values_mut().filter_map(|consumer| consumer.connected.as_mut());
-        groups.map(|connected| u64::from(connected.group.discard(entry.id))).sum()
+        let mut lost = 0;
+        for (name, consumer) in &mut self.consumers {
+            if consumer.connected.as_mut().is_some_and(|connected| connected.group.discard(entry.id)) {
+                on_loss(name, entry.id);
+                lost += 1;
+            }
+        }
+        lost
     }
 
     /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.

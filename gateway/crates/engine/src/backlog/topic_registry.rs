@@ -16,10 +16,12 @@ use super::idle_topics::IdleTopics;
 use super::message_times::MessageTimes;
 use super::missed_messages::MissedMessages;
 use super::topic::Topic;
+use super::topic_log::non_persistent_id_to_ms;
 use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
 use super::watchers::TopicWatchers;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::Cursor;
+use crate::losses::{Loss, LossReason, Losses};
 
 /// All topics that have a consumer. Only the writer adds topics and removes persistent ones. A non-persistent topic is
 /// removed when its last connection closes.
@@ -39,6 +41,7 @@ pub(super) struct RegistryState {
     /// The disk space of all backlogs when their shares were last computed.
     pub(super) last_disk_bytes: AtomicU64,
     watchers: TopicWatchers,
+    losses: Losses,
 }
 
 pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Sync>;
@@ -61,6 +64,7 @@ impl TopicRegistry {
             clock,
             last_disk_bytes: AtomicU64::new(0),
             watchers: TopicWatchers::default(),
+            losses: Losses::default(),
         }))
     }
 
@@ -68,6 +72,18 @@ impl TopicRegistry {
     #[must_use]
     pub fn watchers(&self) -> &TopicWatchers {
         &self.0.watchers
+    }
+
+    /// The record of lost messages, of all receivers.
+    #[must_use]
+    pub fn losses(&self) -> &Losses {
+        &self.0.losses
+    }
+
+    /// Records that a consumer of a non-persistent topic has lost the message `id`.
+    pub(super) fn record_non_persistent_loss(&self, key: &TopicKey, consumer: &str, id: u64, reason: LossReason) {
+        let time_ms = self.to_wall_ms(non_persistent_id_to_ms(id));
+        self.losses().record(Loss::of_consumer(key, consumer, reason, 1, time_ms..=time_ms));
     }
 
     /// Resumes backlog time from the stored checkpoint.
@@ -229,7 +245,7 @@ impl TopicRegistry {
     pub(super) fn make_idle(&self, topic: Arc<Topic>) {
         let now_ms = self.now_ms();
         let mut log = topic.log();
-        log.shrink_non_persistent();
+        log.shrink_non_persistent(|_, _| ());
         let expires_ms = now_ms.saturating_add_unsigned(log.policy.ttl_ms());
         drop(log);
         self.idle().insert(topic, expires_ms);

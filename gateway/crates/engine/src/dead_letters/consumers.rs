@@ -92,7 +92,7 @@ impl ConsumerDeadLetters {
         for (id, tenant, name, consumer, last_delivered, dropped) in rows {
             let key = TopicKey { tenant: tenant.as_str().into(), name: name.into(), non_persistent: false };
             let Some(topic) = all.topics.get(&key) else { continue };
-            let letters = all.store.load(id, last_delivered, dropped).await?;
+            let letters = all.store.load(id, topic.key(), &consumer, last_delivered, dropped).await?;
             all.lists.lock().insert(id, all.new_list(topic, &consumer, letters));
         }
         Ok(all)
@@ -117,7 +117,8 @@ impl ConsumerDeadLetters {
         if !lists.contains_key(&id) {
             self.remove_deleted(&mut lists);
         }
-        Some(lists.entry(id).or_insert_with(|| self.new_list(topic, consumer, self.store.create(id))).clone())
+        let create = || self.new_list(topic.clone(), consumer, self.store.create(id, topic.key(), consumer));
+        Some(lists.entry(id).or_insert_with(create).clone())
     }
 
     /// The lists that have entries.

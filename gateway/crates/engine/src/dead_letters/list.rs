@@ -1,6 +1,7 @@
 //! The dead letters of one output or consumer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -10,7 +11,9 @@ use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
 
-use crate::writer::{WriteError, Writer};
+use crate::backlog::TopicKey;
+use crate::losses::{Loss, LossReason};
+use crate::writer::{Change, WriteError, Writer};
 
 /// The size of a typical error text and of the index entry.
 const BYTES_BESIDES_FRAME: u64 = 256;
@@ -121,6 +124,8 @@ pub enum SetAsideError {
 pub struct DeadLetters {
     store: DeadLetterStore,
     owner_id: u64,
+    topic: Arc<TopicKey>,
+    consumer: Box<str>,
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
     change_lock: tokio::sync::Mutex<()>,
@@ -150,10 +155,12 @@ impl DeadLetterStore {
     }
 
     /// Creates the empty list of a new owner.
-    pub(crate) fn create(&self, owner_id: u64) -> DeadLetters {
+    pub(crate) fn create(&self, owner_id: u64, topic: &Arc<TopicKey>, consumer: &str) -> DeadLetters {
         DeadLetters {
             store: self.clone(),
             owner_id,
+            topic: topic.clone(),
+            consumer: consumer.into(),
             index: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
             retry_lock: tokio::sync::Mutex::default(),
@@ -165,13 +172,15 @@ impl DeadLetterStore {
     pub(crate) async fn load(
         &self,
         owner_id: u64,
+        topic: &Arc<TopicKey>,
+        consumer: &str,
         last_delivered: u64,
         dropped: u64,
     ) -> Result<DeadLetters, StoreError> {
         let query = sqlx::query_as(self.queries.sizes);
         let sizes: Vec<(u64, u64)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
         let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped, is_full: false });
-        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id) })
+        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id, topic, consumer) })
     }
 }
 
@@ -221,7 +230,8 @@ impl DeadLetters {
             sql: self.store.queries.update_counters,
             values: vec![int(last_delivered), int(evicted.len() as u64), int(self.owner_id)],
         });
-        self.store.writer.commit_rows(statements).await?;
+        let losses = self.loss_of(&evicted).await.into_iter().collect();
+        self.store.writer.commit(Change { losses, ..Change::writing_rows(statements) }).await?;
         let mut index = self.index.lock();
         index.is_full = false;
         index.dropped += evicted.len() as u64;
@@ -230,6 +240,18 @@ impl DeadLetters {
         }
         index.sizes.insert(message_id, frame.len() as u64);
         Ok(())
+    }
+
+    /// The loss of these entries, with the times of their refusals.
+    async fn loss_of(&self, ids: &[u64]) -> Option<Loss> {
+        let time_of = async |id: u64| {
+            let entry = self.get(id).await.ok().flatten();
+            entry.map_or_else(|| self.store.clock.now_ms(), |entry| entry.time_ms)
+        };
+        let first_ms = time_of(*ids.first()?).await;
+        let last_ms = time_of(*ids.last()?).await;
+        let period = first_ms.min(last_ms)..=first_ms.max(last_ms);
+        Some(Loss::of_consumer(&self.topic, &self.consumer, LossReason::DeadLettersFull, ids.len() as u64, period))
     }
 
     /// The entries that must go to make room for a message, oldest first. An empty list takes a message of any size.

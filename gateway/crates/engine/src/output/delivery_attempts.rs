@@ -34,6 +34,7 @@ use super::transport::{
 };
 use crate::backlog::{BodyCache, ConsumerConnection, Demand, TopicKey, message_id};
 use crate::dead_letters::{DeadLetters, SetAsideError};
+use crate::losses::LossReason;
 use crate::writer::Writer;
 
 /// How long a request in flight may still take when the gateway stops, or when the consumer is edited or paused.
@@ -305,6 +306,7 @@ impl OutputSender<'_> {
             && state.refusals.record(id) >= max
         {
             self.log_refusal(options, &failure, "dropped a message that the endpoint keeps refusing");
+            self.connection.record_loss(LossReason::Refused);
             self.acknowledge(vec![id]).await;
             return options.cooldown;
         }

@@ -166,7 +166,7 @@ impl OutputManager {
         let target = OutputTarget::parse_stored(text("target")?, expands_placeholders, &JsonLimits::default())?;
         let settings = OutputSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
-        let dead_letters = self.0.dead_letters.load(id, last_delivered, dropped).await?;
+        let dead_letters = self.0.dead_letters.load(id, &topic, text("consumer")?, last_delivered, dropped).await?;
         let influx_points = InfluxPoints::load(&self.0.dead_letters.readers, id).await?;
         let connection = self.attach(&topic, text("consumer")?).await?;
         let output = self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters);
@@ -213,7 +213,8 @@ impl OutputManager {
             return Err(CreateOutputError::TooMany(self.0.max_consumers));
         }
         let connection = self.attach(&topic, &consumer).await?;
-        let (settings, dead_letters) = (OutputSettings { target, paused }, self.0.dead_letters.create(id));
+        let settings = OutputSettings { target, paused };
+        let dead_letters = self.0.dead_letters.create(id, &topic, &consumer);
         let output = self.new_consumer(id, self.0.clock.now_ms(), &connection, settings, dead_letters);
         self.0.writer.commit_rows(vec![insert_statement(&output)]).await?;
         Ok(self.spawn(output, connection))

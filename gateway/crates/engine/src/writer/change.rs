@@ -8,6 +8,7 @@ use super::chain::ChainLink;
 use crate::audit;
 use crate::backlog::{QuotaExceeded, ReplayBatch, TopicMessage};
 use crate::consumer::JoinError;
+use crate::losses::Loss;
 use crate::store_admission::StoreAdmission;
 use crate::subscription_state::StateTransaction;
 
@@ -56,6 +57,8 @@ pub struct Change {
     pub states: Option<StateTransaction>,
     /// Messages from history for one consumer. Boxed, because few changes have any.
     pub replayed: Option<Box<ReplayBatch>>,
+    /// The messages that the change drops. They count unless it fails, or a full topic rejects it.
+    pub losses: Vec<Loss>,
 }
 
 /// See [`Change::late_rows`].

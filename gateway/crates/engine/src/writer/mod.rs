@@ -186,6 +186,7 @@ impl Writer {
             growth: growth.clone(),
             max_delay: write_connection.max_commit_delay(),
             write_connection,
+            losses: ledger.topics().losses().clone(),
             ledger,
             full_topics: full_topics.clone(),
             clock,

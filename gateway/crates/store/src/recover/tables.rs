@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 95] = [
+pub(super) const TABLES: [TableSpec; 96] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -240,6 +240,10 @@ pub(super) const TABLES: [TableSpec; 95] = [
     },
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
+    TableSpec {
+        recognizes: |values| starts_with(&values[1], "{\"kind\":"),
+        ..table("loss", "records of lost messages", "json_valid(subject) AND count > 0")
+    },
     TableSpec { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
     TableSpec { recognizes: is_stream_partition, ..table("stream_partition", "stream partitions", ANY) },
     TableSpec { is_binary: true, ..table("stream_record", "stream records", ANY) },

@@ -32,6 +32,9 @@ pub struct NewOutput {
     pub non_persistent: Option<bool>,
     /// Whether the consumer only collects messages until it is resumed.
     pub paused: Option<bool>,
+    /// Whether the output replaces a disconnected consumer of its name, and gets that consumer's backlog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub take_over: Option<bool>,
     /// Where and how the output sends.
     #[schemars(extend("$ref" = "#/components/schemas/PushTarget"))]
     pub push: Value,

@@ -16,9 +16,10 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::read_response;
+use tidegate_core::subscriptions::device_selector::DeviceSelector;
 use tidegate_core::subscriptions::errors::parse_discard_state;
 use tidegate_core::subscriptions::subscription::check_extended_name;
-use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::{ReplayReceiver, TopicKey};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_server::http::caller::Caller;
@@ -83,7 +84,7 @@ fn describe_create() -> Operation {
     Operation::new(TAG, "Create a push consumer")
         .description(
             "The consumer exists as soon as it is created, without connecting, and receives all later messages. If a \
-             disconnected consumer has the same name, the push consumer takes it over, including its backlog.",
+             consumer of the topic has the same name, the request needs `takeOver`.",
         )
         .body(schema::<NewOutput>())
         .response(201, "The resource was created.", schema::<OutputResponse>())
@@ -96,9 +97,14 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let ValidatedOutput { topic, consumer, target, paused, queue } =
+    let ValidatedOutput { topic, consumer, target, paused, queue, takes_over } =
         ValidatedOutput::parse(&body, tenant, &json_limits(&app.config))?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    if let Some(spec) = &queue {
+        check_device(&app, tenant, spec)?;
+    } else if !takes_over {
+        check_name_is_free(&app, &topic, &consumer)?;
+    }
     let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
     let output =
         changes::create(&app, &caller.principal, topic, &consumer, OutputDefinition { target, paused, own_queue })
@@ -106,6 +112,37 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let output = OutputResponse::new(&app, &caller, &output);
     let body = visible_json(&caller.principal, ROLE, &output);
     Ok((StatusCode::CREATED, [(LOCATION, output.url)], JSON, body).into_response())
+}
+
+/// Another output of this name makes the creation itself fail.
+fn check_name_is_free(app: &AdminState, topic: &TopicKey, name: &str) -> Result<(), ApiError> {
+    let is_output =
+        app.outputs.list(&topic.tenant).iter().any(|output| *output.topic == *topic && *output.consumer == *name);
+    if is_output || ReplayReceiver::find(&app.topics, topic, name).is_none() {
+        return Ok(());
+    }
+    let message = format!(
+        "The queue '{}' already has a consumer '{name}'. Choose another name, or set takeOver (--take-over): the output \
+         then gets that consumer's waiting messages, and its program can no longer connect.",
+        topic.name
+    );
+    Err(ApiError::new(StatusCode::CONFLICT, "output/ConsumerExists", message))
+}
+
+/// Messages show a device's number, but as an address it would be an external id that no device has.
+fn check_device(app: &AdminState, tenant: &Tenant, spec: &OutputQueueSpec) -> Result<(), InvalidInput> {
+    let Some(address) = spec.device.as_ref().filter(|_| spec.device_id_type.is_none()) else { return Ok(()) };
+    let is_number = parse_id(address)
+        .is_some_and(|id| app.inventory.exists(tenant, id) && !app.inventory.has_address(tenant, id, address));
+    if !is_number || (DeviceSelector { address: address.clone(), id_type: None }).find(&app.inventory, tenant).is_some()
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "no device has the external id {address}. For the device with that number, write id:{address}. For a device \
+         that will get that external id, also give its type in deviceIdType, such as c8y_Serial"
+    );
+    Err(InvalidInput::new("device", message))
 }
 
 fn define_queue(
@@ -178,7 +215,12 @@ async fn update(
     let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &output) {
         // Delivered messages must not count as waiting.
         app.writer.flush_acknowledgements().await;
-        Some(define_queue(&app, &caller, &output.topic, active.with_changes(&fields)?, &target)?)
+        let previous_device = active.device.clone();
+        let spec = active.with_changes(&fields)?;
+        if spec.device != previous_device {
+            check_device(&app, tenant, &spec)?;
+        }
+        Some(define_queue(&app, &caller, &output.topic, spec, &target)?)
     } else {
         reject_queue_fields(&fields)?;
         None
@@ -286,12 +328,13 @@ struct ValidatedOutput {
     target: OutputTarget,
     paused: bool,
     queue: Option<OutputQueueSpec>,
+    takes_over: bool,
 }
 
 impl ValidatedOutput {
     fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::parse(body, limits)?;
-        let other_fields = fields.without(&OutputQueueSpec::field_names());
+        let other_fields = fields.without(&OutputQueueSpec::field_names()).without(&["takeOver"]);
         if let Some(unknown) = other_fields.iter().find(|field| !REQUEST_FIELDS.contains(&&*field.name)) {
             return Err(InvalidInput::new(&unknown.name, "is not a known field of a push consumer"));
         }
@@ -325,6 +368,7 @@ impl ValidatedOutput {
             target: OutputTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
             paused: fields.get("paused").map_or(Ok(false), |raw| json::boolean(raw, "paused"))?,
             queue,
+            takes_over: fields.get("takeOver").map_or(Ok(false), |raw| json::boolean(raw, "takeOver"))?,
         })
     }
 }

@@ -113,6 +113,10 @@ impl TenantUsage {
 pub struct SubscriptionUsage {
     #[serde(rename = "self", default)]
     link: String,
+    /// When the gateway started. The counts begin then, or when a plugin was added later.
+    #[serde(default)]
+    #[schemars(extend("format" = "date-time"))]
+    since: String,
     /// The number of held messages that are waiting to be processed.
     pub held_messages: u64,
     /// Usage for each plugin in execution order: filters first, then transforms. A dropped message does not reach later
@@ -196,6 +200,7 @@ async fn get(
     let canary = route.canary.as_ref().zip(route.extension.canary.as_ref());
     Ok(ok(&SubscriptionUsage {
         link: format!("{}/tidegate/v1/subscriptions/{}/usage", caller.base_url, route.id),
+        since: timestamps::format_ms(app.clock.now_ms() - app.clock.monotonic_ms()),
         held_messages: app.topics.held_statistics(&route.topic, route.id).messages,
         plugins: route.filters.iter().chain(&route.transforms).map(usage_of).collect(),
         canary: canary

@@ -11,6 +11,7 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
 use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays, period_to_fill};
+use tidegate_core::site;
 use tidegate_engine::audit;
 use tidegate_engine::backlog::ReplayReceiver;
 use tidegate_server::http::caller::Caller;
@@ -53,6 +54,9 @@ pub struct ReceiverReplay {
     /// Why the receiver takes no replay, if it takes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+    /// The site's time zone, in which a request's dates and times without an offset are read.
+    #[serde(default, rename = "timeZone")]
+    pub time_zone: String,
 }
 
 /// A period.
@@ -118,6 +122,7 @@ async fn get(
         replay: Replays::status(&app, &receiver),
         gap: fillable_gap(&app, &receiver),
         refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
+        time_zone: site::time_zone(&app, &caller.principal.tenant).await?.iana_name().unwrap_or("UTC").to_owned(),
     }))
 }
 

@@ -1,8 +1,8 @@
-//! The `bridges` lines of the status. What a bridge's queue drops is in the `mqtt` lines, as for any session.
+//! The `bridges` lines of the status. What a bridge has dropped is in the `losses` lines.
 
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
-use tidegate_broker::bridge::BridgeSummary;
+use tidegate_broker::bridge::{BridgeStatus, BridgeSummary};
 use tidegate_server::access::{Principal, Role};
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblem, percent, pluralize, tenant_suffix};
@@ -41,10 +41,8 @@ fn check_bridge(
     if let Some((reason, uri)) = status.primary_error.as_ref().zip(status.active_uri.as_ref()) {
         report(Condition::Fallback, "at a fallback address".to_owned(), &format!("it uses {uri} instead of {reason}"));
     }
-    if let Some(reason) = &status.last_drop
-        && status.last_drop_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD)
-    {
-        report(Condition::Dropping, format!("{} dropped", status.dropped), reason);
+    if status.session_lost_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD) {
+        report(Condition::Dropping, "an unknown number of messages".to_owned(), BridgeStatus::LOST_SESSION);
     }
     let used = percent(status.queued_bytes as u64, definition.queue_bytes as u64);
     if used >= NEARLY_FULL_PERCENT {

@@ -20,16 +20,17 @@ use super::gateway_checks::check_gateway;
 use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
+use super::loss_checks::check_losses;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
-use super::replay_checks::{check_replays, describe_gaps, has_filled_gap};
+use super::replay_checks::{check_replays, describe_gaps};
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
 use super::tls_checks::check_tls;
-use super::topic_checks::{check_consumers, check_dead_letters, check_topics};
+use super::topic_checks::{check_consumers, check_dead_letters, check_topics, check_unfed_consumers};
 use super::value_checks::check_omitted_sites;
 use crate::AdminState;
 use crate::jobs::retention::last_eviction::time_since_eviction;
@@ -95,11 +96,10 @@ pub(super) fn collect_status(
     sections.push(StatusSection::new(Component::Rules, check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
     if !topics.is_empty() || queues.is_empty() {
-        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names, |_| false)));
+        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names)));
     }
     if !queues.is_empty() {
-        let checked = check_topics(queues, &names, |queue| has_filled_gap(app, queue));
-        sections.push(StatusSection::new(Component::Queues, checked));
+        sections.push(StatusSection::new(Component::Queues, check_topics(queues, &names)));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
@@ -107,8 +107,10 @@ pub(super) fn collect_status(
     let mut dead_letters = app.dead_letters.non_empty();
     dead_letters.retain(|list| sees_all_tenants || list.topic.key().tenant == *own_tenant);
     problems.extend(dead_letters.iter().filter_map(|list| check_dead_letters(list, &names)));
+    problems.extend(check_unfed_consumers(app, topic_stats, &names));
     sections.push(StatusSection::new(Component::Consumers, (summary, problems)));
     sections.push(StatusSection::new(Component::Endpoints, check_endpoints(endpoints, principal, &names)));
+    sections.push(StatusSection::new(Component::Losses, check_losses(app, principal, &names)));
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new(Component::Endpoints, check_withdrawals(&withdrawals, principal)));

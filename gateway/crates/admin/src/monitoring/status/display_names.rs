@@ -59,6 +59,13 @@ impl DisplayNames<'_> {
         }
     }
 
+    pub(super) fn consumer_subject(&self, key: &TopicKey, consumer: &str) -> Subject {
+        match self.subscriptions.get(key) {
+            Some(subscription) => Subject::item(ItemKind::Subscription, &subscription.id),
+            None => consumer_subject(key, consumer),
+        }
+    }
+
     pub(super) fn consumer_problem(
         &self,
         key: &TopicKey,
@@ -66,12 +73,8 @@ impl DisplayNames<'_> {
         state: Condition,
         text: &str,
     ) -> StatusProblem {
-        let subject = match self.subscriptions.get(key) {
-            Some(subscription) => Subject::item(ItemKind::Subscription, &subscription.id),
-            None => consumer_subject(key, consumer),
-        };
         StatusProblem::about(
-            subject,
+            self.consumer_subject(key, consumer),
             &self.of_tenant(&key.tenant),
             state,
             format!("{}: {text}", self.consumer(key, consumer)),

@@ -1,4 +1,4 @@
-//! The `mqtt` lines of the status: the broker's clients, sessions and retained messages, and dropped messages.
+//! The `mqtt` lines of the status: the broker's clients, sessions and retained messages, and its limits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,18 +8,13 @@ use tidegate_base::config::MqttConfig;
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
-use tidegate_broker::{DropReason, DropSummary, LimitSummary, TenantStatistics};
+use tidegate_broker::{LimitSummary, TenantStatistics};
 use tidegate_server::access::{Authenticator, Principal, Role, split_login};
 
 use super::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
     tenant_suffix,
 };
-
-/// A publisher or an administrator asked for these drops, so they are not problems.
-const INTENDED_DROP_REASONS: [DropReason; 2] = [DropReason::MessageExpired, DropReason::Forbidden];
-/// Clients choose their ids, which can be longer than a screen.
-const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Returns the summary and the problems of `tenants`, as `viewer` may see them.
 pub(super) fn check_broker(
@@ -48,7 +43,6 @@ pub(super) fn check_broker(
     }
     let mut problems: StatusProblems =
         tenants.iter().flat_map(|tenant| check_enforcements(tenant, viewer, now)).collect();
-    problems.extend(check_recent_drops(tenants, viewer, now));
     problems.extend(tenants.iter().flat_map(|tenant| check_limits(tenant, config, viewer)));
     (summary, problems)
 }
@@ -101,33 +95,6 @@ fn check_enforcements(statistics: &TenantStatistics, viewer: &Principal, now: In
         }
     }
     problems
-}
-
-/// Reports the reasons for which messages were dropped recently, the most recent first.
-fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Instant) -> StatusProblems {
-    let mut recent = Vec::new();
-    for TenantStatistics { tenant, drops, .. } in tenants {
-        let sees_clients = sees_clients(tenant, viewer);
-        for DropSummary { reason, count, last_at, client_id, user } in drops {
-            let age = now.saturating_duration_since(*last_at);
-            if age >= REFUSAL_WARNING_PERIOD || INTENDED_DROP_REASONS.contains(reason) {
-                continue;
-            }
-            let client_id: String = client_id.chars().take(MAX_CLIENT_ID_CHARS).collect();
-            let text = format!(
-                "{}{} dropped since startup ({}), most recently {} ago{}: {}",
-                pluralize(count, "message"),
-                tenant_suffix(tenant, viewer),
-                reason.as_str(),
-                format_duration(age.as_secs()),
-                if sees_clients { format!(" for client {client_id:?} of user {user:?}") } else { String::new() },
-                reason.description()
-            );
-            recent.push((age, text));
-        }
-    }
-    recent.sort();
-    recent.into_iter().map(|(_, text)| (Condition::Dropped, text)).collect()
 }
 
 /// Reports a tenant whose sessions or retained messages are near their limit.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
-use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::dead_letters::DeadLetterTotals;
 use tidegate_engine::output::kinds::home_assistant::PendingWithdrawal;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
 use tidegate_server::access::{Principal, Role};
 
 use super::display_names::DisplayNames;
-use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, format_bytes, pluralize, tenant_suffix};
+use super::{StatusProblem, StatusProblems, format_bytes, pluralize, tenant_suffix};
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, OutputHealth};
 
 /// The states of the `endpoints` lines, most severe first.
@@ -69,22 +69,14 @@ pub(super) fn check_withdrawals(
     (format!("still withdrawing devices from Home Assistant, for up to a week, at {brokers}"), Vec::new())
 }
 
-/// The state and the text for a list of dead letters, which `command` prints. Dropped dead letters cannot be recovered,
-/// so they stop being a problem once the list has been dealt with.
+/// The state and the text for a list of dead letters, which `command` prints.
 pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(Condition, String)> {
-    let (state, loss) = match totals {
-        DeadLetterTotals { count: 0, .. } => return None,
-        DeadLetterTotals { dropped: 0, .. } => (Condition::Rejected, String::new()),
-        DeadLetterTotals { dropped, .. } => {
-            (Condition::Dropped, format!(", and {dropped} older dropped because the list was full"))
-        }
-    };
     let text = format!(
-        "{} ({}){loss}; see `tidegate {command}`, then `retry` or `discard` them",
+        "{} ({}); see `tidegate {command}`, then `retry` or `discard` them",
         pluralize(usize::try_from(totals.count).unwrap_or(usize::MAX), "dead letter"),
         format_bytes(totals.bytes)
     );
-    Some((state, text))
+    (totals.count > 0).then_some((Condition::Rejected, text))
 }
 
 /// Returns the problems of an output, without its name.
@@ -122,21 +114,6 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
         problems.push((Condition::Paused, text));
     }
     problems
-}
-
-/// Describes what an output's own queue has dropped, if it has done so recently.
-pub(super) fn describe_queue_drops(queue: &TopicStatistics) -> Option<String> {
-    let age = queue.drops.last_drop?.elapsed();
-    if queue.key.owning_output().is_none() || age >= REFUSAL_WARNING_PERIOD {
-        return None;
-    }
-    Some(format!(
-        "messages dropped since startup: {} because the queue was full and {} expired, most recently {} ago; repair \
-         or resume the output, or raise its quotaBytes or ttlSeconds",
-        queue.drops.overflowed,
-        queue.drops.expired,
-        format_duration(age.as_secs())
-    ))
 }
 
 fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: bool) -> String {

@@ -3,7 +3,7 @@
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_core::replay::{ReplayPhase, ReplayStatus, Replays};
-use tidegate_engine::backlog::{ReplayReceiver, TopicStatistics};
+use tidegate_engine::backlog::{ReplayReceiver, TopicKey};
 
 use super::display_names::{DisplayNames, consumer_subject};
 use super::section::{MAX_LISTED_ITEMS, StatusProblem};
@@ -72,9 +72,9 @@ pub(super) fn describe_gaps(app: &AdminState, outputs: &[OutputHealth], names: &
 }
 
 /// Whether the queue belongs to an output that fills its gaps by itself, and has done so.
-pub(super) fn has_filled_gap(app: &AdminState, queue: &TopicStatistics) -> bool {
-    let outputs = app.outputs.list(&queue.key.tenant);
-    let link = outputs.iter().find(|output| output.topic == queue.key && output.settings().target.is_site_link());
+pub(crate) fn has_filled_gap(app: &AdminState, queue: &TopicKey) -> bool {
+    let outputs = app.outputs.list(&queue.tenant);
+    let link = outputs.iter().find(|output| *output.topic == *queue && output.settings().target.is_site_link());
     let receiver = link.and_then(|link| ReplayReceiver::find(&app.topics, &link.topic, &link.consumer));
     receiver.is_some_and(|receiver| receiver.missed_period(app.clock.now_ms()).is_none())
 }

@@ -54,7 +54,8 @@ pub struct StatusPart {
     /// The component.
     #[schemars(extend("enum" = [
         "gateway", "logins", "connections", "publications", "mqtt", "inputs", "rules", "topics", "queues", "consumers",
-        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values", "sites", "tls", "backup"
+        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values", "sites", "tls", "backup",
+        "losses"
     ]))]
     pub part: String,
     /// `ok`, or the problem as `tidegate status` shows it.

@@ -18,6 +18,12 @@ pub(crate) fn problem_sentence(subject: &Subject, of_tenant: &str, condition: Co
         }
         (Subject::Item(ItemKind::Site, _), Condition::Failing) => Some(format!("The {subject} cannot store readings")),
         (Subject::Item(ItemKind::Input, _), Condition::Silent) => Some(format!("A hub is offline at the {subject}")),
+        (Subject::Item(kind, _), Condition::Lost) if *kind != ItemKind::Site => {
+            return problem_sentence(subject, of_tenant, Condition::Dropped);
+        }
+        (Subject::Item(ItemKind::Consumer, _), Condition::Missing) => {
+            Some(format!("No subscription feeds the {subject}"))
+        }
         (Subject::Item(ItemKind::Device, _), Condition::Missing) => {
             Some(format!("The {subject} has never reported a value"))
         }
@@ -40,6 +46,8 @@ fn component_sentence(component: Component, condition: Condition) -> Option<&'st
         (Component::Backup, Condition::Behind) => "The daily backup is overdue",
         (Component::Tls, Condition::Expiring) => "The gateway's certificate will expire soon",
         (Component::Tls, _) => "The gateway's certificate needs attention",
+        (Component::Losses, _) => "Further receivers have lost messages",
+        (Component::Mqtt, Condition::Lost) => "An MQTT client has lost messages",
         (Component::Logins, _) => "Logins are being refused",
         (Component::Connections, _) => "Connections were closed at a limit",
         (Component::Publications, _) => "MQTT publications are being refused",

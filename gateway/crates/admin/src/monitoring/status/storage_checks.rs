@@ -4,6 +4,7 @@ use tidegate_base::problems::Condition;
 use tidegate_base::telemetry::{CORRUPT_REASON, MESSAGES_DROPPED};
 use tidegate_store::damaged_chunks;
 
+use super::loss_checks::ACKNOWLEDGE_ADVICE;
 use super::{StatusProblems, pluralize};
 use crate::AdminState;
 
@@ -13,7 +14,7 @@ pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
         problems.push((Condition::Restored, missing_settings));
     }
     for loss in app.losses.list() {
-        problems.push((Condition::Lost, format!("{loss}; `tidegate status --acknowledge` ends this problem")));
+        problems.push((Condition::Lost, format!("{loss}; {ACKNOWLEDGE_ADVICE}")));
     }
     let corrupt = MESSAGES_DROPPED.counts().into_iter().find(|(reason, _)| *reason == CORRUPT_REASON);
     if let Some((_, count @ 1..)) = corrupt {

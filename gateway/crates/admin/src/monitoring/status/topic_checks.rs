@@ -11,9 +11,12 @@ use tidegate_engine::dead_letters::ConsumerList;
 
 use super::display_names::{DisplayNames, topic_subject};
 use super::output_checks::dead_letter_problem;
-use super::output_checks::describe_queue_drops;
 use super::{NEARLY_FULL_PERCENT, StatusProblem, format_bytes, percent, pluralize};
+use crate::AdminState;
 
+/// Says that a consumer will get no messages.
+pub const UNFED_QUEUE: &str = "no subscription feeds its queue, so it gets no messages; check the queue's name and \
+                               persistence, or delete the consumer";
 /// A consumer is behind when its oldest message is older than this, or than a quarter of the topic's TTL.
 const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
 
@@ -43,11 +46,10 @@ pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatist
     classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
 }
 
-/// `topics` are either the own queues of outputs, or other topics. Dropped messages are no problem once their gap is filled.
+/// `topics` are either the own queues of outputs, or other topics.
 pub(super) fn check_topics<'a>(
     topics: impl IntoIterator<Item = &'a TopicStatistics>,
     names: &DisplayNames<'_>,
-    has_filled_gap: impl Fn(&TopicStatistics) -> bool,
 ) -> (String, Vec<StatusProblem>) {
     let topics: Vec<_> = topics.into_iter().collect();
     let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
@@ -68,10 +70,6 @@ pub(super) fn check_topics<'a>(
                 format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
             };
             problems.push((Reverse(percent), Condition::Filling, description, &topic.key));
-        }
-        if let Some(drops) = describe_queue_drops(topic).filter(|_| !has_filled_gap(topic)) {
-            let description = format!("{}: {drops}", names.topic(&topic.key));
-            problems.push((Reverse(100), Condition::Dropped, description, &topic.key));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
@@ -122,6 +120,33 @@ pub(super) fn check_consumers(
         names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
     };
     (String::new(), lagging.into_iter().map(to_problem).collect())
+}
+
+/// Reports the consumers that wait on a queue which no subscription feeds, as after a mistake in its name.
+pub(super) fn check_unfed_consumers(
+    app: &AdminState,
+    topics: &[TopicStatistics],
+    names: &DisplayNames<'_>,
+) -> Vec<StatusProblem> {
+    let tenants: HashSet<_> = topics.iter().map(|topic| &topic.key.tenant).collect();
+    let routes = tenants.into_iter().flat_map(|tenant| app.routes.list(tenant));
+    let fed: HashSet<_> = routes.map(|route| route.topic.clone()).collect();
+    let mut problems = Vec::new();
+    for TopicStatistics { key, consumers, .. } in topics {
+        if fed.contains(key) || !can_be_unfed(key) || !app.auth.has_tenant(&key.tenant) {
+            continue;
+        }
+        for consumer in consumers.iter().filter(|consumer| consumer.backlog_messages == 0) {
+            problems.push(names.consumer_problem(key, &consumer.name, Condition::Missing, UNFED_QUEUE));
+        }
+    }
+    problems.sort_by(|left, right| left.description.cmp(&right.description));
+    problems
+}
+
+/// The queues that belong to an output or to a protocol's subscription have names that nobody has typed.
+fn can_be_unfed(key: &TopicKey) -> bool {
+    key.owning_output().is_none() && !key.is_subscription_owned()
 }
 
 pub(super) fn check_dead_letters(list: &ConsumerList, names: &DisplayNames<'_>) -> Option<StatusProblem> {
@@ -303,9 +328,9 @@ mod tests {
             topic("ring", OnFull::EvictOldest, Vec::new()),
             below_threshold,
         ];
-        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests(), |_| false);
+        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests());
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
-        assert!(check_topics(&topics[..1], &DisplayNames::for_tests(), |_| false).0.starts_with("1 topic, "));
+        assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
         let expected = [
             ("queue full", Condition::Filling, "full uses 80 % of its quota; new messages are refused at 100 %"),
             (

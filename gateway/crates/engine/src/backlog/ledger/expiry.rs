@@ -5,6 +5,7 @@ use tidegate_base::process::fault_points;
 use super::Ledger;
 use crate::backlog::staged_batch::StagedBatch;
 use crate::backlog::topic_log::NON_PERSISTENT_ID_BITS;
+use crate::losses::LossReason;
 
 /// Limit on expired messages deleted per transaction.
 const MAX_EXPIRED_PER_COMMIT: usize = 1000;
@@ -26,7 +27,9 @@ impl Ledger {
             let end_ms = now_ms.saturating_sub_unsigned(log.policy.ttl_ms());
             if topic.key().non_persistent {
                 drop(log);
-                topic.expire_non_persistent(end_ms.max(0).cast_unsigned() << NON_PERSISTENT_ID_BITS);
+                topic.expire_non_persistent(end_ms.max(0).cast_unsigned() << NON_PERSISTENT_ID_BITS, |consumer, id| {
+                    self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Expired)
+                });
                 continue;
             }
             oldest = oldest.min(first);

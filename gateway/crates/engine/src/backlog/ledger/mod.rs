@@ -2,6 +2,7 @@
 
 mod consumer_lifecycle;
 mod expiry;
+mod retractions;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use super::topic_settings::{SettingsScope, TopicSettings};
 use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
 use crate::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 use crate::consumer::Slot;
+use crate::losses::LossReason;
 use crate::store_admission::StoreAdmission;
 
 /// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
@@ -318,7 +320,9 @@ impl Ledger {
                 topic.log().drops.record(missed.reason, missed.messages);
             }
             let below = staged.topic_updates.get(&topic.id).map_or(0, TopicUpdate::deleted_below);
-            self.garbage.extend(consumer_update.apply(&mut topic.log(), below));
+            let mut log = topic.log();
+            self.record_dropped_deliveries(&consumer_update, &mut log);
+            self.garbage.extend(consumer_update.apply(&mut log, below));
         }
         for update in staged.topic_updates.into_values() {
             self.shared_quota.record_append(update.bytes);
@@ -347,7 +351,9 @@ impl Ledger {
             }
         }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
-            topic.push_non_persistent(self.next_non_persistent_id, slot, body);
+            topic.push_non_persistent(self.next_non_persistent_id, slot, body, |consumer, id| {
+                self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Lag)
+            });
             self.next_non_persistent_id += 1;
         }
         self.bodies.remove(&staged.transaction.freed);

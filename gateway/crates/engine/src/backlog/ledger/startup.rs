@@ -42,6 +42,7 @@ impl Ledger {
             );
             registry.load(write_connection).await?;
             let topics = TopicRegistry::new(registry, clock);
+            topics.losses().load(write_connection).await?;
             let topics_by_row_id = load_topics(write_connection, &topics).await?;
             let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id, topics.wall_ms()).await?;
             let mut garbage = Vec::new();

@@ -339,7 +339,17 @@ impl ConsumerGroup {
     /// Whether message `id` is in flight at `member`.
     #[must_use]
     pub(crate) fn is_in_flight(&self, member: MemberId, id: u64) -> bool {
-        self.open.get(id).is_some_and(|open| open.delivered_to == Some(member))
+        self.receiver_of(id) == Some(member)
+    }
+
+    /// The member at which message `id` is in flight.
+    pub(crate) fn receiver_of(&self, id: u64) -> Option<MemberId> {
+        self.open.get(id)?.delivered_to
+    }
+
+    /// Whether message `id` was read from the topic and is not acknowledged.
+    pub(crate) fn is_open(&self, id: u64) -> bool {
+        self.open.get(id).is_some()
     }
 
     /// Records that a message of `slot` is no longer in flight at `member`. Returns true if the slot's waiting messages

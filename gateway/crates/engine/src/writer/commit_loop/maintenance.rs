@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_base::process::fault_points;
 use tidegate_store::{Statement, StoreError, Transaction, WriteEffect};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{CommitLoop, RETRY_INTERVAL};
 use crate::writer::WriterCommand;
@@ -126,13 +126,15 @@ impl CommitLoop {
                 probe,
                 checkpoint,
                 self.state_pool.save_due(),
+                self.losses.save_due(),
                 self.write_connection.flush_due(),
             ];
-            let Some(next) = deadlines.into_iter().flatten().min() else {
-                return self.queue.recv().await;
-            };
-            if let Ok(command) = timeout_at(next, self.queue.recv()).await {
-                return command;
+            let next = deadlines.into_iter().flatten().min();
+            tokio::select! {
+                biased;
+                command = self.queue.recv() => return command,
+                () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
+                () = self.losses.wait_for_unsaved() => continue,
             }
             let now = Instant::now();
             self.health.mark_busy(now);
@@ -143,6 +145,9 @@ impl CommitLoop {
                 self.save_states().await;
             } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
                 self.write_connection.flush();
+            } else if self.losses.save_due().is_some_and(|due| due <= now) {
+                // The error has been logged, and the save is due again later.
+                let _ = self.try_commit(&[]).await;
             } else if probe.is_some_and(|due| due <= now) {
                 self.probe_store().await;
             } else if cleanup.is_some_and(|due| due <= now) {

@@ -26,6 +26,7 @@ use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
 use crate::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
+use crate::losses::Losses;
 use crate::store_admission::StoreAdmission;
 use crate::subscription_state::{StatePool, StateTransaction, TransactionKind};
 
@@ -39,6 +40,7 @@ pub(super) struct CommitLoop {
     pub(super) gathering: Gathering,
     pub(super) write_connection: WriteConnection,
     pub(super) ledger: Ledger,
+    pub(super) losses: Losses,
     pub(super) state_pool: Arc<StatePool>,
     pub(super) full_topics: FullTopics,
     pub(super) clock: Clock,
@@ -111,6 +113,10 @@ impl CommitLoop {
                 }
                 Some(WriterCommand::Stop) => {
                     self.save_states().await;
+                    if self.losses.expedite_save() {
+                        // The error has been logged.
+                        let _ = self.try_commit(&[]).await;
+                    }
                     break;
                 }
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
@@ -290,6 +296,7 @@ impl CommitLoop {
         commands: usize,
     ) -> Result<(), StoreError> {
         let state_commit = self.state_pool.prepare(states, &mut staged.transaction);
+        let loss_commit = self.losses.prepare(std::mem::take(&mut staged.losses), &mut staged.transaction);
         let started = Instant::now();
         let committed = self.write_connection.commit(&staged.transaction).await;
         if staged.transaction.effect == WriteEffect::Grows {
@@ -309,6 +316,7 @@ impl CommitLoop {
                     fault_points::point("ack-committed");
                 }
                 state_commit.finish();
+                self.losses.finish(loss_commit);
                 self.ledger.apply(staged);
                 Ok(())
             }
@@ -316,6 +324,7 @@ impl CommitLoop {
                 commits_failed(to_write_error(&error).reason()).increment(1);
                 self.record_failure(&error);
                 state_commit.roll_back();
+                self.losses.roll_back(loss_commit);
                 self.ledger.roll_back(staged);
                 Err(error)
             }
@@ -355,7 +364,7 @@ impl CommitLoop {
                 match &appended {
                     Err(StageError::NeedsNewBatch) => return appended,
                     Err(StageError::Rejected(rejection)) => self.full_topics.record(rejection),
-                    Ok(()) => {}
+                    Ok(()) => staged.losses.extend_from_slice(&change.losses),
                 }
                 if let Some(since) = change.defer_until.and_then(|until| until.checked_sub(DEFERRED_INTERVAL)) {
                     staged.mark_deferred(messages_before, since.into_std());
