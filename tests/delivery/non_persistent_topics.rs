@@ -167,6 +167,7 @@ async fn lagging_consumer_loses_the_oldest_messages_without_producer_errors() {
     assert!(gap > 20, "{rest:?}");
     assert_eq!(rest, (rest[0]..=50).collect::<Vec<_>>(), "the remaining messages have no gaps");
     assert_eq!(gateway.metric("tidegate_messages_dropped_total").await, f64::from(u32::try_from(gap).unwrap()));
+    assert_eq!(super::losses::losses(&gateway).await, json!([["slow", "lag", gap]]));
     assert_eq!(stored_row_counts(&mut gateway).await, [0, 0, 0]);
 }
 

@@ -1,7 +1,7 @@
 // Shows the state of consumers and outputs.
 
-import { bytes } from "./format.js";
-import { badge } from "./ui.js";
+import { bytes, count, dateTime } from "./format.js";
+import { badge, notice } from "./ui.js";
 
 /** @import { Tone } from "./ui.js" */
 /** @typedef {{text: string, tone: Tone, advice?: string}} DeliveryState `advice` is set if messages do not arrive. */
@@ -13,21 +13,36 @@ export const ON_FULL = /** @type {Record<string, string>} */ ({
   park: "Drop the slowest consumer's backlog",
 });
 
+/** @type {DeliveryState} */
+const CATCHING_UP = { text: "Catching up", tone: "info" };
+
 /**
  * @param {any} output
  * @returns {DeliveryState}
  */
-export function outputState({ paused, lastError }) {
+export function outputState({ paused, lastError, heldMessages, replay, catchingUp }) {
   if (paused) return { text: "Paused", tone: "warning", advice: "Messages wait until you resume the output." };
   if (lastError) return { text: "Failing", tone: "bad", advice: `Messages wait while delivery fails: ${lastError}` };
-  return { text: "Active", tone: "good" };
+  if (replay?.state === "failed") return { text: "Replay failed", tone: "bad" };
+  if (heldMessages > 0) return { text: "Messages held", tone: "warning" };
+  return catchingUp ? CATCHING_UP : { text: "Active", tone: "good" };
+}
+
+/**
+ * Says what a consumer or an output has yet to get from history.
+ * @param {string} name
+ * @param {{messages: number, from: string, to: string} | undefined} catchingUp
+ */
+export function catchingUpNotice(name, catchingUp) {
+  return catchingUp && notice("info", `${name} is catching up: ${count(catchingUp.messages, "message")} from `,
+    `${dateTime(catchingUp.from)} to ${dateTime(catchingUp.to)} left the full queue, and will be sent from history.`);
 }
 
 /**
  * @param {any} consumer A row of `withOutputs`.
  * @returns {DeliveryState}
  */
-export function consumerState({ output, push, parked, refusedBytes, clients }) {
+export function consumerState({ output, push, parked, refusedBytes, clients, catchingUp }) {
   if (output) return outputState(output);
   if (push) return { text: "Output", tone: "neutral" };
   if (parked) return { text: "Parked", tone: "bad", advice: "It fell behind, and misses messages until it connects." };
@@ -35,7 +50,7 @@ export function consumerState({ output, push, parked, refusedBytes, clients }) {
     const advice = `Its client refuses a message of ${bytes(refusedBytes)}. Raise the client's size limit.`;
     return { text: "Blocked", tone: "bad", advice };
   }
-  if (clients > 0) return { text: "Connected", tone: "good" };
+  if (clients > 0) return catchingUp ? CATCHING_UP : { text: "Connected", tone: "good" };
   return { text: "Disconnected", tone: "warning", advice: "Messages wait until its client connects." };
 }
 

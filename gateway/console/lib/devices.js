@@ -1,13 +1,57 @@
 // Names devices, and finds them by name or ID.
 
-import { get, path } from "./api.js";
+import { get, getIfExists, path } from "./api.js";
 import { fill, h, isolate } from "./dom.js";
 import { searchBox } from "./form.js";
 import { link } from "./links.js";
+import { DEVICES } from "./resources.js";
+import { hasRole } from "./session.js";
 import { button } from "./ui.js";
 import { breakable } from "./values.js";
 
 const MAX_RESULTS = 6;
+/** How long the names in lists of messages are reused. The lists refresh every few seconds. */
+const NAME_CACHE_MS = 60_000;
+
+/** @type {Map<string, Promise<any>>} Devices by their numbers. */
+const recentDevices = new Map();
+
+/**
+ * @param {string} number
+ * @returns {Promise<any>} `null` if there is no such device, or the user may not read it.
+ */
+function findRecentDevice(number) {
+  if (!hasRole("INVENTORY_READ")) return Promise.resolve(null);
+  const cached = recentDevices.get(number);
+  if (cached) return cached;
+  const device = getIfExists(DEVICES + path`/id:${number}`).catch(() => null);
+  recentDevices.set(number, device);
+  setTimeout(() => recentDevices.delete(number), NAME_CACHE_MS);
+  return device;
+}
+
+/**
+ * Names the device and the kind of a message. The name replaces the number once it is loaded.
+ * @param {string} description Such as `/edge/measurements/1001`.
+ */
+export function messageSubject(description) {
+  const [, , kind, source] = description.split("/");
+  if (!/^\d+$/.test(source)) return h("span", null, [kind, source].join(" "));
+  const name = h("span", null, `id:${source}`);
+  findRecentDevice(source).then((device) => device && fill(name, isolate(deviceName(device))));
+  return h("span", null, name, " ", h("small", { class: "muted" }, kind));
+}
+
+/**
+ * Fails for a device's number without `id:`, which would be an external ID that no device has.
+ * @param {string} address
+ */
+export async function checkIsNoNumber(address) {
+  if (!/^\d+$/.test(address) || !(await findRecentDevice(address))) return;
+  if (await getIfExists(DEVICES + path`/${address}`)) return;
+  throw new Error(`No device has the external ID ${address}. For the device with that number, write id:${address}. ` +
+    "For a device that will get that external ID, also give its type, such as c8y_Serial.");
+}
 
 /**
  * @param {AbortSignal} signal

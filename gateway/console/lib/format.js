@@ -74,12 +74,14 @@ export function duration(seconds) {
 }
 
 /**
- * The date and time in the browser's time zone and language.
+ * The date and time in the browser's language.
  * @param {string | number | null | undefined} time RFC 3339, or milliseconds since the epoch.
+ * @param {string} [timeZone] By default, the browser's.
  */
-export function dateTime(time) {
+export function dateTime(time, timeZone) {
   const date = new Date(time ?? NaN);
-  return isNaN(date.getTime()) ? MISSING : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  if (isNaN(date.getTime())) return MISSING;
+  return date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium", timeZone });
 }
 
 /** @param {string | number | null | undefined} time RFC 3339, or milliseconds since the epoch. */

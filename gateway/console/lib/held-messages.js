@@ -1,6 +1,7 @@
 // Lists, retries and discards the messages that a fault has stopped: held messages and dead letters.
 
 import { get, path, request } from "./api.js";
+import { messageSubject } from "./devices.js";
 import { fill, h, isolate } from "./dom.js";
 import { count, dateTime, number, shorten } from "./format.js";
 import { ownFieldsText, parseExactly } from "./json.js";
@@ -49,7 +50,8 @@ export function messageButton(message) {
  */
 function messageColumns(showsReasons, actions) {
   return [
-    { title: "Message", cell: ({ topic, source, notification }) => code(topic ?? source ?? notification) },
+    { title: "Message", cell: ({ topic, source, notification }) =>
+      (notification ? messageSubject(notification) : code(topic ?? source)) },
     { title: "Payload", cell: preview },
     showsReasons && { title: "Reason", cell: ({ error }) => h("span", { class: error ? "fault" : "muted" },
       error ? shorten(error, MAX_REASON_CHARS) : "Waits behind an earlier message") },

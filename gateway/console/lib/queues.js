@@ -1,8 +1,9 @@
 // Shows a queue on the page of its output or subscription: its quota, its messages, and the plugins that feed it.
 
 import { get } from "./api.js";
+import { messageSubject } from "./devices.js";
 import { fill, h, isolate } from "./dom.js";
-import { bytes, count, number, sentenceCase } from "./format.js";
+import { bytes, count, dateTime, number, sentenceCase } from "./format.js";
 import { heldCard } from "./held-messages.js";
 import { ownFieldsText } from "./json.js";
 import { follow, keepLoaded } from "./live.js";
@@ -30,7 +31,7 @@ export function quotaUse(topic) {
 function messageElement({ path, action, body, truncated }) {
   const preview = payloadExcerpt({ payload: typeof body === "string" ? body : ownFieldsText(body) });
   return disclosure([
-    h("strong", null, path.split("/").slice(2).join(" ")), action !== "CREATE" && badge(sentenceCase(action)),
+    h("strong", null, messageSubject(path)), action !== "CREATE" && badge(sentenceCase(action)),
     truncated && badge("Truncated"), h("code", { class: "muted" }, preview),
   ], () => codeBlock(body));
 }
@@ -98,11 +99,19 @@ export function watchCard({ name, persistence }, signal) {
 }
 
 /**
+ * The API counts each attempt, also the retries of a failing message.
+ * @param {any} use
+ */
+function processedCount(use) {
+  return Math.max(use.messages - faultCount(use), 0);
+}
+
+/**
  * A processor has no such count, because it emits messages of its own.
  * @param {any} use
  */
 function passedCount(use) {
-  return use.world === "processor" ? undefined : Math.max(use.messages - use.dropped - faultCount(use), 0);
+  return use.world === "processor" ? undefined : Math.max(processedCount(use) - use.dropped, 0);
 }
 
 /**
@@ -114,18 +123,22 @@ export async function pluginCards(selector, signal) {
   const { url, workbench } = describeSelector(selector);
   /** @type {ReturnType<typeof heldCard>} */
   const held = heldCard(url, signal, () => plugins.refresh());
+  const period = muted();
   const plugins = pagedTable({
     columns: [
       { title: "Plugin", cell: (use) => [pluginLink(use), use.place && [" ", badge("Canary", "info")]] },
       { title: "Kind", cell: ({ world }) => world },
       { title: "Last fault", cell: ({ lastFault }) => lastFault?.reason },
-      { title: "Messages", kind: "number", cell: ({ messages }) => number(messages) },
+      { title: "Processed", kind: "number", cell: (use) => number(processedCount(use)) },
       { title: "Passed", kind: "number", cell: (use) => number(passedCount(use)) },
       { title: "Dropped", kind: "number", cell: ({ dropped }) => number(dropped) },
       { title: "Faults", kind: "number", cell: (use) => number(faultCount(use)) },
     ],
     load: async (page) => {
       const usage = await get(`${url}/usage`, {}, signal);
+      period.hidden = usage.plugins.length === 0;
+      fill(period, `Counted since the gateway started on ${dateTime(usage.since)}, or since a step was added. `,
+        "Each retry of a failing message is another fault.");
       await held.update(usage.heldMessages, usage.plugins.map(faultCount).join());
       return pageOf(usage.plugins.concat(usage.canary ?? []), page);
     },
@@ -133,5 +146,5 @@ export async function pluginCards(selector, signal) {
   });
   await keepLoaded(plugins, signal);
   const actions = linkButton("Open in the workbench", workbench, { icon: "code", small: true });
-  return { held: held.element, usage: card({ title: "Filters and transforms", actions }, plugins.element) };
+  return { held: held.element, usage: card({ title: "Filters and transforms", actions }, plugins.element, period) };
 }

@@ -23,15 +23,24 @@ import { button, confirmAction, dialog, facts, meter, muted, notice, row } from 
  * @property {string[]} notices
  * @property {string} [error]
  */
-/** @typedef {{replay?: ReplayStatus, gap?: {from: string, to: string}, refusal?: string}} ReceiverReplay */
+/** @typedef {{replay?: ReplayStatus, gap?: {from: string, to: string}, refusal?: string, timeZone: string}} ReceiverReplay */
 
 const PROGRESS_INTERVAL_MS = 1000;
 
-/** @param {{from: string, to: string}} period */
-const periodText = ({ from, to }) => `${dateTime(from)} to ${dateTime(to)}`;
+/**
+ * The gateway reads what the user types in the site's time zone, so the dialog shows all times in that zone.
+ * @param {{from: string, to: string}} period
+ * @param {string} timeZone
+ */
+function periodText({ from, to }, timeZone) {
+  return `${dateTime(from, timeZone)} to ${dateTime(to, timeZone)} (${timeZone})`;
+}
 
-/** @param {ReplayStatus} replay */
-function progress(replay) {
+/**
+ * @param {ReplayStatus} replay
+ * @param {string} timeZone
+ */
+function progress(replay, timeZone) {
   const { state, reached, total, read, sent, ignoredFaults, deadLetters, receiverProblem, notices, error } = replay;
   return [
     state === "running" && [
@@ -43,8 +52,9 @@ function progress(replay) {
     state === "finished" && notice("good", "The replay has finished."),
     error && notice("bad", state === "failed" ? "The replay has stopped. " : "The replay is waiting. ", error),
     facts([
-      ["Period", periodText(replay)],
-      ["Read", [`${number(read)} of ${count(total, "record")}`, state !== "finished" && `, up to ${dateTime(reached)}`]],
+      ["Period", periodText(replay, timeZone)],
+      ["Read", [`${number(read)} of ${count(total, "record")}`,
+        state !== "finished" && `, up to ${dateTime(reached, timeZone)}`]],
       ["Sent", count(sent, "message")],
       ["Plugin faults", ignoredFaults > 0 && number(ignoredFaults)],
     ]),
@@ -56,12 +66,13 @@ function progress(replay) {
  * Says how much the replay will read, and starts it if the user agrees.
  * @param {string} target
  * @param {Record<string, string>} period As the user has written it.
+ * @param {string} timeZone
  */
-async function start(target, period) {
+async function start(target, period, timeZone) {
   const post = (/** @type {object} */ json) => request("POST", target, { json });
   /** @type {ReplayStatus} */
   const plan = await post({ ...period, dryRun: true });
-  const consequence = `History has ${count(plan.total, "record")} from ${periodText(plan)}. ` +
+  const consequence = `History has ${count(plan.total, "record")} from ${periodText(plan, timeZone)}. ` +
     "Messages that the receiver has already got live arrive again.";
   if (await confirmAction("Start the replay?", consequence, "Start", muted(plan.notices.join(" ")))) {
     await post({ from: plan.from, to: plan.to });
@@ -83,9 +94,12 @@ export async function showReplay(receiverUrl, name, signal) {
   const remove = () => request("DELETE", target).then(refresh);
   const status = h("div", { class: "stack" });
   const closeRow = h("div", { class: "row end" }, button("Close", close));
-  const startForm = form({ submitText: "Replay", submit: (period) => start(target, period).then(refresh), cancel: close },
+  const { timeZone } = initial;
+  const submit = (/** @type {Record<string, string>} */ period) => start(target, period, timeZone).then(refresh);
+  const startForm = form({ submitText: "Replay", submit, cancel: close },
     fields(
-      field("From", input("from", initial.gap?.from, { required: true }), "A date, a time, or an age such as 7d."),
+      field("From", input("from", initial.gap?.from, { required: true }),
+        `A date or a time in ${timeZone}, or an age such as 7d.`),
       field("To", input("to", initial.gap?.to ?? "now", { required: true }), "The end is not included.")));
 
   /** @param {ReceiverReplay} latest */
@@ -94,9 +108,10 @@ export async function showReplay(receiverUrl, name, signal) {
     patch(status,
       refusal ? notice("warning", refusal)
         : !replay && muted("Stored data runs through the current selection and plugins, to this receiver alone."),
-      replay && progress(replay),
+      replay && progress(replay, timeZone),
       replay && row(button(isRunning ? "Cancel the replay" : "Clear this result", remove, { small: true })),
-      gap && !isRunning && notice("warning", `The receiver has missed messages from ${periodText(gap)}.`));
+      gap && !isRunning &&
+        notice("warning", `The receiver has missed messages from ${periodText(gap, timeZone)}.`));
     startForm.hidden = isRunning || Boolean(refusal);
     closeRow.hidden = !startForm.hidden;
   }

@@ -1,7 +1,7 @@
 // Outputs: the list, and the state of one output.
 
 import { get, path, request } from "../lib/api.js";
-import { ON_FULL, outputState, stateBadge } from "../lib/consumers.js";
+import { ON_FULL, catchingUpNotice, outputState, stateBadge } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { OUTPUT_DATA, STATES_LABEL } from "../lib/devices.js";
 import { fill, h, isolate } from "../lib/dom.js";
@@ -9,6 +9,7 @@ import { bytes, count, duration, number, rate } from "../lib/format.js";
 import { deadLetterCard } from "../lib/held-messages.js";
 import { link } from "../lib/links.js";
 import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
+import { getLosses, lossNotices, lossesOf, lostBadge } from "../lib/losses.js";
 import { navigate } from "../lib/page.js";
 import { describeUse, stepsOf } from "../lib/plugins.js";
 import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../lib/queues.js";
@@ -18,7 +19,7 @@ import { hasRole } from "../lib/session.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import {
-  badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
+  badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, row, stat, timeAgo,
 } from "../lib/ui.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
 import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, pairsAsText, valueOf } from "./outputs/kinds.js";
@@ -34,17 +35,21 @@ export async function render(page) {
 }
 
 /**
- * Adds to each output its `topic`, and its `consumer`, which has the backlog, if the user may read queues.
+ * Adds to each output its `losses`. If the user may read queues, it also adds its `topic`, and its `consumer`, which has
+ * the backlog.
  * @param {any[]} outputs
  * @param {AbortSignal} signal
  */
 async function withConsumers(outputs, signal) {
   const byTopic = new Map(outputs.map((output) => [topicPath(output), output]));
   const topics = new Map([...byTopic].map(([key, output]) => [key, getTopicOf(output, signal)]));
+  const losses = await getLosses(signal);
   return Promise.all(outputs.map(async (output) => {
     const topic = await topics.get(topicPath(output));
     const consumer = topic?.consumers.find((/** @type {any} */ { name }) => name === output.subscriber);
-    return { ...output, topic, consumer };
+    // An output on a subscription lacks what that subscription holds.
+    const heldMessages = output.heldMessages ?? topic?.figures.heldMessages;
+    return { ...output, topic, consumer, heldMessages, losses: lossesOf(losses, output.subscription, output.subscriber) };
   }));
 }
 
@@ -98,7 +103,8 @@ async function renderList({ root, signal }) {
     columns: [
       { title: "Name", cell: ({ id, subscriber }) => h("a", { href: path`#/outputs/${id}` }, subscriber) },
       { title: "State", cell: (output) =>
-        [stateBadge(outputState(output)), problemText(output.lastError ?? heldText(output))] },
+        [row(stateBadge(outputState(output)), lostBadge(output.losses)),
+          problemText(output.lastError ?? heldText(output))] },
       { title: "Data", cell: dataOf },
       {
         title: "Destination",
@@ -125,10 +131,17 @@ async function renderList({ root, signal }) {
     card({}, list.element));
 }
 
-/** @param {any} output A result of `withConsumers`. */
-function summaryOf(output) {
+/**
+ * @param {any} output A result of `withConsumers`, with its `replay`.
+ * @param {() => unknown} onChange
+ */
+function summaryOf(output, onChange) {
   const { topic, consumer, deadLetters, lastError, failingSince, attempts, operationsError, paused, skipped } = output;
+  const { losses, replay, heldMessages, catchingUp } = output;
   return [
+    lossNotices(losses, onChange),
+    replay?.state === "failed" && notice("bad", "The replay of history has stopped: ", isolate(replay.error)),
+    catchingUpNotice("The output", catchingUp),
     topic && usedShare(topic) >= NEARLY_FULL && notice("bad", "The queue is nearly full. Raise its quota."),
     paused && notice("warning", "The output is paused. ",
       hasQueue(output) ? "Messages wait within the queue's quota and time to live." : "Its values are unavailable."),
@@ -144,6 +157,7 @@ function summaryOf(output) {
           detail: consumer.lastAcknowledged && ["Last: ", timeAgo(consumer.lastAcknowledged)],
         }),
       ],
+      heldMessages > 0 && stat("Held", number(heldMessages), { tone: "warning", detail: "Not sent until a plugin works" }),
       stat("Dead letters", number(deadLetters?.count ?? 0), {
         tone: deadLetters?.count ? "warning" : "neutral",
         detail: deadLetters?.dropped > 0 && `${number(deadLetters.dropped)} older ones were dropped`,
@@ -158,12 +172,18 @@ function summaryOf(output) {
  */
 async function renderDetail({ root, signal }, id) {
   const target = OUTPUTS + path`/${id}`;
-  const load = async () => (await withConsumers([await get(target, {}, signal)], signal))[0];
+  const isAdmin = canChange(OUTPUTS);
+
+  async function load() {
+    const [loaded] = await withConsumers([await get(target, {}, signal)], signal);
+    const hasReplays = isAdmin && hasQueue(loaded) && !loaded.nonPersistent;
+    return { ...loaded, replay: hasReplays ? (await get(`${target}/replay`, {}, signal)).replay : undefined };
+  }
+
   let output = await load();
   const [status, summary, testResult] = [h("span"), h("div", { class: "stack" }), h("div", { role: "status" })];
   testResult.hidden = true;
   const queue = h("div");
-  const isAdmin = canChange(OUTPUTS);
   const deadLetters = isAdmin ? deadLetterCard(target, signal, refresh) : undefined;
   const pause = button("", async () => {
     await request("PUT", target, { json: { paused: !output.paused } });
@@ -173,7 +193,7 @@ async function renderDetail({ root, signal }, id) {
   function show() {
     fill(status, stateBadge(outputState(output)));
     fill(pause, output.paused ? "Resume" : "Pause");
-    fill(summary, ...summaryOf(output));
+    fill(summary, ...summaryOf(output, refresh));
     const { quotaBytes, ttlSeconds, onFull } = output.topic?.policy ?? output;
     fill(queue, facts([
       ["Quota", output.topic ? quotaUse(output.topic) : bytes(quotaBytes)],

@@ -5,6 +5,7 @@ import { fill, h } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { count, duration, number, rate } from "../lib/format.js";
 import { keepLoaded } from "../lib/live.js";
+import { getLosses, lossesOf, lostBadge } from "../lib/losses.js";
 import { replaceQuery } from "../lib/page.js";
 import { quotaUse } from "../lib/queues.js";
 import { SUBSCRIPTIONS, canManageDelivery, canReadTopics, getAll, queueOf, topicPath } from "../lib/resources.js";
@@ -36,6 +37,8 @@ async function renderList({ root, query, signal }) {
     byQueue.set(topicPath(subscription), group);
   }
   let name = query.get("name") ?? "";
+  /** @type {import("../lib/losses.js").Loss[]} */
+  let losses = [];
   const hasFigures = canReadTopics();
   const create = () =>
     canManageDelivery() && linkButton("New subscription", "#/subscriptions/new", { kind: "primary", icon: "plus" });
@@ -47,6 +50,7 @@ async function renderList({ root, query, signal }) {
       h("a", { href: first ? path`#/subscriptions/${first.id}` : `#${topicPath(queue)}` }, queue.name),
       queue.persistence !== "persistent" && badge("In memory"),
       queue.figures?.heldMessages > 0 && badge(`${number(queue.figures.heldMessages)} held`, "warning"),
+      lostBadge(lossesOf(losses, queue.name)),
       queue.figures?.consumers === 0 && badge("No consumers"));
   }
 
@@ -70,6 +74,7 @@ async function renderList({ root, query, signal }) {
       hasFigures && { title: "Incoming", kind: "number", cell: ({ figures }) => rate(figures.rateIn) },
     ],
     async load(page) {
+      losses = await getLosses(signal);
       if (hasFigures) return pageFrom(await get("/tidegate/v1/topics", { ...pageQuery(page), name }, signal), "topics");
       const queues = [...byQueue.values()].map(([first]) => queueOf(first));
       return pageOf(queues.filter((queue) => queue.name.includes(name)), page);

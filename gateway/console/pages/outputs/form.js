@@ -1,6 +1,6 @@
 // The forms that create and edit an output.
 
-import { path, request, requestExactly } from "../../lib/api.js";
+import { ApiError, path, request, requestExactly } from "../../lib/api.js";
 import { OUTPUT_DATA, STATES_LABEL } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, folded, form, input } from "../../lib/form.js";
@@ -10,7 +10,7 @@ import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
 import { OUTPUTS, PLUGINS, RULES, canChange, getAll, requireChange } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, muted, pageHeader, toast } from "../../lib/ui.js";
+import { card, confirmAction, muted, pageHeader, toast } from "../../lib/ui.js";
 import { loadSiteSettings, saveSiteSettings } from "../rules/site.js";
 import { connectionEditor, createField, grid, hideUnneeded, parseValue } from "./editor.js";
 import { KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
@@ -125,6 +125,23 @@ function outputName(text) {
   return /^[A-Za-z0-9][\w-]*$/.test(text) ? text : asciiWords(text).join("-");
 }
 
+/**
+ * Asks before the output replaces a consumer of its name. Returns nothing if the user declines.
+ * @param {any} json
+ * @returns {Promise<{id: string, hasTakenOver?: boolean} | undefined>}
+ */
+async function createOutput(json) {
+  try {
+    return await request("POST", OUTPUTS, { json });
+  } catch (error) {
+    if (!(error instanceof ApiError) || error.body?.error !== "output/ConsumerExists") throw error;
+  }
+  const consequence = `The queue ${json.subscription} already has a consumer ${json.subscriber}. ` +
+    "The output would send that consumer's waiting messages, and its program could no longer connect.";
+  if (!(await confirmAction("Take over the consumer?", consequence, "Take over"))) return undefined;
+  return { ...await request("POST", OUTPUTS, { json: { ...json, takeOver: true } }), hasTakenOver: true };
+}
+
 /** @param {Page} page */
 export async function renderNew(page) {
   requireChange(OUTPUTS);
@@ -151,10 +168,12 @@ export async function renderNew(page) {
       const subscriber = outputName(values.subscriber);
       if (!subscriber) throw new Error("The name needs a Latin letter or a digit.");
       const json = { ...(queue?.read(values) ?? requested), subscriber, push: editor.read(values) };
-      const { id } = await request("POST", OUTPUTS, { json });
+      const created = await createOutput(json);
+      if (!created) return;
       await queue?.problems?.save(values);
-      toast(`Created the output.${hasNoQueue ? "" : " It gets the messages that arrive from now on."}`);
-      navigate(path`#/outputs/${id}`);
+      const start = created.hasTakenOver ? "that were waiting, and all later ones" : "that arrive from now on";
+      toast(`Created the output.${hasNoQueue ? "" : ` It gets the messages ${start}.`}`);
+      navigate(path`#/outputs/${created.id}`);
     },
   },
   card({}, h("div", { class: "fields" },

@@ -57,7 +57,7 @@ const hasOwnBody = (values) => values.format !== "" && values.format !== '"value
 /** @type {Record<"selection" | "plugins" | "queue", Field[]>} For an output with its own queue, by part of the form. */
 export const OWN_QUEUE_FIELDS = {
   selection: [
-    { name: "device", label: "Device", isShown: true, example: "All", hint: "Its ID, as shown on the device's page." },
+    { name: "device", label: "Device", isShown: true, example: "All", hint: "Its external ID, or a number as in id:42." },
     { name: "deviceIdType", label: "Type of the ID", isShown: true, example: "Any", needs: "device" },
     { name: "typeFilter", label: "Types", isShown: true, example: "All", hint: "One, or several as 'a' or 'b'." },
   ],

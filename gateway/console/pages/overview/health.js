@@ -5,6 +5,7 @@ import { h } from "../../lib/dom.js";
 import { dateTime } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { mayOpen } from "../../lib/links.js";
+import { showLosses } from "../../lib/losses.js";
 import { topicPath } from "../../lib/resources.js";
 import { badge, button, card, linkButton, muted } from "../../lib/ui.js";
 
@@ -34,6 +35,7 @@ const PARTS = {
   queues: ["Queues", "Open the outputs", "#/outputs"],
   consumers: ["Consumers", "Open the queues", "#/topics"],
   endpoints: ["Outputs", "Open the outputs", "#/outputs"],
+  losses: ["Losses"],
   plugins: ["Plugins", "Open the plugins", "#/plugins"],
   streams: ["Streams", "Open the streams", "#/streams"],
   kafka: ["Kafka", "Open the streams", "#/streams"],
@@ -44,6 +46,9 @@ const PARTS = {
 const MAX_OPEN_PROBLEMS = 4;
 /** In these states, messages are being lost or cannot move on. */
 const SEVERE_STATES = ["unready", "lost", "failing", "dropped", "refused", "expiring", "offline", "silent"];
+
+/** The console has a button in place of this command. */
+const ACKNOWLEDGE_ADVICE = /; `tidegate status --acknowledge`.*/;
 
 /** @param {string} state */
 export function toneOf(state) {
@@ -70,7 +75,7 @@ export function healthBadge(health) {
  * @param {string} text
  */
 export function withCode(text) {
-  const local = text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, dateTime).replace(/ \(os error \d+\)/g, "");
+  const local = text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(time)).replace(/ \(os error \d+\)/g, "");
   return local.split(/`(tidegate [^`]*|[^`\s]+)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
 }
 
@@ -89,10 +94,10 @@ function pageOf({ part, subject }, { topics }) {
     const owner = kind === "output" && topic.output === name && topic.consumers.items[0]?.output;
     if (owner) return ["Open the output", path`#/outputs/${owner.id}`];
     const consumer = kind === "consumer" && topic.consumers.items.find((one) => `${one.name} of ${topic.name}` === name);
-    if (part === "endpoints" && consumer && consumer.output) {
+    if (part !== "consumers" && consumer && consumer.output) {
       return ["Open the output", path`#/outputs/${consumer.output.id}`];
     }
-    if (kind === "queue" ? topic.name === name : part === "consumers" && consumer) {
+    if (kind === "queue" ? topic.name === name : part !== "endpoints" && consumer) {
       return ["Open the queue", `#${topicPath(topic)}`];
     }
   }
@@ -113,7 +118,12 @@ function toProblem(checks, overview) {
     symbol: "warning",
     tone: toneOf(state),
     sentence: summary,
-    details: [remedy && h("p", null, remedy), ...checks.map(({ about }) => muted(withCode(about)))],
+    details: [
+      remedy && h("p", null, remedy),
+      ...checks.map(({ about }) => muted(withCode(about.replace(ACKNOWLEDGE_ADVICE, "")))),
+      (first.part === "losses" || ACKNOWLEDGE_ADVICE.test(about)) &&
+        button("Review and acknowledge", showLosses, { small: true }),
+    ],
     action: pageOf(first, overview) ?? PARTS[part]?.slice(1) ?? [],
   };
 }

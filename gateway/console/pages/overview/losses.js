@@ -53,6 +53,7 @@ const ORIGINS = {
       message_expired: "Their expiry interval passed",
       session_ended: "The session ended",
       forbidden: "The user lost the permission",
+      disconnected: "A bridge was disconnected",
     },
   },
   publications: {

@@ -1,7 +1,7 @@
 // The page of a subscription and its queue. It shows either alone if the other is missing or the roles hide it.
 
 import { get, path, request } from "../../lib/api.js";
-import { ON_FULL, consumerState, stateBadge, withOutputs } from "../../lib/consumers.js";
+import { ON_FULL, catchingUpNotice, consumerState, stateBadge, withOutputs } from "../../lib/consumers.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { STATES_LABEL, devicesOf } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
@@ -9,8 +9,9 @@ import { field, fields, formDialog, input, select } from "../../lib/form.js";
 import { HOUR_SECONDS, MIB, bytes, count, duration, number, rate } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { keepLoaded } from "../../lib/live.js";
+import { getLosses, lossNotices, lossesOf, lostBadge } from "../../lib/losses.js";
 import { navigate } from "../../lib/page.js";
-import { ON_FAULT, stepsOf } from "../../lib/plugins.js";
+import { onFaultText, stepsOf } from "../../lib/plugins.js";
 import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../../lib/queues.js";
 import { showReplay } from "../../lib/replay.js";
 import {
@@ -33,7 +34,10 @@ const CONSUMER_COLUMNS = [
     cell: ({ name, output }) =>
       (output ? h("a", { href: path`#/outputs/${output.id}` }, name) : h("strong", null, name)),
   },
-  { title: "State", cell: (consumer) => row(stateBadge(consumerState(consumer)), deadLetterBadge(consumer)) },
+  {
+    title: "State",
+    cell: (consumer) => row(stateBadge(consumerState(consumer)), deadLetterBadge(consumer), lostBadge(consumer.losses)),
+  },
   { title: "Waiting", kind: "number", cell: ({ messages }) => number(messages) },
   { title: "Oldest", kind: "number", cell: ({ oldestAgeSeconds }) => duration(oldestAgeSeconds) },
   { title: "Last delivery", kind: "number", cell: ({ lastAcknowledged }) => timeAgo(lastAcknowledged) },
@@ -182,7 +186,7 @@ function selectionCard(subscription) {
     ["Data", dataOf(subscription)],
     ["Types", subscription.subscriptionFilter?.typeFilter],
     ["Fragments", subscription.fragmentsToCopy?.join(", ")],
-    ["If a plugin fails", ON_FAULT[subscription.tidegate?.onFault ?? "hold"]],
+    ["If a plugin fails", onFaultText(subscription)],
   ]));
 }
 
@@ -248,10 +252,17 @@ export async function renderDetail(page, key, chosen) {
       (canReadMessages || canRemove) && { title: "Actions", kind: "actions", cell: actions },
     ],
     load: async (pageNumber) => {
-      const [latest, outputs] = await Promise.all([getTopicOf(key, signal), getOutputsOf(key, signal)]);
+      const [latest, outputs, losses] =
+        await Promise.all([getTopicOf(key, signal), getOutputsOf(key, signal), getLosses(signal)]);
       topic = latest;
-      if (topic) fill(summary, ...problems(topic, subscription?.id), statistics(topic));
-      const shown = pageOf(withOutputs(topic, outputs), pageNumber);
+      const rows = withOutputs(topic, outputs).map((consumer) =>
+        ({ ...consumer, losses: lossesOf(losses, key.name, consumer.name) }));
+      fill(summary,
+        lossNotices(lossesOf(losses, key.name), consumers.refresh),
+        rows.map(({ name, catchingUp, output }) => catchingUpNotice(name, catchingUp ?? output?.catchingUp)),
+        ...(topic ? [...problems(topic, subscription?.id), statistics(topic)] : []));
+      summary.hidden = !summary.hasChildNodes();
+      const shown = pageOf(rows, pageNumber);
       await deadLetters.update(shown.rows);
       return shown;
     },
@@ -267,7 +278,7 @@ export async function renderDetail(page, key, chosen) {
       status: key.persistence !== "persistent" && badge("In memory"),
       actions: subscription && subscriptionActions(subscription),
     }),
-    topic && summary,
+    summary,
     plugins?.held,
     h("div", { class: "columns" },
       subscription && selectionCard(subscription), topic?.persistence === "persistent" && settingsCard(topic, page)),

@@ -2,15 +2,15 @@
 
 import { path, requestExactly } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
-import { DATA_KINDS, STATES_LABEL, deviceSearch } from "../../lib/devices.js";
+import { DATA_KINDS, STATES_LABEL, checkIsNoNumber, deviceSearch } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { checkbox, field, fields, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
-import { ON_FAULT } from "../../lib/plugins.js";
+import { ON_FAULT, ON_FAULT_IN_MEMORY } from "../../lib/plugins.js";
 import { PLUGINS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, muted, pageHeader, toast } from "../../lib/ui.js";
+import { card, confirmAction, muted, pageHeader, toast } from "../../lib/ui.js";
 import { createSubscription } from "./save.js";
 
 /** @import { Page } from "../../lib/page.js" */
@@ -55,6 +55,19 @@ function onlyDeviceFields({ onlyDevice, onlyDeviceIdType }) {
 }
 
 /**
+ * Asks before a second subscription feeds a queue.
+ * @param {string} name
+ * @param {boolean} isInMemory
+ */
+async function confirmSharedQueue(name, isInMemory) {
+  const namesakes = await getAll(SUBSCRIPTIONS, undefined, { subscription: name });
+  if (!namesakes.some(({ nonPersistent }) => Boolean(nonPersistent) === isInMemory)) return true;
+  const consequence = `There is already a subscription ${name}. Both would feed one queue, ` +
+    "so its consumers would get a message twice if both select it.";
+  return confirmAction("Add to the same queue?", consequence, "Add");
+}
+
+/**
  * @param {Page} page
  * @param {string | null} id `null` for a new subscription.
  */
@@ -82,6 +95,10 @@ export async function renderForm({ root, signal }, id) {
   const policies = Object.entries(ON_FULL).map(([policy, text], index) =>
     /** @type {[string, string]} */ ([index === 0 ? "" : policy, text]));
   const onFull = field("When a new queue is full", select("onFull", policies), "An existing queue keeps its settings.");
+  const onFault = field("If a plugin fails", select("onFault", Object.entries(ON_FAULT), tidegate.onFault));
+  const onFaultInMemory = field("If a plugin fails on a message in memory",
+    select("onFaultInMemory", Object.entries(ON_FAULT_IN_MEMORY), tidegate.onFault === "pass" ? "pass" : "drop"),
+    "Only a queue on disk can keep the message.");
 
   /** @param {Record<string, any>} values */
   function update(values) {
@@ -92,6 +109,8 @@ export async function renderForm({ root, signal }, id) {
     for (const { api, box } of apiBoxes) box.hidden = api.endsWith("WithChildren") && !isForDevice;
     inventoryUpdates.hidden = isForDevice || !(values["api:managedobjects"] || values["api:*"]);
     onFull.hidden = values.nonPersistent || !hasRole("TIDEGATE_OPERATOR");
+    onFault.hidden = Boolean(values.nonPersistent || current.nonPersistent);
+    onFaultInMemory.hidden = !onFault.hidden;
     filters.sync();
     transforms.sync();
   }
@@ -114,13 +133,16 @@ export async function renderForm({ root, signal }, id) {
         includeStates: (!includeStates.hidden && values.includeStates) || undefined,
         filters: filters.read(),
         transforms: transforms.read(),
-        onFault: values.onFault,
+        onFault: onFault.hidden ? values.onFaultInMemory : values.onFault,
         inventoryUpdates: (!inventoryUpdates.hidden && values.inventoryUpdates) || undefined,
       },
     };
     const { subscription, nonPersistent } = values;
     const context = values.scope === "source" ? "mo" : "tenant";
     const source = context === "mo" ? { id: values.source } : undefined;
+    const { onlyDevice: address, onlyDeviceIdType: idType } = settings.tidegate;
+    if (address && !idType && address !== tidegate.onlyDevice) await checkIsNoNumber(address);
+    if (!id && !(await confirmSharedQueue(subscription, Boolean(nonPersistent)))) return;
     if (id) await updateSelector(path`/tidegate/v1/subscriptions/${id}`, settings);
     const savedId =
       id ?? await createSubscription({ ...settings, subscription, context, source, nonPersistent }, values.onFull);
@@ -154,8 +176,7 @@ export async function renderForm({ root, signal }, id) {
   card({ title: "Transforms" },
     muted("They change or aggregate the messages, in this order."), transforms.element),
   card({ title: "Reliability" },
-    fields(
-      field("If a plugin fails", select("onFault", Object.entries(ON_FAULT), tidegate.onFault)), !id && onFull),
+    fields(onFault, onFaultInMemory, !id && onFull),
     !id && checkbox("nonPersistent", "Keep messages only in memory (non-persistent)")));
   element.classList.add("narrow");
   const title = id ? "Edit subscription" : "New subscription";

@@ -136,7 +136,7 @@ export async function showBench(page, target, plugins) {
 
   /** Uploads the script if needed. The draft remembers that even if the next request fails. */
   function upload() {
-    return saveCode(currentCode(), world, plugins).finally(save);
+    return saveCode(currentCode(), world).finally(save);
   }
 
   /**

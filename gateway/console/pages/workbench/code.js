@@ -5,7 +5,7 @@ import { fill, h } from "../../lib/dom.js";
 import { field, input, select } from "../../lib/form.js";
 import { capitalize } from "../../lib/format.js";
 import { choicesOf, exampleSettings, fetchPluginFile } from "../../lib/plugins.js";
-import { PLUGINS, unusedName } from "../../lib/resources.js";
+import { PLUGINS, getAll, unusedName } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, notice, showError } from "../../lib/ui.js";
 import { createEditor } from "./editor.js";
@@ -66,13 +66,13 @@ export function needsUpload({ script, uploaded }) {
  * attempt to deploy does not upload it again.
  * @param {Code} code
  * @param {string} world
- * @param {any[]} plugins
  * @returns {Promise<PluginUse>}
  */
-export async function saveCode(code, world, plugins) {
+export async function saveCode(code, world) {
   const [{ plugin, script }, settings] = [code, parseSettings(code.settings)];
   if (needsUpload(code)) {
-    if (!code.version && plugins.some(({ name }) => name === plugin)) {
+    // Somebody may have taken the name since the page was opened.
+    if (!code.version && (await getAll(PLUGINS)).some(({ name }) => name === plugin)) {
       throw new Error(`There is already a plugin named ${plugin}. Choose another name for the script.`);
     }
     const options = { query: { name: plugin, world }, body: script, headers: { "Content-Type": "text/javascript" } };

@@ -589,6 +589,33 @@ async fn acknowledge_ids(fixture: &TestWriter, consumer: &ConsumerConnection, id
 }
 
 #[tokio::test]
+async fn dropped_message_is_not_lost_if_its_acknowledgement_is_late_or_uncommitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = TestWriter::open_at(dir.path(), Clock::manual(NOW)).await;
+    let topic = key("s");
+    let with_gaps = TopicSettings { gap_messages: Some(true), ..settings_with(OnFull::EvictOldest) };
+    fixture.writer.set_topic_settings(topic.clone(), with_gaps).await.unwrap();
+    let lost = |fixture: &TestWriter| fixture.topics.losses().list(None)[0].1.count;
+    let live = fixture.attach(&topic, "live").await.unwrap();
+    append(&fixture, &topic, 10).await;
+    let ids = live.claim(4, usize::MAX);
+    assert!(live.acknowledge(ids[0]), "the writer does not learn of this acknowledgement");
+    append(&fixture, &topic, 6).await;
+    assert_eq!(lost(&fixture), 5);
+    for _ in 0..2 {
+        live.acknowledge(ids[1]);
+        assert_eq!(lost(&fixture), 4);
+    }
+    assert_eq!(claim_all(&fixture, &live).await.1[0], "live CREATE 4 \"evicted\" 0-0");
+    drop(live);
+    fixture.close().await;
+
+    let fixture = TestWriter::open_at(dir.path(), Clock::manual(NOW)).await;
+    assert_eq!(lost(&fixture), 4, "a stop saves the corrected count");
+    fixture.close().await;
+}
+
+#[tokio::test]
 async fn gap_precedes_newer_messages() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open_at(dir.path(), Clock::manual(NOW)).await;
