@@ -59,7 +59,7 @@ test("subscriptions, outputs and queues", async (t) => {
     const { source, tidegate } = await gateway.api("GET", `/notification2/subscriptions/${subscriptionId}`);
     assert.equal(source.id, device.id);
     assert.deepEqual(tidegate.filters.map(({ plugin }) => plugin), ["sampling", "threshold"]);
-    assert.deepEqual((await gateway.api("GET", TOPIC)).settings, { onFull: "evict-oldest", gapMessages: true });
+    assert.deepEqual((await gateway.api("GET", TOPIC)).settings, { origin: "tidegate" });
   });
 
   await t.test("an edit keeps exact numbers and the fields that the form lacks", async () => {
@@ -86,13 +86,14 @@ test("subscriptions, outputs and queues", async (t) => {
 
   await t.test("an existing topic keeps its settings, and a new one takes the chosen policy", async () => {
     await gateway.api("PUT", "/tidegate/v1/topics/persistent/old", { ttlSeconds: 600 });
-    for (const [name, settings] of [["old", { ttlSeconds: 600 }], ["fresh", { onFull: "park", gapMessages: true }]]) {
+    for (const [name, settings] of [["old", { ttlSeconds: 600 }], ["fresh", { onFull: "park" }]]) {
       await visit(page, "#/subscriptions/new");
       await label("Name").fill(name);
       await label("When a new queue is full").selectOption("park");
       await click("Create subscription");
       await seePage(name);
-      assert.deepEqual((await gateway.api("GET", `/tidegate/v1/topics/persistent/${name}`)).settings, settings);
+      const topic = await gateway.api("GET", `/tidegate/v1/topics/persistent/${name}`);
+      assert.deepEqual(topic.settings, { origin: "tidegate", ...settings });
     }
     await click("Delete");
     await confirm("Delete");
@@ -340,7 +341,7 @@ test("subscriptions, outputs and queues", async (t) => {
     await builder.getByLabel("Name").fill("mine");
     await click("Create subscription", builder);
     await builder.getByText("No outputs.").waitFor();
-    assert.equal((await gateway.api("GET", "/tidegate/v1/topics/persistent/mine")).policy.onFull, "evict-oldest");
+    assert.equal((await gateway.api("GET", "/tidegate/v1/topics/persistent/mine")).policy.onFull, "refill");
     await visit(builder, "#/subscriptions");
     assert.deepEqual(await builder.locator("td:first-child").allTextContents(), ["cloud", "old", "means", "mine"]);
     await visit(builder, "#/outputs");

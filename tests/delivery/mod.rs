@@ -5,6 +5,7 @@ mod consumers;
 mod dashboards;
 #[cfg(target_os = "linux")]
 mod home_assistant;
+mod keeping_queues;
 pub(crate) mod live_stream;
 pub(crate) mod losses;
 mod named_subscriptions;

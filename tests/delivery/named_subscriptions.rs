@@ -33,7 +33,7 @@ async fn a_subscription_is_created_with_a_file_and_managed_by_its_name() {
     assert_fails(&gateway, "subscription create a.b", "must consist of");
     assert_fails(&gateway, "subscription create refused --filter missing", "missing");
     let queues = succeed(&gateway, "queue list");
-    assert!(queues.contains("evict-oldest") && !queues.contains("refused"), "{queues}");
+    assert!(queues.contains("refill") && !queues.contains("refused"), "{queues}");
     succeed(&gateway, "subscription update hot-readings --on-fault drop");
     let stored = gateway.get("/tidegate/v1/subscriptions/hot-readings").await.expect(200).text();
     assert!(stored.contains(r#"{"limit":20.50}"#) && stored.contains(r#""onFault":"drop""#), "{stored}");

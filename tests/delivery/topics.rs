@@ -73,7 +73,7 @@ async fn invalid_setting_error_names_the_field() {
         (json!({"quotaBytes": 1.5}), "quotaBytes: must be a whole number"),
         (json!({"quotaBytes": "1"}), "quotaBytes: must be a whole number"),
         (json!({"ttlSeconds": -1}), "ttlSeconds: must be a whole number"),
-        (json!({"onFull": "drop"}), "onFull: must be reject, evict-oldest or park"),
+        (json!({"onFull": "drop"}), "onFull: must be reject, evict-oldest, park or refill"),
         (json!({"onFull": 1}), "onFull: must be a string"),
         (json!({"gapMessages": "yes"}), "gapMessages: must be true or false"),
         (json!({"quota": 1}), "quota: is not a setting"),

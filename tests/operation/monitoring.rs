@@ -308,7 +308,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
     picky.set_default(MockReply::Text(500, "quoted reading".to_owned()));
     gateway.measure(&device, "t", 4).await;
     let resume =
-        format!("archive of Pumps: messages wait until they expire; continue with `tidegate output enable {archive}`");
+        format!("archive of Pumps: messages wait in its queue; continue with `tidegate output enable {archive}`");
     let failing = [("failing", "quoted reading"), ("failing", "uplink of Idle: cannot exchange operations")];
     wait_for_lines(&[failing[0], failing[1], ("rejected", &advice), ("paused", &resume)]).await;
     let (is_healthy, output) = run_status(&gateway);

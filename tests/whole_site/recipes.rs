@@ -113,7 +113,7 @@ pub(super) fn commands(destinations: &Destinations) -> Vec<Recipe> {
         Recipe::line("inputs.md", "--webhook"),
         Recipe::line("devices.md", "'stat/+/RESULT'"),
         Recipe::line("plugins.md", "'tanks/+'"),
-        Recipe::block("consumers.md", "--count 0"),
+        Recipe::block("consumers.md", "subscription create readings"),
         Recipe::line("phone-alerts.md", "ntfy.sh").replace("https://ntfy.sh", &hooks),
         // The site file already has outputs with these two names.
         Recipe::line("outputs.md", "hooks.example/readings")

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { messageSubject } from "./devices.js";
 import { fill, h, isolate } from "./dom.js";
-import { bytes, count, dateTime, number, sentenceCase } from "./format.js";
+import { bytes, count, dateTime, duration, number, sentenceCase } from "./format.js";
 import { heldCard } from "./held-messages.js";
 import { ownFieldsText } from "./json.js";
 import { follow, keepLoaded } from "./live.js";
@@ -15,16 +15,36 @@ import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, li
 
 const MAX_MESSAGES = 50;
 
+/**
+ * The size at which a queue is full. Unknown for a queue that has no quota and keeps no messages.
+ * @param {any} topic
+ * @returns {number | undefined}
+ */
+export function capacityBytes({ figures, policy }) {
+  return figures.capacityBytes ?? policy.quotaBytes;
+}
+
 /** @param {any} topic */
-export function usedShare({ persistence, figures, policy }) {
-  return persistence === "persistent" ? Math.min(figures.bytes / policy.quotaBytes, 1) : 0;
+export function usedShare(topic) {
+  return topic.persistence === "persistent" ? Math.min(topic.figures.bytes / (capacityBytes(topic) || 1), 1) : 0;
+}
+
+/** @param {number | undefined} quotaBytes */
+export function quotaText(quotaBytes) {
+  return quotaBytes === undefined ? "Its share of the store" : bytes(quotaBytes);
+}
+
+/** @param {number | undefined} ttlSeconds */
+export function timeToLiveText(ttlSeconds) {
+  return ttlSeconds === undefined ? "Messages do not expire" : duration(ttlSeconds);
 }
 
 /** @param {any} topic */
 export function quotaUse(topic) {
   if (topic.persistence !== "persistent") return `${bytes(topic.figures.bytes)} in memory`;
+  if (capacityBytes(topic) === undefined) return bytes(topic.figures.bytes);
   return [meter(usedShare(topic), usedShare(topic) < NEARLY_FULL ? "info" : "bad"),
-    `${bytes(topic.figures.bytes)} of ${bytes(topic.policy.quotaBytes)}`];
+    `${bytes(topic.figures.bytes)} of ${bytes(capacityBytes(topic))}`];
 }
 
 /** @param {any} message */

@@ -12,7 +12,9 @@ import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { getLosses, lossNotices, lossesOf, lostBadge } from "../lib/losses.js";
 import { navigate } from "../lib/page.js";
 import { describeUse, stepsOf } from "../lib/plugins.js";
-import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../lib/queues.js";
+import {
+  pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, usedShare, watchCard,
+} from "../lib/queues.js";
 import { showReplay } from "../lib/replay.js";
 import { NEARLY_FULL, OUTPUTS, canChange, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
@@ -196,8 +198,8 @@ async function renderDetail({ root, signal }, id) {
     fill(summary, ...summaryOf(output, refresh));
     const { quotaBytes, ttlSeconds, onFull } = output.topic?.policy ?? output;
     fill(queue, facts([
-      ["Quota", output.topic ? quotaUse(output.topic) : bytes(quotaBytes)],
-      ["Time to live", duration(ttlSeconds)],
+      ["Quota", output.topic ? quotaUse(output.topic) : quotaText(quotaBytes)],
+      ["Time to live", timeToLiveText(ttlSeconds)],
       ["When full", ON_FULL[onFull]],
     ]));
   }

@@ -84,12 +84,15 @@ struct QueueChange {
     /// How long to keep an unacknowledged message
     #[arg(long, value_name = "SECONDS")]
     ttl_seconds: Option<String>,
-    /// What to do when the quota is reached: reject, evict-oldest or park
+    /// What to do when the quota is reached: refill, evict-oldest, park or reject
     #[arg(long, value_name = "POLICY")]
     on_full: Option<String>,
     /// Whether consumers get a gap message for messages that they missed: true or false
     #[arg(long, value_name = "BOOL")]
     gap_messages: Option<String>,
+    /// Whose defaults the queue has: tidegate or cumulocity
+    #[arg(long, value_name = "ORIGIN")]
+    origin: Option<String>,
 }
 
 /// What a table calls a queue. The spellings of version 0.4 keep "topic", because scripts may read their output.
@@ -150,9 +153,14 @@ async fn update(
     change: QueueChange,
     term: QueueTerm,
 ) -> anyhow::Result<()> {
-    let QueueChange { name, quota_bytes, ttl_seconds, on_full, gap_messages } = change;
-    let fields =
-        [("quotaBytes", quota_bytes), ("ttlSeconds", ttl_seconds), ("onFull", on_full), ("gapMessages", gap_messages)];
+    let QueueChange { name, quota_bytes, ttl_seconds, on_full, gap_messages, origin } = change;
+    let fields = [
+        ("quotaBytes", quota_bytes),
+        ("ttlSeconds", ttl_seconds),
+        ("onFull", on_full),
+        ("gapMessages", gap_messages),
+        ("origin", origin),
+    ];
     let body: Map<_, _> =
         fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect();
     let queue = client.put(&scope.queue_path(&Persistence::Persistent.into(), &name), &body).await?;
@@ -204,8 +212,8 @@ fn cells(queue: &Topic) -> Vec<String> {
         figures.messages.to_string(),
         figures.held_messages.to_string(),
         figures.bytes.to_string(),
-        policy.quota_bytes.to_string(),
-        format_duration(policy.ttl_seconds),
+        optional_cell(policy.quota_bytes.or(figures.capacity_bytes).map(|bytes| bytes.to_string())),
+        duration_cell(policy.ttl_seconds),
         policy.gap_messages.to_string(),
         duration_cell(figures.oldest_age_seconds),
         duration_cell(figures.expires_in_seconds),

@@ -66,7 +66,7 @@ async fn updates_and_a_kill_keep_waiting_messages() {
     let shown = get(&gateway, &path).await;
     assert_eq!((&shown["ownsQueue"], &shown["apis"]), (&json!(true), &json!(["measurements"])));
     assert_eq!(gateway.put(&path, &shown).await.expect(200).json(), shown);
-    let policy = json!({"quotaBytes": 256 << 20, "ttlSeconds": 129_600, "onFull": "evict-oldest", "gapMessages": true});
+    let policy = json!({"onFull": "refill", "gapMessages": true});
     assert_eq!(get(&gateway, QUEUE).await["policy"], policy);
 
     gateway.measure(&device, "a", 1).await;
@@ -194,9 +194,11 @@ async fn each_limit_on_counts_applies() {
 }
 
 #[tokio::test]
-async fn only_an_operator_gets_more_of_the_disk() {
+async fn only_an_operator_exceeds_the_limits_of_the_tenant() {
     let (gateway, endpoint) = start("").await;
     gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN").await;
+    let limits = json!({"quotaBytes": 25 << 20, "ttlSeconds": 3_600});
+    gateway.put("/tidegate/v1/tenants/edge/backlog", &limits).await.expect(200);
     for field in ["quotaBytes", "ttlSeconds"] {
         let site = json!({"outputs": {"hook": {"uri": endpoint.url("/in"), field: 1 << 29}}});
         for call in [gateway.post(OUTPUTS, &request(&endpoint, &json!({field: 1 << 29}))), gateway.put(SITE, &site)] {
@@ -276,7 +278,7 @@ async fn site_file_applies_exports_and_prunes_one_item() {
     write_site("quotaBytes = 1");
     expect_plain(&gateway, "apply site.toml", 0, &["update output hook", "keeps quotaBytes for now"]);
     assert_eq!(value_of(&endpoint.next().await.json()), 2);
-    assert_eq!(get(&gateway, QUEUE).await["policy"]["ttlSeconds"], 129_600);
+    assert_eq!(get(&gateway, QUEUE).await["policy"]["ttlSeconds"], Value::Null);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -299,7 +301,7 @@ async fn commands_need_only_a_uri_and_a_format() {
 
     expect_plain(&gateway, "output update influx --device insdie", 0, &["there is no device insdie yet"]);
     expect_plain(&gateway, r#"output update influx --reset device --transform window={"seconds":3600}"#, 0, &[]);
-    let shown = expect_plain(&gateway, "output show influx", 0, &["window", "quotaBytes: 268435456"]);
+    let shown = expect_plain(&gateway, "output show influx", 0, &["window", "state: paused"]);
     assert!(!shown.contains("insdie"), "{shown}");
     gateway.measure(&device, "t", 22).await;
     expect_plain(&gateway, "output update influx --reset transforms", 1, &["with --discard-state"]);

@@ -128,7 +128,7 @@ async fn site_is_created_updated_in_place_and_pruned() {
     let from_windows = format!("\u{feff}{}", site.replace('\n', "\r\n"));
     write(&gateway, "token.txt", "\u{feff}Bearer one\r\n");
     assert_eq!(apply(&gateway, &from_windows, &[]), ["no changes, 4 unchanged"]);
-    let policy = json!({"quotaBytes": 256 << 20, "ttlSeconds": 129_600, "onFull": "evict-oldest", "gapMessages": true});
+    let policy = json!({"onFull": "refill", "gapMessages": true});
     assert_eq!(get(&gateway, "/tidegate/v1/topics/persistent/cloud").await["policy"], policy);
 
     // Two messages wait at the output, and one is held by the input.
@@ -311,13 +311,13 @@ async fn roles_tenants_and_limits_apply() {
     let pruned = changes(as_ann(&format!("{SITE}?prune=true&dryRun=true"), &json!({})).await);
     assert_eq!(pruned, ["delete subscription cloud", "delete output uplink (cloud)"]);
 
-    // Another tenant has a site of its own, and gets no more of the disk.
+    // Another tenant has a site of its own.
     let (before, keeper) = (get(&gateway, SITE).await, gateway.tenant("plant").await);
     let site = json!({"subscriptions": {"cloud": {}}, "outputs": {"uplink": output}});
     assert_eq!(changes(gateway.put(&format!("{SITE}?prune=true"), &site).user(&keeper, PASSWORD).await), rest);
     assert_eq!(gateway.get(SITE).user(&keeper, PASSWORD).await.expect(200).json(), site);
     let topic = get(&gateway, "/tidegate/v1/topics/persistent/cloud?tenant=plant").await;
-    assert_eq!(topic["settings"], json!({"onFull": "evict-oldest", "gapMessages": true}));
+    assert_eq!(topic["settings"], json!({"origin": "tidegate"}));
     assert_eq!(get(&gateway, SITE).await, before);
 
     let shared = json!({"streams": {"rain": {"tenants": ["edge", "plant"]}, "snow": {}}});

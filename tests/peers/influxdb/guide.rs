@@ -77,11 +77,11 @@ impl Terminal {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
-    let [subscribe, create_consumer, publish, receive, replay] =
+    let [subscribe, create_input, publish, receive, replay] =
         blocks(section(README, "Filter readings and consume them"), "sh");
     let [show_device] = blocks(section(README, "Run a whole site"), "sh");
     let mut terminal = Terminal::open().await;
-    terminal.paste(&[subscribe, create_consumer, publish].concat());
+    terminal.paste(&[subscribe, create_input, publish].concat());
 
     // The README says that the message waits on disk.
     terminal.gateway.kill9();

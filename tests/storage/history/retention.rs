@@ -159,6 +159,28 @@ async fn old_history_gives_way_in_the_largest_tenant_first_and_sixty_days_stay()
 }
 
 #[tokio::test]
+async fn a_forgotten_subscription_costs_no_old_history() {
+    let gateway = start("").await;
+    let device = gateway.device("filler").await;
+    post_large(&gateway, USER, &[700, 200]).await;
+    while gateway.metric("tidegate_store_used_bytes").await < 0.5 * f64::from(STORE_BYTES) {
+        assert!(add_event(&gateway, &device).await);
+    }
+    assert!(gateway.run(&["subscription", "create", "forgotten", "--apis", "events"], "").0);
+    for _ in 0..40 {
+        let queued = gateway.post("/event/events", &event(&device, "t", &"x".repeat(40_000)));
+        queued.header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.expect(201);
+    }
+    assert!(gateway.metric("tidegate_store_used_bytes").await > 0.8 * f64::from(STORE_BYTES));
+
+    // An expiry shows that the background jobs have had time to look at the store.
+    gateway.put("/tidegate/v1/topics/persistent/forgotten", &json!({"ttlSeconds": 2})).await.expect(200);
+    eventually("the queue is empty", async || (gateway.metric("tidegate_topic_messages").await == 0.0).then_some(()))
+        .await;
+    assert_eq!(ages(&gateway, USER).await, [200, 700]);
+}
+
+#[tokio::test]
 async fn a_chosen_time_is_never_cut_short_and_can_be_changed_in_a_full_store() {
     // The same number of days as the default.
     let gateway = start("[retention]\nmeasurements_days = 730").await;

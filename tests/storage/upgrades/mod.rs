@@ -1,5 +1,6 @@
 //! Upgrading the databases of earlier releases.
 
+mod queues;
 mod rules;
 
 use std::fs::{self, File};
@@ -168,7 +169,7 @@ async fn assert_data_is_intact(gateway: &Gateway, endpoint: &mut MockEndpoint, f
     assert_eq!(get("/alarm/alarms?source=1000").await["alarms"][0]["count"], 2);
     assert_eq!(get("/devicecontrol/operations?deviceId=1000").await["operations"][0]["status"], "PENDING");
     assert_eq!(get("/user/currentUser").await["firstName"], "Ann");
-    assert_eq!(get("/tidegate/v1/topics/persistent/Sub1").await["settings"]["onFull"], "evict-oldest");
+    assert_eq!(get("/tidegate/v1/topics/persistent/Sub1").await["settings"]["quotaBytes"], 1 << 20);
     for (_, _, path, found) in LATER_ROWS.iter().filter(|(since, ..)| *since <= format) {
         let response = gateway.get(path).await.expect(200).text();
         assert!(response.contains(found), "{found} is not in {response}");

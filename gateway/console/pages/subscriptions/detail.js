@@ -6,13 +6,15 @@ import { deleteButton } from "../../lib/delete-button.js";
 import { STATES_LABEL, devicesOf } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, fields, formDialog, input, select } from "../../lib/form.js";
-import { HOUR_SECONDS, MIB, bytes, count, duration, number, rate } from "../../lib/format.js";
+import { HOUR_SECONDS, MIB, count, duration, number, rate } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { keepLoaded } from "../../lib/live.js";
 import { getLosses, lossNotices, lossesOf, lostBadge } from "../../lib/losses.js";
 import { navigate } from "../../lib/page.js";
 import { onFaultText, stepsOf } from "../../lib/plugins.js";
-import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../../lib/queues.js";
+import {
+  pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, usedShare, watchCard,
+} from "../../lib/queues.js";
 import { showReplay } from "../../lib/replay.js";
 import {
   NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, consumerUrl, getAll, getOutputsOf, getTopicOf, newOutputAddress,
@@ -49,11 +51,13 @@ function deadLetterBadge({ deadLetters, output }) {
   return total > 0 && badge(count(total, "dead letter"), "warning");
 }
 
-/** @param {{persistence: string, name: string}} item */
+/** @param {{persistence: string, name: string, figures?: any}} item */
 function noConsumers(item) {
   const isReadable = !item.name.includes(":");
   const text = [
-    "A queue keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.",
+    item.figures?.awaitsFirstConsumer
+      ? "The queue keeps its messages for its first consumer: an output, or a WebSocket or MQTT client."
+      : "This queue keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.",
     isReadable && [" Your program can subscribe to the MQTT topic ", code(`notification2/${item.name}/message`), "."],
   ];
   const add = canManageDelivery() && linkButton("Add an output", newOutputAddress(item), { kind: "primary" });
@@ -138,7 +142,7 @@ async function editSettings(topic, page) {
     },
   },
   fields(
-    field("Quota in MiB", amount("quotaBytes", MIB), "Size it for the longest outage."),
+    field("Quota in MiB", amount("quotaBytes", MIB), "A queue never exceeds its share of the store."),
     field("Time to live in hours", amount("ttlSeconds", HOUR_SECONDS),
       "Older messages are deleted, even if they still wait.")),
   field("When full", select("onFull", [["", "Default"], ...Object.entries(ON_FULL)], settings.onFull)),
@@ -156,8 +160,8 @@ function settingsCard(topic, page) {
   const actions = hasRole("TIDEGATE_OPERATOR") && !topic.output &&
     button("Edit settings", () => editSettings(topic, page), { small: true });
   return card({ title: "Queue", actions }, facts([
-    ["Quota", bytes(policy.quotaBytes)],
-    ["Time to live", duration(policy.ttlSeconds)],
+    ["Quota", quotaText(policy.quotaBytes)],
+    ["Time to live", timeToLiveText(policy.ttlSeconds)],
     ["When full", ON_FULL[policy.onFull]],
     ["Gap messages", policy.gapMessages ? "On: consumers learn how many messages they have lost"
       : "Off, unless a subscription turns them on"],

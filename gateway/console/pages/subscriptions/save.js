@@ -23,7 +23,7 @@ export async function createSubscription(body, onFull) {
     return changes.some((/** @type {any} */ { action, kind }) => action === "create" && kind === "topic");
   };
   if (body.nonPersistent || !(await startsTopic())) return (await request("POST", CREATE_PATH, { json: body })).id;
-  await applySite({ ...json, ...(onFull && { topics: { [name]: { onFull } } }) }, false);
+  await applySite({ ...json, ...(onFull && { topics: { [name]: { origin: "tidegate", onFull } } }) }, false);
   const created = await getAll(SUBSCRIPTIONS, undefined, { subscription: name });
   return created.find(({ nonPersistent }) => !nonPersistent).id;
 }

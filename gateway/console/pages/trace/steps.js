@@ -4,6 +4,7 @@ import { path } from "../../lib/api.js";
 import { consumerState, withOutputs } from "../../lib/consumers.js";
 import { h, isolate } from "../../lib/dom.js";
 import { bytes, count } from "../../lib/format.js";
+import { capacityBytes } from "../../lib/queues.js";
 import { NEARLY_FULL, canReadTopics, describeSelector, newOutputAddress, topicPath } from "../../lib/resources.js";
 
 /** @import { Child } from "../../lib/dom.js" */
@@ -134,12 +135,13 @@ function topicSteps({ outcome, topic, wanted, fits, frames, formatLosses = [] },
   /** @type {Action | false} */
   const open = canReadTopics() && ["Open the queue", `#${topicPath(topic)}`];
   if (!wanted) {
-    const text = "A queue keeps messages only while it has a consumer. Add an output, or connect a client.";
+    const text = "This queue keeps messages only while it has a consumer. Add an output, or connect a client.";
     return [stop(`The queue “${name}” has no consumer`, text, ["Add an output", newOutputAddress(topic)])];
   }
   const quota = topic.persistence === "persistent"
-    ? `${bytes(figures.bytes)} of its quota of ${bytes(policy.quotaBytes)} are used.` : "It is kept in memory only.";
-  const exceedsQuota = frames.some((/** @type {any} */ frame) => frame.bytes > policy.quotaBytes);
+    ? `${bytes(figures.bytes)} of its quota of ${bytes(capacityBytes(topic))} are used.` : "It is kept in memory only.";
+  const exceedsQuota = policy.onFull !== "refill" &&
+    frames.some((/** @type {any} */ frame) => frame.bytes > policy.quotaBytes);
   if (!fits && (policy.onFull === "reject" || exceedsQuota)) {
     const text = `${quota} Start or remove the consumer that is furthest behind, or raise the quota.`;
     return [stop(`The queue “${name}” is full and refuses it`, text, open)];
@@ -151,7 +153,7 @@ function topicSteps({ outcome, topic, wanted, fits, frames, formatLosses = [] },
   const stored = fits ? pass(`The queue “${name}” stores ${isLater ? "later results" : "it"}`, quota)
     : { title: `The queue “${name}” is full, and drops old messages`, tone: "warning", text: quota, action: open };
   // The size of a later result is unknown, so `fits` says little about it.
-  if (isLater && policy.onFull === "reject" && figures.bytes >= NEARLY_FULL * policy.quotaBytes) {
+  if (isLater && policy.onFull === "reject" && figures.bytes >= NEARLY_FULL * figures.capacityBytes) {
     Object.assign(stored, { title: `The queue “${name}” is nearly full`, tone: "warning", action: open });
   }
   const steps = consumers.slice(0, MAX_LISTED).map(({ name, output, text, tone, advice, messages }) => {

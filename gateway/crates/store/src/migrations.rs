@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 70] = files![
+const FILES: [(&str, &str); 71] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -85,6 +85,7 @@ const FILES: [(&str, &str); 70] = files![
     "0069_late_measurements",
     "0070_mqtt_packet_ids",
     "0071_losses",
+    "0072_queue_origin",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -120,7 +121,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 70] = [
+    const RELEASED: [(i64, &str); 71] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -191,5 +192,6 @@ mod tests {
         (69, "a5cb3c988f3a"),
         (70, "6e9acb691ac1"),
         (71, "f417227140c9"),
+        (72, "acda0870d7d0"),
     ];
 }

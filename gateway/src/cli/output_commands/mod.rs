@@ -127,7 +127,7 @@ struct UpdateArgs {
 struct QueueOptions {
     #[command(flatten)]
     selection: SelectionOptions,
-    /// Size of the output's queue; a full queue drops its oldest messages
+    /// Maximum size of the output's queue (default: its share of the store)
     #[arg(long, help_heading = SELECTION_HEADING, value_name = "BYTES")]
     quota_bytes: Option<u64>,
     /// How long a message may wait in the queue

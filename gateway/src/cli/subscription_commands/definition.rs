@@ -151,9 +151,7 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
     let created = definition.save(client, Method::POST, "/tidegate/v1/subscriptions", selection).await?;
     print_change("created", created, json)?;
     if !json && !non_persistent {
-        eprint(&format!(
-            "it keeps messages once it has a consumer; try `tidegate listen --subscription {name} --subscriber me`"
-        ));
+        eprint(&format!("to receive its messages, try `tidegate listen --subscription {name} --subscriber me`"));
     }
     Ok(())
 }

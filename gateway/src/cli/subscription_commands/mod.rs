@@ -42,7 +42,7 @@ enum SubscriptionCommand {
     Create(Box<CreateArgs>),
     /// Change the given options of a subscription; its consumers and pending messages remain
     Update(Box<UpdateArgs>),
-    /// Delete a subscription, or all that feed a queue; the queue's consumers and pending messages remain
+    /// Delete a subscription, or all that feed a queue; the queue's consumers remain, with their pending messages
     Delete(SubscriptionSelection),
     /// Like `delete`, but prints what version 0.4 printed
     #[command(hide = true)]

@@ -16,7 +16,7 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::topics::store_settings;
-use crate::site_file::queue_policy::site_file_defaults;
+use crate::site_file::queue_policy::settings_with_origin;
 use crate::{AdminRoute, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -26,7 +26,8 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 fn describe_create() -> Operation {
     NewSubscription::describe("Create a subscription").description(
         "Like `POST /notification2/subscriptions`, but the name can also have hyphens and underscores. A new persistent \
-         topic drops its oldest messages when it is full, and has gap messages, unless the tenant has other defaults.",
+         topic gets the origin `tidegate`: it keeps messages for its first consumer, they do not expire, and it may use \
+         its share of the store.",
     )
 }
 
@@ -36,16 +37,15 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let Subscription { subscription: name, non_persistent, .. } = &new.subscription;
     let key =
         Arc::new(TopicKey { tenant: tenant.clone(), name: name.as_str().into(), non_persistent: *non_persistent });
-    let is_unused = || !app.routes.has_route_to(&key) && app.topics.get(&key).is_none();
-    if key.non_persistent || !is_unused() || app.topics.topic_settings(&key) != TopicSettings::default() {
-        return new.create(&app, &caller).await;
-    }
-    // The settings come first, because they do no harm without the subscription.
-    audit::suspended(store_settings(&app, &key, |_| Ok(site_file_defaults(&app, tenant, false)))).await?;
+    let Some(settings) = settings_with_origin(&app, &key) else { return new.create(&app, &caller).await };
+    let store_origin =
+        |origin| audit::suspended(store_settings(&app, &key, move |current| Ok(TopicSettings { origin, ..current })));
+    // The origin comes first, because it does no harm without the subscription.
+    store_origin(settings.origin).await?;
     let created = new.create(&app, &caller).await;
-    if created.is_err() && is_unused() {
+    if created.is_err() && !app.routes.has_route_to(&key) {
         // The caller needs the first error.
-        let _ = audit::suspended(store_settings(&app, &key, |_| Ok(TopicSettings::default()))).await;
+        let _ = store_origin(None).await;
     }
     created
 }

@@ -18,6 +18,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parameter, reject_unknown_parameters};
 use tidegate_core::response::read_response;
+use tidegate_core::subscriptions::queues;
 use tidegate_server::access::accounts::{Account, TenantRow, TenantTable, check_tenant_name};
 use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
 use tidegate_server::http::caller::Caller;
@@ -242,6 +243,7 @@ async fn delete(
     for route in app.routes.list(&tenant) {
         app.deactivate_subscription(&tenant, route.id);
     }
+    queues::remove_orphaned(&app).await;
     for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
         app.plugins.quarantine().lift(&tenant, &plugin);
     }

@@ -107,7 +107,7 @@ pub(crate) async fn list_subscribers(
     let name = parameter(&query, "name").unwrap_or_default();
     let mut consumers = Vec::new();
     if let Some(stats) = app.topics.topic_statistics(&key) {
-        let quota = stats.policy.quota_bytes;
+        let quota = reported_quota(&stats);
         consumers.extend(
             stats
                 .consumers
@@ -190,9 +190,14 @@ fn render_topic(app: &AdminState, key: &Arc<TopicKey>) -> Value {
             topic.consumers.iter().filter(|consumer| consumer.clients > 0).count() as u64
         }),
         "backlogSize": int_stat(|topic| topic.bytes),
-        "backlogUsagePercentage": float_stat(|topic| percentage(topic.bytes, topic.policy.quota_bytes)),
+        "backlogUsagePercentage": float_stat(|topic| percentage(topic.bytes, reported_quota(topic))),
         "unackMsgBacklog": int_stat(|topic| topic.consumers.iter().map(|consumer| consumer.backlog_messages).sum()),
     })
+}
+
+/// A topic without a quota reports its share of the store.
+fn reported_quota(topic: &TopicStatistics) -> u64 {
+    topic.policy.quota_bytes.unwrap_or(topic.quota_bytes)
 }
 
 fn render_subscriber(consumer: &ConsumerStatistics, quota_bytes: u64) -> Value {

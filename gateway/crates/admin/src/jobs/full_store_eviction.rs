@@ -92,10 +92,15 @@ impl Eviction {
 
     /// Deletes one batch if the store is above a limit. Otherwise returns how long the next check can wait.
     async fn check(&mut self) -> Result<Option<Duration>, BackgroundJobError> {
+        let yielding_before = self.app.topics.yielding_disk_bytes();
         let size = DatabaseSize::measure(&self.app.store).await?;
         let time_to_reach = |limit: u64| Duration::from_millis(limit.saturating_sub(size.used()) / MAX_BYTES_PER_MS);
         let mut delay = MAX_INTERVAL;
         if self.app.retention.get().yields_space() {
+            // These queues give way to history, so their space counts as free. They can grow or shrink while the store
+            // is measured, so the larger of two readings counts.
+            let yielding_bytes = yielding_before.max(self.app.topics.yielding_disk_bytes());
+            let size = DatabaseSize { free: size.free + yielding_bytes.min(size.used()), ..size };
             let kept_bytes = kept_copy_bytes(&self.app.store);
             let now_ms = self.app.clock.monotonic_ms();
             let limit = self.old_history.update_limit(size, kept_bytes, &self.app.config.store, now_ms);

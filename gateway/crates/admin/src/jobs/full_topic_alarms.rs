@@ -125,7 +125,7 @@ impl FullTopicMonitor {
         let quota_bytes = topic.quota_bytes();
         match on_full {
             OnFull::Reject => topic.bytes() + needed_bytes.max(quota_bytes * CLEAR_FREE_PERCENT / 100) <= quota_bytes,
-            OnFull::EvictOldest | OnFull::Park => needed_bytes <= quota_bytes,
+            OnFull::EvictOldest | OnFull::Park | OnFull::Refill => needed_bytes <= quota_bytes,
         }
     }
 

@@ -80,6 +80,7 @@ impl TenantCleanup {
         let removed_ms =
             if tenant.removed_ms > now_ms { now_ms - self.clock.monotonic_ms() } else { tenant.removed_ms };
         let has_elapsed = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
+        self.topics.mark_tenant_removed(&tenant.name);
         let topics = self.topics.statistics(Some(&tenant.name));
         for topic in &topics {
             // The queue of an NGSI-LD subscription is deleted with the subscription.

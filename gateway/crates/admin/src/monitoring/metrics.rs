@@ -294,7 +294,8 @@ mod tests {
         };
         TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
-            policy: TopicPolicy { quota_bytes: 100, ttl_seconds: 4, on_full: OnFull::Reject, gap_messages: false },
+            policy: TopicPolicy::cumulocity(100, 4),
+            awaits_first_consumer: false,
             quota_bytes: 100,
             messages: bytes / 10,
             bytes,

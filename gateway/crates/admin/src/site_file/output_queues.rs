@@ -12,7 +12,6 @@ use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::plan::{Planner, SiteFileChange};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
-use super::queue_policy::{policy_of, site_file_defaults};
 use super::subscriptions::{
     PluginLists, add_plugin_lists, check_built_in_plugins, check_plugins, check_update, resolve_plugins,
     take_plugin_lists,
@@ -63,8 +62,8 @@ impl PlannedQueue {
     }
 
     /// The form in which the queue is compared with [`active_fields`].
-    pub(super) fn canonical(&self, app: &AdminState, tenant: &Tenant) -> Fields {
-        let mut fields = render_with_limits(app, tenant, self.spec.clone(), self.settings);
+    pub(super) fn canonical(&self, app: &AdminState, queue: &TopicKey) -> Fields {
+        let mut fields = render_with_limits(app, queue, self.spec.clone(), self.settings);
         add_plugin_lists(&mut fields, self.plugins.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
         fields
     }
@@ -109,16 +108,15 @@ pub(super) fn active_fields(app: &AdminState, output: &Output, render_plugin: im
 
 /// Omits the limits that equal their defaults.
 pub(super) fn export(app: &AdminState, output: &Output, labels: &PluginLabels) -> Fields {
-    let tenant = &output.topic.tenant;
-    let defaults = render_with_limits(app, tenant, OutputQueueSpec::default(), site_file_defaults(app, tenant, true));
+    let defaults = render_with_limits(app, &output.topic, OutputQueueSpec::default(), TopicSettings::default());
     let mut fields = active_fields(app, output, |named| labels.render(named));
     fields.retain(|name, value| defaults.get(name) != Some(value));
     fields
 }
 
-fn render_with_limits(app: &AdminState, tenant: &Tenant, spec: OutputQueueSpec, settings: TopicSettings) -> Fields {
-    let policy = policy_of(app, tenant, settings);
-    render(OutputQueueSpec { quota_bytes: Some(policy.quota_bytes), ttl_seconds: Some(policy.ttl_seconds), ..spec })
+fn render_with_limits(app: &AdminState, queue: &TopicKey, spec: OutputQueueSpec, settings: TopicSettings) -> Fields {
+    let policy = app.topics.resolve_settings(queue, settings);
+    render(OutputQueueSpec { quota_bytes: policy.quota_bytes, ttl_seconds: policy.ttl_seconds, ..spec })
 }
 
 /// The fields that are set, except for the plugins.

@@ -103,7 +103,7 @@ pub(super) async fn plan(
             fields
         });
         let mut desired = canonical(&target, paused);
-        desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, tenant)));
+        desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, &topic)));
         let label = if repeated.contains(&name) { label_with_topic(&name, &topic) } else { name.clone() };
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
         let before = current.as_ref().map(|output| active_powers(app, output)).unwrap_or_default();

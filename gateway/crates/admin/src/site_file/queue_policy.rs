@@ -1,49 +1,43 @@
-//! The default settings of the topics that a site file or an output creates, and the protection of their backlog.
+//! The first settings of the topics that a site file or Tidegate's own API creates, and the protection of a backlog
+//! against lower limits.
 
 use tidegate_base::message::Tenant;
-use tidegate_engine::backlog::{OnFull, TopicKey, TopicPolicy, TopicSettings};
+use tidegate_engine::backlog::{QueueOrigin, TopicKey, TopicSettings};
 
 use crate::AdminState;
 
-/// The default quota of a topic with an output, which has to outlast an outage of the network.
-const OUTPUT_QUOTA_BYTES: u64 = 256 << 20;
-
-/// The settings of a topic for which the site file gives none. What an operator has set for the tenant takes precedence.
-pub(crate) fn site_file_defaults(app: &AdminState, tenant: &Tenant, has_output: bool) -> TopicSettings {
-    let of_tenant = app.topics.tenant_settings(tenant);
-    let quota_bytes = OUTPUT_QUOTA_BYTES.min(app.config.store.max_bytes / 4);
-    let raises_quota = has_output && of_tenant.quota_bytes.is_none() && quota_bytes > app.config.backlog.quota_bytes;
-    TopicSettings {
-        quota_bytes: raises_quota.then_some(quota_bytes),
-        ttl_seconds: None,
-        on_full: of_tenant.on_full.or(Some(OnFull::EvictOldest)),
-        gap_messages: of_tenant.gap_messages.or(Some(true)),
-    }
+/// The settings that a topic needs for a new subscription that does not come from Cumulocity's API. `None` if the topic
+/// has its origin already, either stored or through an earlier subscription.
+pub(crate) fn settings_with_origin(app: &AdminState, key: &TopicKey) -> Option<TopicSettings> {
+    let settings = app.topics.topic_settings(key);
+    let is_undecided = !key.non_persistent && settings.origin.is_none() && !app.routes.has_route_to(key);
+    is_undecided.then_some(TopicSettings { origin: Some(QueueOrigin::Tidegate), ..settings })
 }
 
-/// A topic key that can have no settings of its own, so its policy is the tenant's default.
+/// A topic key that can have no settings of its own, so its policy is the tenant's default for Cumulocity's topics.
 pub(crate) fn defaults_key(tenant: &Tenant) -> TopicKey {
     TopicKey { tenant: tenant.clone(), name: "".into(), non_persistent: false }
-}
-
-/// The policy of a topic that has these settings.
-pub(crate) fn policy_of(app: &AdminState, tenant: &Tenant, settings: TopicSettings) -> TopicPolicy {
-    settings.apply_to(app.topics.policy(&defaults_key(tenant)))
 }
 
 /// Keeps the current quota and time to live in `settings` where lower ones would drop waiting messages. Returns the
 /// names of the fields that it kept.
 pub(crate) fn protect_backlog(app: &AdminState, key: &TopicKey, settings: &mut TopicSettings) -> Vec<&'static str> {
     let Some(stats) = app.topics.topic_statistics(key) else { return Vec::new() };
-    let (current, desired) = (stats.policy, policy_of(app, &key.tenant, *settings));
+    let current = app.topics.resolve_settings(key, app.topics.topic_settings(key));
+    let desired = app.topics.resolve_settings(key, *settings);
     let mut kept = Vec::new();
-    if desired.quota_bytes < current.quota_bytes.min(stats.bytes) {
-        settings.quota_bytes = Some(current.quota_bytes);
+    if desired.max_bytes() < current.max_bytes().min(stats.bytes) {
+        settings.quota_bytes = current.quota_bytes;
         kept.push("quotaBytes");
     }
     if desired.ttl_ms() < current.ttl_ms().min(stats.oldest_age_ms.unwrap_or_default()) {
-        settings.ttl_seconds = Some(current.ttl_seconds);
+        settings.ttl_seconds = current.ttl_seconds;
         kept.push("ttlSeconds");
+    }
+    // Only the origin can express that there is no limit.
+    if !kept.is_empty() && current.origin == QueueOrigin::Tidegate && desired.origin != current.origin {
+        settings.origin = Some(current.origin);
+        kept.push("origin");
     }
     kept
 }

@@ -258,11 +258,15 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         let label = label(&topic.name, &SubscriptionSource::of(app, &subscription).await?, topic.non_persistent);
         let feeds_output = planner.output_topics.contains(topic) && !planner.subscription_topics.contains(topic);
         let held = app.topics.held_statistics(topic, id).messages;
+        // A queue without a consumer is deleted with its last subscription.
+        let is_last = !planner.subscription_topics.contains(topic);
+        let unread = app.topics.topic_statistics(topic).filter(|stats| is_last && stats.awaits_first_consumer);
+        let (messages, noun) = unread.map_or((held, "held message"), |stats| (stats.messages, "message"));
         let must_stay = feeds_output
-            || planner.keeps_data_of(id, held)
+            || planner.keeps_data_of(id, messages)
             || check_readers(app, &planner.caller.principal, &topic.name, topic.non_persistent, None).is_err();
         let Some(mut change) = planner.prune(KIND, &label, must_stay) else { continue };
-        change.note_deletion(held, "held message");
+        change.note_deletion(messages, noun);
         planner.changing_ids.insert(id);
         planner.add_step(change, async move {
             subscription_changes::delete(app, tenant, move |subscription| subscription.id == id).await?;

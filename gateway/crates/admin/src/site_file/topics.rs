@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde_json::json;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_core::subscriptions::subscription::check_extended_name;
-use tidegate_engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::backlog::{OnFull, QueueOrigin, TopicKey, TopicSettings};
 use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::plan::{Planner, SiteFileChange};
-use super::queue_policy::{policy_of, protect_backlog, site_file_defaults};
+use super::queue_policy::{protect_backlog, settings_with_origin};
 use super::report::ChangeAction;
 use crate::AdminState;
 use crate::api::topics::{EffectiveSettings, apply_settings, store_settings};
@@ -32,13 +33,14 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>
         planner.errors.check_name(&path, check_extended_name("", &name));
         let key = planner.topic_key(&name, false);
         described.insert(key.clone());
-        let defaults = site_file_defaults(app, tenant, with_output.contains(&key));
         let parse = |fields: &Fields| {
-            apply_settings(defaults, &JsonFields::from_validated(&to_text(fields), &json_limits(&app.config))?)
+            let text = to_text(fields);
+            apply_settings(TopicSettings::default(), &JsonFields::from_validated(&text, &json_limits(&app.config))?)
         };
         let Some(settings) = planner.errors.parse(&path, fields, parse) else { continue };
-        let current = exists(app, &key).then(|| render(app, tenant, app.topics.topic_settings(&key)));
-        let Some(change) = planner.compare(KIND, &name, current.as_ref(), &render(app, tenant, settings)) else {
+        let settings = with_default_origin(settings);
+        let current = exists(app, &key).then(|| render(app, &key, app.topics.topic_settings(&key)));
+        let Some(change) = planner.compare(KIND, &name, current.as_ref(), &render(app, &key, settings)) else {
             continue;
         };
         if !with_settings.contains(&key) {
@@ -49,46 +51,47 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteFileItem>
 
     let used: BTreeSet<_> = planner.subscription_topics.union(&planner.output_topics).cloned().collect();
     for key in used.union(&with_settings).filter(|key| is_describable(key) && !described.contains(*key)) {
-        if !used.contains(key) {
-            prune_unused(planner, key, with_output.contains(key));
-        } else if exists(app, key) {
-            plan_without_table(planner, key, with_output.contains(key));
+        if used.contains(key) {
+            plan_without_table(planner, key);
         } else {
-            planner.count_new_topic(&DocumentPath::default().join("subscriptions").join(&key.name));
-            plan_new_without_table(planner, key, with_output.contains(key));
+            prune_unused(planner, key, with_output.contains(key));
         }
     }
 }
 
-/// Any user who can create a topic gets the site file's policy, but only an operator gets more of the shared disk.
-fn plan_new_without_table(planner: &mut Planner<'_>, key: &Arc<TopicKey>, has_output: bool) {
-    let is_operator = planner.caller.principal.allows(KIND.role());
-    let mut change = SiteFileChange::new(ChangeAction::Create, KIND, &key.name);
-    if has_output && !is_operator {
-        change.add_note(&format!("keeps the usual quota, because a larger one needs the role {}", KIND.role()));
+/// A table that rejects messages describes one of Cumulocity's topics, unless it names an origin. Otherwise an abandoned
+/// consumer would block the producers for ever.
+fn with_default_origin(settings: TopicSettings) -> TopicSettings {
+    match settings {
+        TopicSettings { origin: Some(_), .. } => settings,
+        TopicSettings { on_full: Some(OnFull::Reject), gap_messages, .. } => TopicSettings {
+            origin: Some(QueueOrigin::Cumulocity),
+            gap_messages: gap_messages.or(Some(true)),
+            ..settings
+        },
+        _ => TopicSettings { origin: Some(QueueOrigin::Tidegate), ..settings },
     }
-    add_step(planner, change, key.clone(), site_file_defaults(planner.app, planner.tenant, has_output && is_operator));
 }
 
-/// An existing topic keeps its settings, except that the site file's defaults grow with a first output.
-fn plan_without_table(planner: &mut Planner<'_>, key: &Arc<TopicKey>, has_output: bool) {
-    let (app, tenant) = (planner.app, planner.tenant);
-    let (current, defaults) = (app.topics.topic_settings(key), site_file_defaults(app, tenant, has_output));
-    if current == TopicSettings::default() || policy_of(app, tenant, current) == policy_of(app, tenant, defaults) {
-        return;
-    }
-    let change = if current == site_file_defaults(app, tenant, false) {
-        let mut change = SiteFileChange::new(ChangeAction::Update, KIND, &key.name);
-        change.fields.push("quotaBytes".to_owned());
-        planner.caller.principal.allows(KIND.role()).then_some(change)
-    } else {
-        planner.prune(KIND, &key.name, false).map(|mut change| {
-            change.add_note("resets its settings to the defaults of the site file");
-            change
-        })
-    };
-    if let Some(change) = change {
-        add_step(planner, change, key.clone(), defaults);
+/// A topic gets its origin with its first subscription, whatever the user's roles. Otherwise it keeps its settings.
+fn plan_without_table(planner: &mut Planner<'_>, key: &Arc<TopicKey>) {
+    let app = planner.app;
+    let current = app.topics.topic_settings(key);
+    if let Some(settings) = settings_with_origin(app, key).filter(|_| planner.subscription_topics.contains(key)) {
+        let mut change = SiteFileChange::new(ChangeAction::Create, KIND, &key.name);
+        if exists(app, key) {
+            change = SiteFileChange::new(ChangeAction::Update, KIND, &key.name);
+            change.fields.push("origin".to_owned());
+        }
+        if current == TopicSettings::default() {
+            planner.count_new_topic(&DocumentPath::default().join("subscriptions").join(&key.name));
+        }
+        add_step(planner, change, key.clone(), settings);
+    } else if render(app, key, current) != render(app, key, current.reset())
+        && let Some(mut change) = planner.prune(KIND, &key.name, false)
+    {
+        change.add_note("resets its settings to their defaults");
+        add_step(planner, change, key.clone(), current.reset());
     }
 }
 
@@ -124,7 +127,7 @@ pub(super) fn postpone_lower_limits(
     }
 }
 
-/// Exports what differs from the site file's defaults. So a topic that was created through the API shows its policy.
+/// Exports what differs from the defaults of a topic's origin, and the origin where a table does not imply it.
 pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
     let fed: BTreeSet<_> = app.routes.list(tenant).iter().map(|route| route.topic.clone()).collect();
     let with_output: BTreeSet<_> = app.outputs.list(tenant).iter().map(|output| output.topic.clone()).collect();
@@ -132,9 +135,11 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)>
     keys.extend(app.topics.keys_with_settings(tenant));
     let mut items = Vec::new();
     for key in keys.into_iter().filter(is_describable) {
-        let defaults = render(app, tenant, site_file_defaults(app, tenant, with_output.contains(&key)));
-        let mut fields = render(app, tenant, app.topics.topic_settings(&key));
-        fields.retain(|name, value| defaults.get(name) != Some(value));
+        let settings = app.topics.topic_settings(&key);
+        let defaults = render(app, &key, settings.reset());
+        let names_origin = settings.origin != Some(QueueOrigin::Tidegate) || settings.on_full == Some(OnFull::Reject);
+        let mut fields = render(app, &key, settings);
+        fields.retain(|name, value| if name == "origin" { names_origin } else { defaults.get(name) != Some(value) });
         // Without a subscription, only its table makes the topic exist.
         if !fields.is_empty() || !fed.contains(&key) {
             items.push((key.name.to_string(), fields));
@@ -156,6 +161,9 @@ fn exists(app: &AdminState, key: &TopicKey) -> bool {
 }
 
 /// Topics are compared by their effective policy, whether it is inherited or their own.
-fn render(app: &AdminState, tenant: &Tenant, settings: TopicSettings) -> Fields {
-    into_fields(serde_json::json!(EffectiveSettings::from(policy_of(app, tenant, settings))))
+fn render(app: &AdminState, key: &TopicKey, settings: TopicSettings) -> Fields {
+    let policy = app.topics.resolve_settings(key, settings);
+    let mut fields = into_fields(json!(EffectiveSettings::from(policy)));
+    fields.insert("origin".to_owned(), json!(policy.origin));
+    fields
 }

@@ -342,11 +342,11 @@ pub struct LimitsConfig {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BacklogConfig {
-    /// Maximum size of a topic's backlog. The [topic's policy](queues.md#when-a-queue-is-full) determines what happens
-    /// at the limit. By default, requests get 500.
+    /// Maximum size of the backlog of a topic from Cumulocity's API or NGSI-LD, and of an input. The
+    /// [topic's policy](queues.md#when-a-queue-is-full) determines what happens at the limit.
     pub quota_bytes: u64,
-    /// Time to live of a message. A few seconds after it expires, the message is deleted, whether acknowledged or not.
-    /// Until then it can still be delivered.
+    /// Time to live of a message in [the topics that have one](queues.md#settings). A few seconds after it expires, the
+    /// message is deleted, whether acknowledged or not. Until then it can still be delivered.
     pub ttl_seconds: u64,
     /// Memory for caching the newest waiting messages of all topics. Older messages are read from disk.
     pub tail_bytes: usize,

@@ -136,7 +136,7 @@ async fn delete_objects(
             app.availability.forget(*id);
             app.device_settings.remove_device(tenant, *id);
         }
-        deactivate_for_sources(app, tenant, to_delete);
+        deactivate_for_sources(app, tenant, to_delete).await;
     }
     outcome.published
 }

@@ -4,6 +4,7 @@ pub mod device_selector;
 pub mod errors;
 pub mod lookup;
 mod mismatch_reasons;
+pub mod queues;
 pub(crate) mod sent_values;
 pub mod startup;
 pub mod subscription;

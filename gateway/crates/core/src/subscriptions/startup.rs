@@ -9,10 +9,12 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
 use sqlx::Row as _;
 use tidegate_base::message::Tenant;
+use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::plugin_registry::PluginRegistry;
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 
+use super::queues::selects_commands;
 use super::subscription::Subscription;
 use super::subscription_index::SubscriptionIndex;
 use super::subscription_plugins::build_route;
@@ -28,6 +30,7 @@ pub async fn activate_stored(
     registry: &PluginRegistry,
     index: &SubscriptionIndex,
     routes: &RoutingTable,
+    topics: &TopicRegistry,
 ) -> anyhow::Result<Vec<(Tenant, u64)>> {
     let rows = sqlx::query("SELECT tenant, body FROM subscription ORDER BY id").fetch_all(store).await?;
     let mut pending = Vec::new();
@@ -38,7 +41,11 @@ pub async fn activate_stored(
             pending.push((tenant.clone(), subscription.id));
         }
         let loader = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
-        routes.insert(build_route(loader, &subscription, extension).await?);
+        let route = build_route(loader, &subscription, extension).await?;
+        if selects_commands(&subscription) {
+            topics.set_carries_commands(&route.topic, true);
+        }
+        routes.insert(route);
         index.insert(&tenant, subscription);
     }
     Ok(pending)

@@ -16,6 +16,7 @@ use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, Sub
 use tidegate_engine::writer::WriteError;
 use tidegate_store::{Statement, Value};
 
+use super::queues;
 use super::subscription::{Subscription, SubscriptionContext};
 use super::subscription_plugins::build_route;
 use crate::App;
@@ -106,11 +107,18 @@ pub fn create<'a>(
                 Value::Text(subscription.to_row(&route.extension)),
             ],
         };
+        let queue = route.topic.clone();
+        // The queue comes first, because a start removes it if a crash has left it without a subscription.
+        queues::keep_from_now(app, &queue).await?;
         subscription.audit_change(None, Some(subscription.audit_view(&route.extension)));
-        app.writer.commit_rows(vec![statement]).await?;
+        if let Err(error) = app.writer.commit_rows(vec![statement]).await {
+            queues::remove_orphaned(app).await;
+            return Err(error.into());
+        }
         let created = (subscription.clone(), route.extension.clone());
         let includes_states = subscription.include_states;
         app.activate_subscription(subscription, route);
+        queues::update_expiry(app, &queue);
         if includes_states {
             app.subscription_index.resend_states(tenant);
         }
@@ -147,14 +155,15 @@ pub fn update<'a>(
             }
         });
         app.pipeline.change_route(RouteChange { route, statements, orphaned_state, update_selector }).await?;
+        queues::update_expiry(app, &active.topic);
         let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
         tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
         Ok(extension)
     })
 }
 
-/// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics and consumers
-/// remain.
+/// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics remain if they
+/// have consumers.
 pub async fn delete(
     app: &App,
     tenant: &Tenant,
@@ -176,6 +185,7 @@ pub async fn delete(
     for subscription in &subscriptions {
         app.deactivate_subscription(tenant, subscription.id);
     }
+    queues::remove_orphaned(app).await;
     Ok(subscriptions.len())
 }
 
@@ -239,9 +249,10 @@ fn check_can_update(app: &App, tenant: &Tenant, new: &Subscription) -> Result<()
 }
 
 /// Deactivates the subscriptions of deleted objects. Their rows were deleted along with the objects.
-pub(crate) fn deactivate_for_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
+pub(crate) async fn deactivate_for_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
     let has_deleted_source = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
     for subscription in app.subscription_index.list(tenant, has_deleted_source) {
         app.deactivate_subscription(tenant, subscription.id);
     }
+    queues::remove_orphaned(app).await;
 }

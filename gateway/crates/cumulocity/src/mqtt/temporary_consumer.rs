@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use tidegate_base::random::random;
 use tidegate_core::App;
-use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::{TEMPORARY_MARKER, TopicKey};
 use tidegate_engine::writer::{WriteError, Writer};
 use tokio::runtime::Handle;
 
-const TEMPORARY_MARKER: char = '~';
 /// How much of the client id goes into a consumer name.
 const MAX_CLIENT_ID_CHARS: usize = 64;
 /// The interval between attempts to remove a consumer while the store is failing.

@@ -45,12 +45,11 @@ impl IdleTopics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backlog::topic_settings::{OnFull, TopicPolicy};
+    use crate::backlog::topic_settings::TopicPolicy;
 
     #[test]
     fn idle_topics_are_bounded_and_expire() {
-        let policy =
-            TopicPolicy { quota_bytes: 100, ttl_seconds: 10, on_full: OnFull::EvictOldest, gap_messages: false };
+        let policy = TopicPolicy::cumulocity(100, 10);
         let mut idle = IdleTopics::default();
         let keys: Vec<_> = (0..=MAX_IDLE_TOPICS)
             .map(|index| {

@@ -19,13 +19,15 @@
 //! # Stored format
 //!
 //! - `topic(id, tenant, name)` and `consumer(id, topic, name, created)`: a topic is deleted with its last consumer.
+//!   A consumer named [`FIRST_CONSUMER`] is the placeholder for a subscription's first consumer.
 //! - `msg(id, topic, ts, slot, body, held)`: `ts` is backlog time in ms, `slot` the hash of the source, and `body` the
 //!   description line, action line, blank line and JSON. `held` is NULL, or [`HeldMetadata`] as JSON.
 //! - `cursor(consumer, hi, holes, settled, parked)`: every id below `hi` is acknowledged, except those in the JSON
 //!   array `holes`. `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
 //!   ten seconds, but only behind messages that are deleted.
 //! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
-//! - `topic_setting` and `tenant_setting`: overrides of the configuration, where NULL inherits.
+//! - `topic_setting` and `tenant_setting`: overrides of the defaults, where NULL inherits. A topic without an
+//!   `origin` is Cumulocity's, unless an output owns it.
 //! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
 //!
 //! `msg` has no index on `topic`. One scan at startup rebuilds each topic's ids and reference counts in memory, at 16
@@ -36,6 +38,7 @@ mod body_cache;
 mod consumer_connection;
 mod consumer_state;
 mod dropped_deliveries;
+mod first_consumer;
 mod gap_messages;
 mod held_messages;
 mod idle_topics;
@@ -69,6 +72,7 @@ use bytes::Bytes;
 pub use consumer_connection::AttachRequest;
 pub(crate) use consumer_connection::ConsumerConnection;
 pub use consumer_state::Demand;
+pub use first_consumer::{FIRST_CONSUMER, TEMPORARY_MARKER};
 pub use gap_messages::message_id;
 pub(crate) use gap_messages::{gap_id, is_gap};
 pub use held_messages::HeldStatistics;
@@ -86,7 +90,7 @@ pub use topic::Topic;
 pub use topic_key::{TopicKey, owning_output};
 pub use topic_registry::TopicRegistry;
 pub(crate) use topic_settings::SettingsScope;
-pub use topic_settings::{OnFull, TopicPolicy, TopicSettings};
+pub use topic_settings::{OnFull, QueueOrigin, TopicPolicy, TopicSettings};
 pub use watchers::TopicWatcher;
 
 use super::consumer::Slot;

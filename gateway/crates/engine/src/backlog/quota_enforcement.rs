@@ -50,7 +50,7 @@ pub(super) fn plan_reclaim(
         return Ok(ReclaimPlan::default());
     }
     match log.policy.on_full {
-        OnFull::EvictOldest if needed_bytes <= quota => {
+        OnFull::EvictOldest | OnFull::Refill if needed_bytes <= quota => {
             if let Some(plan) = plan_eviction(log, evicted_below, shortfall) {
                 return Ok(plan);
             }

@@ -61,7 +61,7 @@ impl QuotaExceeded {
             FullTopicCause::from_held_messages(&statistics)
                 .or_else(|| FullTopicCause::from_slowest_consumer(statistics.consumers))
         });
-        let is_shared_limit = quota < topics.configured_policy(topic).quota_bytes;
+        let is_shared_limit = quota < topics.configured_policy(topic).max_bytes();
         Self { topic: topic.clone(), used, quota, is_shared_limit, needed, cause }
     }
 

@@ -9,6 +9,7 @@ use std::time::Instant;
 use tidegate_base::message::Tenant;
 
 use super::consumer_state::ConsumerState;
+use super::first_consumer::FIRST_CONSUMER;
 use super::held_messages::{HeldStatistics, HeldTotals};
 use super::missed_messages::DropStatistics;
 use super::topic::Topic;
@@ -47,6 +48,8 @@ pub struct TopicStatistics {
     pub rate_out: f64,
     /// The messages that its consumers have missed.
     pub drops: DropStatistics,
+    /// Whether the topic keeps its messages for a first consumer that has not connected yet.
+    pub awaits_first_consumer: bool,
     /// Sorted by name.
     pub consumers: Vec<ConsumerStatistics>,
 }
@@ -135,7 +138,8 @@ impl TopicRegistry {
                 if topic.key().non_persistent { non_persistent_id_to_ms(id?) } else { self.times().time_of(id?)? };
             Some(u64::try_from(now_ms - ms).unwrap_or_default())
         };
-        let expires_in_ms = |age_ms: Option<u64>| age_ms.map(|age_ms| policy.ttl_ms().saturating_sub(age_ms));
+        let expires_in_ms =
+            |age_ms: Option<u64>| policy.ttl_seconds.and(age_ms).map(|age_ms| policy.ttl_ms().saturating_sub(age_ms));
         let oldest_age_ms = age_ms(log.oldest_id());
         let consumer_statistics = |name: &str, consumer: &ConsumerState| {
             let ConsumerBacklog { messages, bytes, oldest_id } = consumer.backlog(&log, topic.key().non_persistent);
@@ -156,8 +160,9 @@ impl TopicRegistry {
                 oversized_bytes: consumer.stats.oversized_bytes,
             }
         };
+        let real_consumers = log.consumers.iter().filter(|(name, _)| &***name != FIRST_CONSUMER);
         let mut consumers: Vec<_> =
-            log.consumers.iter().map(|(name, consumer)| consumer_statistics(name, consumer)).collect();
+            real_consumers.map(|(name, consumer)| consumer_statistics(name, consumer)).collect();
         consumers.sort_by(|a, b| a.name.cmp(&b.name));
         TopicStatistics {
             key: topic.key().clone(),
@@ -178,6 +183,7 @@ impl TopicRegistry {
             rate_in: log.appended.rate(now),
             rate_out: log.delivered.rate(now),
             drops: log.drops,
+            awaits_first_consumer: log.awaits_first_consumer(),
             consumers,
         }
     }

@@ -140,9 +140,18 @@ impl Topic {
 
     /// Whether the topic would now fail a request that adds this many bytes.
     pub(crate) fn would_reject(&self, bytes: u64) -> bool {
+        let can_reject = self.can_reject();
         let log = self.log();
-        let can_reject = !self.key().non_persistent && !self.key().is_subscription_owned();
         can_reject && log.policy.on_full == OnFull::Reject && log.bytes + bytes > log.quota_bytes()
+    }
+
+    /// Whether a request fails if the topic cannot make space for its messages. Otherwise the topic skips them.
+    pub(super) fn can_reject(&self) -> bool {
+        let log = self.log();
+        !(self.key.non_persistent
+            || self.key.is_subscription_owned()
+            || log.policy.yields_space()
+            || log.awaits_first_consumer())
     }
 
     /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.
@@ -207,7 +216,7 @@ impl Topic {
     /// How long the topic keeps a message.
     #[must_use]
     pub(crate) fn time_to_live(&self) -> std::time::Duration {
-        std::time::Duration::from_secs(self.log().policy.ttl_seconds)
+        std::time::Duration::from_millis(self.log().policy.ttl_ms())
     }
 
     /// Bytes of new messages that still fit into the quota.
@@ -235,9 +244,10 @@ impl Topic {
         self.id
     }
 
-    /// Number of consumers, connected or not.
+    /// Number of consumers, connected or not, without the placeholder for the first one.
     #[must_use]
     pub fn consumer_count(&self) -> usize {
-        self.log().consumers.len()
+        let log = self.log();
+        log.consumers.len() - usize::from(log.awaits_first_consumer())
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn count_lost(messages: u64) {
 impl TopicLog {
     /// The size at which the topic is full.
     pub(super) fn quota_bytes(&self) -> u64 {
-        self.policy.quota_bytes.min(self.shared_quota_bytes)
+        self.policy.max_bytes().min(self.shared_quota_bytes)
     }
 
     pub(super) fn position(&self, id: u64) -> Option<usize> {
@@ -186,7 +186,7 @@ impl TopicLog {
     /// message is kept. Returns the number of lost deliveries.
     pub(super) fn shrink_non_persistent(&mut self, mut on_loss: impl FnMut(&str, u64)) -> u64 {
         let mut lost = 0;
-        while self.entries.len() > 1 && (self.bytes > self.policy.quota_bytes || self.consumers.is_empty()) {
+        while self.entries.len() > 1 && (self.bytes > self.policy.max_bytes() || self.consumers.is_empty()) {
             lost += self.pop_non_persistent(&mut on_loss);
         }
         lost

@@ -28,7 +28,7 @@ use crate::losses::{Loss, LossReason, Losses};
 #[derive(Clone)]
 pub struct TopicRegistry(pub(super) Arc<RegistryState>);
 
-/// Lock order: the order of these fields, with a topic's `TopicLog` after `list`.
+/// Lock order: the order of these fields, with a topic's `TopicLog` after `topics`.
 pub(super) struct RegistryState {
     pub(super) topics: RwLock<FastHashMap<Arc<TopicKey>, Arc<Topic>>>,
     pub(super) idle: Mutex<IdleTopics>,
@@ -40,6 +40,8 @@ pub(super) struct RegistryState {
     pub(super) clock: Clock,
     /// The disk space of all backlogs when their shares were last computed.
     pub(super) last_disk_bytes: AtomicU64,
+    /// The part of it that belonged to topics that yield their space.
+    pub(super) last_yielding_bytes: AtomicU64,
     watchers: TopicWatchers,
     losses: Losses,
 }
@@ -63,6 +65,7 @@ impl TopicRegistry {
             backlog_clock,
             clock,
             last_disk_bytes: AtomicU64::new(0),
+            last_yielding_bytes: AtomicU64::new(0),
             watchers: TopicWatchers::default(),
             losses: Losses::default(),
         }))
@@ -166,6 +169,31 @@ impl TopicRegistry {
         self.0.settings.read().policy(key)
     }
 
+    /// What a topic would inherit if it had these settings of its own. This leaves out the effects of its subscriptions
+    /// and of its tenant's removal.
+    #[must_use]
+    pub fn resolve_settings(&self, key: &TopicKey, settings: TopicSettings) -> TopicPolicy {
+        self.0.settings.read().resolve(key, settings)
+    }
+
+    /// Gives the configured time to live to those topics of a removed tenant that have none.
+    pub fn mark_tenant_removed(&self, tenant: &Tenant) {
+        self.0.settings.write().removed_tenants.insert(tenant.clone());
+        self.keys(tenant).iter().filter_map(|key| self.get(key)).for_each(|topic| self.update_policy(&topic));
+    }
+
+    /// A topic that carries commands gets the configured time to live, unless it has another one.
+    pub fn set_carries_commands(&self, key: &Arc<TopicKey>, carries_commands: bool) {
+        if carries_commands {
+            self.0.settings.write().command_topics.insert(key.clone());
+        } else {
+            self.0.settings.write().command_topics.remove(key);
+        }
+        if let Some(topic) = self.get(key) {
+            self.update_policy(&topic);
+        }
+    }
+
     /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its
     /// settings. Call it once, at startup.
     pub fn set_gap_messages_callback(&self, callback: impl Fn(&TopicKey) -> bool + Send + Sync + 'static) {
@@ -191,9 +219,13 @@ impl TopicRegistry {
     /// Activates settings, and updates the policy of every topic.
     pub(super) fn apply_settings(&self, scope: SettingsScope, settings: TopicSettings) {
         self.0.settings.write().set(scope, settings);
-        for topic in self.all() {
-            topic.log().policy = self.configured_policy(&topic.key);
-        }
+        self.all().iter().for_each(|topic| self.update_policy(topic));
+    }
+
+    /// Holds the topic's lock while it reads the settings, so that a concurrent update cannot be overwritten.
+    fn update_policy(&self, topic: &Topic) {
+        let mut log = topic.log();
+        log.policy = self.configured_policy(&topic.key);
     }
 
     pub(super) fn times(&self) -> MutexGuard<'_, MessageTimes> {

@@ -115,6 +115,11 @@ enum WriterCommand {
         admission: StoreAdmission,
         reply: oneshot::Sender<Result<ConsumerConnection, AttachError>>,
     },
+    AwaitFirstConsumer {
+        key: Arc<TopicKey>,
+        admission: StoreAdmission,
+        reply: CommitReply,
+    },
     Unsubscribe {
         key: Arc<TopicKey>,
         consumer: Box<str>,
@@ -356,6 +361,14 @@ impl Writer {
         let admission = StoreAdmission::current();
         let _ = self.commands.send(WriterCommand::Attach { request, admission, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping.into()))
+    }
+
+    /// Makes a persistent topic without a consumer keep its messages for the first one.
+    pub async fn await_first_consumer(&self, key: Arc<TopicKey>) -> Result<(), WriteError> {
+        let (reply, result) = oneshot::channel();
+        let admission = StoreAdmission::current();
+        let _ = self.commands.send(WriterCommand::AwaitFirstConsumer { key, admission, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
     }
 
     /// Stores and activates the settings of a topic, which need not exist. Empty settings delete the stored ones.

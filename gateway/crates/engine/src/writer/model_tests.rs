@@ -152,7 +152,7 @@ impl ModelTopic {
         }
         while self.bytes() + needed > self.quota {
             match self.on_full {
-                OnFull::EvictOldest => self.drop_oldest(|topic| topic.bytes() + needed > topic.quota),
+                OnFull::EvictOldest | OnFull::Refill => self.drop_oldest(|topic| topic.bytes() + needed > topic.quota),
                 _ => {
                     let lagging = self.consumers.values_mut().filter(|consumer| !consumer.backlog.is_empty());
                     let lagging = lagging.min_by_key(|consumer| consumer.backlog.first().copied());

@@ -306,11 +306,14 @@ async fn settings_apply_at_once_and_survive_a_restart() {
     let fixture = TestWriter::open(dir.path()).await;
     assert_eq!(fixture.topics.tenant_settings(&"t".into()), tenant);
     assert_eq!(fixture.topics.topic_settings(&topic), lower);
-    let policy = TopicPolicy { quota_bytes: 10, ttl_seconds: 5, on_full: OnFull::Reject, gap_messages: true };
+    let policy = TopicPolicy { gap_messages: true, ..TopicPolicy::cumulocity(10, 5) };
     assert_eq!(fixture.topics.policy(&topic), policy);
     assert_eq!(fixture.topics.topic_statistics(&topic).unwrap().policy, policy);
-    assert_eq!(fixture.topics.policy(&key("later")), TopicPolicy { quota_bytes: 7, on_full: OnFull::Park, ..policy });
-    assert_eq!(fixture.topics.policy(&key("never")).quota_bytes, 100);
+    assert_eq!(
+        fixture.topics.policy(&key("later")),
+        TopicPolicy { quota_bytes: Some(7), on_full: OnFull::Park, ..policy }
+    );
+    assert_eq!(fixture.topics.policy(&key("never")).quota_bytes, Some(100));
     fixture.close().await;
 }
 

@@ -190,10 +190,15 @@ impl Transaction {
 
     /// Upper bound of the disk space needed, including index changes.
     pub(crate) fn max_disk_bytes(&self) -> u64 {
+        self.row_bytes() + if self.moves_rows { MOVE_OVERHEAD_BYTES } else { INDEX_OVERHEAD_BYTES }
+    }
+
+    /// An upper bound on the disk space of the new rows, without their indexes.
+    #[must_use]
+    pub fn row_bytes(&self) -> u64 {
         let objects = self.measurements.iter().chain(&self.events).map(|row| row.body.len());
         let rows = objects.chain(self.messages.iter().map(|row| row.body.len()));
-        let rows = rows.map(max_row_bytes).chain(self.statements.iter().map(Statement::max_disk_bytes)).sum::<u64>();
-        rows + if self.moves_rows { MOVE_OVERHEAD_BYTES } else { INDEX_OVERHEAD_BYTES }
+        rows.map(max_row_bytes).chain(self.statements.iter().map(Statement::max_disk_bytes)).sum()
     }
 
     /// Executes the transaction from BEGIN to COMMIT, with cached prepared statements. After an error, it may still be

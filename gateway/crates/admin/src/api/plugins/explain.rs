@@ -199,7 +199,8 @@ async fn explain(
         dry_run.outcome = MessageOutcome::TooLarge;
     }
     let policy = app.topics.policy(&route.topic);
-    let used_bytes = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
+    let statistics = app.topics.topic_statistics(&route.topic);
+    let (used_bytes, max_bytes) = statistics.map_or((0, policy.max_bytes()), |stats| (stats.bytes, stats.quota_bytes));
     let added_bytes: usize = encoded_frames.iter().map(Bytes::len).sum();
     let RenderedBody { body, text, base64 } = match &forwarded[..] {
         [only] => RenderedBody::from_typed_bytes(&only.message.body, only.content_type.as_deref()),
@@ -224,7 +225,7 @@ async fn explain(
         format_losses: format_losses(&app, &route.topic, &message.body, &encoded_frames),
         wanted: app.topics.contains(&route.topic),
         waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
-        fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= policy.quota_bytes,
+        fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= max_bytes,
         topic: topics::render_with_consumers(&app, &caller, &route.topic),
     };
     Ok(ok(&explanation))

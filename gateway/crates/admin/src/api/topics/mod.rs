@@ -5,6 +5,7 @@
 mod responses;
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -20,7 +21,7 @@ use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit::{self, View};
-use tidegate_engine::backlog::{OnFull, TopicKey, TopicSettings, TopicStatistics};
+use tidegate_engine::backlog::{TopicKey, TopicSettings, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
@@ -36,7 +37,6 @@ pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, 
 use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
 use crate::monitoring::status::{STATISTICS_READERS, sees_all_tenants};
-use crate::site_file::queue_policy::site_file_defaults;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of topics.
@@ -152,31 +152,26 @@ async fn update(
     {
         return Err(InvalidInput::new(&field.name, "is only for persistent topics").into());
     }
-    store_settings(&app, &key, |current| complete_for_output(&app, &key, apply_settings(current, &fields)?)).await?;
+    store_settings(&app, &key, |current| restrict_for_output(&app, &key, apply_settings(current, &fields)?)).await?;
     Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
-/// An output's own queue falls back to the defaults for outputs. It has only the settings that the output has as
-/// fields, because an export would lose the others.
-fn complete_for_output(
+/// An output's own queue has only the settings that the output has as fields, because an export would lose the others.
+fn restrict_for_output(
     app: &AdminState,
     key: &TopicKey,
     settings: TopicSettings,
 ) -> Result<TopicSettings, InvalidInput> {
-    if key.owning_output().is_none() || !app.topics.contains(key) {
+    if key.owning_output().is_none() {
         return Ok(settings);
     }
     let active = app.topics.policy(key);
-    let requested = settings.apply_to(active);
-    if requested.on_full != active.on_full || requested.gap_messages != active.gap_messages {
+    let requested = app.topics.resolve_settings(key, settings);
+    if requested.on_full != active.on_full || requested.gap_messages != active.gap_messages || settings.origin.is_some()
+    {
         return Err(InvalidInput::new("", "Only quotaBytes and ttlSeconds can be set for an output's own queue."));
     }
-    let defaults = site_file_defaults(app, &key.tenant, true);
-    Ok(TopicSettings {
-        quota_bytes: settings.quota_bytes.or(defaults.quota_bytes),
-        ttl_seconds: settings.ttl_seconds,
-        ..defaults
-    })
+    Ok(TopicSettings { on_full: None, gap_messages: None, ..settings })
 }
 
 /// Replaces a topic's settings with what `update` returns for the current ones.
@@ -213,7 +208,8 @@ async fn delete(
     let tenant = resolve_tenant(&app, &caller, parameter(&query, "tenant")).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let _guard = app.account_locks.lock(tenant).await;
-    let settings = complete_for_output(&app, &key, TopicSettings::default())?;
+    let is_in_use = app.topics.contains(&key) || app.routes.has_route_to(&key);
+    let settings = if is_in_use { app.topics.topic_settings(&key).reset() } else { TopicSettings::default() };
     audit_change("queue", &key.name, app.topics.topic_settings(&key), settings);
     app.writer.set_topic_settings(key, settings).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -251,6 +247,9 @@ async fn update_defaults(
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;
+    if settings.origin.is_some() {
+        return Err(InvalidInput::new("origin", "is only for a topic").into());
+    }
     audit_change("tenant", tenant.as_str(), app.topics.tenant_settings(&tenant), settings);
     app.writer.set_tenant_settings(tenant.clone(), settings).await?;
     Ok(ok(&BacklogDefaults::new(&app, &caller, &tenant)))
@@ -352,7 +351,8 @@ pub(crate) fn apply_settings(
         match &**name {
             "quotaBytes" => settings.quota_bytes = parse_in_range(name, raw, "backlog.quota_bytes")?,
             "ttlSeconds" => settings.ttl_seconds = parse_in_range(name, raw, "backlog.ttl_seconds")?,
-            "onFull" => settings.on_full = non_null(raw).map(|raw| parse_on_full(name, raw)).transpose()?,
+            "onFull" => settings.on_full = parse_word(name, raw)?,
+            "origin" => settings.origin = parse_word(name, raw)?.or(settings.origin),
             "gapMessages" => settings.gap_messages = non_null(raw).map(|raw| json::boolean(raw, name)).transpose()?,
             _ => return Err(InvalidInput::new(name, "is not a setting of a topic")),
         }
@@ -372,8 +372,10 @@ fn parse_in_range(name: &str, raw: &str, key: &str) -> Result<Option<u64>, Inval
     non_null(raw).map(|raw| raw.parse().ok().filter(|number| range.contains(number)).ok_or_else(invalid)).transpose()
 }
 
-fn parse_on_full(name: &str, raw: &str) -> Result<OnFull, InvalidInput> {
-    json::string(raw, name)?.parse().map_err(|_| InvalidInput::new(name, "must be reject, evict-oldest or park"))
+/// Parses a string that names a variant. JSON null yields `None`.
+fn parse_word<T: FromStr<Err = &'static str>>(name: &str, raw: &str) -> Result<Option<T>, InvalidInput> {
+    let Some(raw) = non_null(raw) else { return Ok(None) };
+    json::string(raw, name)?.parse().map(Some).map_err(|reason| InvalidInput::new(name, reason))
 }
 
 /// The subscriptions that feed a topic.

@@ -77,15 +77,17 @@ impl Topic {
     }
 }
 
-/// The effective settings. Topic settings override tenant settings, which override the configuration.
+/// The effective settings. Topic settings override tenant settings, which override the defaults.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "TopicPolicy")]
 pub struct EffectiveSettings {
-    /// The maximum size of the backlog, in bytes.
-    pub quota_bytes: u64,
-    /// The time to live of a message in the backlog.
-    pub ttl_seconds: u64,
+    /// The maximum size of the backlog, in bytes. Absent if only its share of the store limits the topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_bytes: Option<u64>,
+    /// The time to live of a message in the backlog. Absent if messages do not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_seconds: Option<u64>,
     /// What happens when the backlog reaches its quota.
     pub on_full: OpenEnum<OnFull>,
     /// Whether consumers are notified of messages that they missed.
@@ -93,7 +95,7 @@ pub struct EffectiveSettings {
 }
 
 impl From<TopicPolicy> for EffectiveSettings {
-    fn from(TopicPolicy { quota_bytes, ttl_seconds, on_full, gap_messages }: TopicPolicy) -> Self {
+    fn from(TopicPolicy { quota_bytes, ttl_seconds, on_full, gap_messages, .. }: TopicPolicy) -> Self {
         Self { quota_bytes, ttl_seconds, on_full: on_full.into(), gap_messages }
     }
 }
@@ -106,6 +108,13 @@ pub struct TopicFigures {
     pub messages: u64,
     /// The number of bytes that count towards the quota.
     pub bytes: u64,
+    /// The size at which the topic is full: its quota, or its current share of the store if that is less. Absent while
+    /// the topic keeps no messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capacity_bytes: Option<u64>,
+    /// Whether the topic keeps its messages for a first consumer that has not connected yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    awaits_first_consumer: bool,
     /// The number of messages that are held because a plugin failed on them or on earlier messages from the same
     /// source.
     pub held_messages: u64,
@@ -137,6 +146,8 @@ impl TopicFigures {
         Self {
             messages: statistics.messages,
             bytes: statistics.bytes,
+            capacity_bytes: Some(statistics.quota_bytes),
+            awaits_first_consumer: statistics.awaits_first_consumer,
             held_messages: statistics.held.values().map(|held| held.messages).sum(),
             consumers: statistics.consumers.len(),
             clients: statistics.consumers.iter().map(|consumer| consumer.clients).sum(),

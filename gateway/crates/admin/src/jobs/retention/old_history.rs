@@ -1,8 +1,8 @@
 //! With the default retention, deletes history beyond the guaranteed 60 days when space runs low.
 //!
-//! This old history has a lower priority than all other data, including queues. It is deleted early enough that no
-//! limit is reached because of it. The tenant that has the most of it loses its oldest first, and that of its series
-//! from InfluxDB's API before that of its equipment.
+//! This old history has a lower priority than all other data, except for the queues of Tidegate's own outputs and
+//! subscriptions. It is deleted early enough that no limit is reached because of it. The tenant that has the most of it
+//! loses its oldest first, and that of its series from InfluxDB's API before that of its equipment.
 
 use std::ops::Range;
 

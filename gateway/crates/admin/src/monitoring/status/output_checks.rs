@@ -110,7 +110,7 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     }
     problems.extend(dead_letter_problem(*dead_letters, &format!("output dead-letters {id}")));
     if output.paused {
-        let text = format!("messages wait until they expire; continue with `tidegate output enable {id}`");
+        let text = format!("messages wait in its queue; continue with `tidegate output enable {id}`");
         problems.push((Condition::Paused, text));
     }
     problems

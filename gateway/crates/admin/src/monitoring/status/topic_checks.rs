@@ -22,7 +22,7 @@ const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
 
 /// Whether a topic's share of the store is less than its own quota.
 fn is_limited_by_store(topic: &TopicStatistics) -> bool {
-    topic.quota_bytes < topic.policy.quota_bytes
+    topic.quota_bytes < topic.policy.max_bytes()
 }
 
 /// Whether a topic will soon refuse messages, or drop them earlier than its settings say.
@@ -34,11 +34,19 @@ fn is_filling(topic: &TopicStatistics) -> bool {
 
 /// The state of a topic's most severe problem, if it has one.
 pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<Condition> {
-    is_filling(topic).then_some(Condition::Filling).or(topic
-        .held
-        .values()
-        .any(|held| held.messages > 0)
-        .then_some(Condition::Held))
+    if is_filling(topic) {
+        Some(Condition::Filling)
+    } else if topic.held.values().any(|held| held.messages > 0) {
+        Some(Condition::Held)
+    } else {
+        unread_age_ms(topic).map(|_| Condition::Behind)
+    }
+}
+
+/// The age of the oldest message, if it has waited long for a first consumer and nobody else reads the topic.
+fn unread_age_ms(topic: &TopicStatistics) -> Option<u64> {
+    let is_unread = topic.awaits_first_consumer && topic.consumers.is_empty();
+    topic.oldest_age_ms.filter(|age_ms| is_unread && *age_ms >= BEHIND_THRESHOLD_MS)
 }
 
 /// The state of a consumer that lags.
@@ -70,6 +78,17 @@ pub(super) fn check_topics<'a>(
                 format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
             };
             problems.push((Reverse(percent), Condition::Filling, description, &topic.key));
+        }
+        if let Some(age_ms) = unread_age_ms(topic) {
+            let description = format!(
+                "{}: {} for {}, and no consumer has connected yet; start one, or run `tidegate subscription delete \
+                 --queue {}`",
+                names.topic(&topic.key),
+                format_pending(topic.messages),
+                format_duration(age_ms / 1000),
+                topic.key.name
+            );
+            problems.push((Reverse(0), Condition::Behind, description, &topic.key));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
@@ -115,7 +134,9 @@ pub(super) fn check_consumers(
                 .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_stalled).map(|lag| (lag, key, consumer)));
         }
     }
-    lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
+    lagging.sort_by_key(|(lag, _, consumer)| {
+        (*lag, consumer.expires_in_ms.unwrap_or(u64::MAX), Reverse(consumer.oldest_age_ms))
+    });
     let to_problem = |(lag, key, consumer): (ConsumerLag, &Arc<TopicKey>, &ConsumerStatistics)| {
         names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
     };
@@ -185,13 +206,13 @@ impl ConsumerLag {
 
     fn describe(self, consumer: &ConsumerStatistics) -> String {
         let ConsumerStatistics { clients, backlog_messages, oversized_bytes, .. } = consumer;
-        let format_ms = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
+        let format_ms = |ms: u64| format_duration(ms / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
-                "{}; the oldest is {} old and expires in {}; {}",
+                "{}; the oldest is {} old{}; {}",
                 format_pending(*backlog_messages),
-                format_ms(consumer.oldest_age_ms),
-                format_ms(consumer.expires_in_ms),
+                format_ms(consumer.oldest_age_ms.unwrap_or_default()),
+                consumer.expires_in_ms.map(|ms| format!(" and expires in {}", format_ms(ms))).unwrap_or_default(),
                 if *clients == 0 { "no client is connected" } else { "a client is connected" }
             ),
             Self::OversizedMessage => {
@@ -240,7 +261,8 @@ mod tests {
     fn topic(name: &str, on_full: OnFull, consumers: Vec<ConsumerStatistics>) -> TopicStatistics {
         TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
-            policy: TopicPolicy { quota_bytes: 1_000, ttl_seconds: 36 * 3_600, on_full, gap_messages: false },
+            policy: TopicPolicy { on_full, ..TopicPolicy::cumulocity(1_000, 36 * 3_600) },
+            awaits_first_consumer: false,
             quota_bytes: 1_000,
             messages: 5,
             bytes: 800,

@@ -10,11 +10,47 @@ use super::{Ledger, id_watermark_statement};
 use crate::backlog::topic::Topic;
 use crate::backlog::topic_key::TopicKey;
 use crate::backlog::topic_log::TopicLog;
-use crate::backlog::{AttachRequest, ConsumerConnection, staged_batch};
+use crate::backlog::{AttachRequest, ConsumerConnection, FIRST_CONSUMER, TEMPORARY_MARKER, staged_batch};
 use crate::consumer::{Cursor, GroupLimits, JoinError};
 use crate::store_admission::StoreAdmission;
 
 impl Ledger {
+    /// Adds the placeholder for the first consumer, unless the topic has a durable consumer.
+    pub(crate) async fn await_first_consumer(
+        &mut self,
+        write_connection: &mut WriteConnection,
+        key: &Arc<TopicKey>,
+        admission: StoreAdmission,
+    ) -> Result<(), StoreError> {
+        let is_read = |topic: Arc<Topic>| topic.log().consumers.keys().any(|name| !name.contains(TEMPORARY_MARKER));
+        if self.topics.get(key).is_some_and(is_read) {
+            return Ok(());
+        }
+        self.create_consumer(write_connection, key, FIRST_CONSUMER, self.topics.wall_ms(), admission).await
+    }
+
+    /// Gives the placeholder, if the topic has one, the name of the durable consumer that connects.
+    pub(crate) async fn take_over_placeholder(
+        &self,
+        write_connection: &mut WriteConnection,
+        AttachRequest { topic: key, consumer: name, .. }: &AttachRequest,
+    ) -> Result<(), StoreError> {
+        let Some(topic) = self.topics.get(key).filter(|_| !name.contains(TEMPORARY_MARKER)) else { return Ok(()) };
+        let Some(row_id) = topic.log().consumers.get(FIRST_CONSUMER).map(|consumer| consumer.id) else { return Ok(()) };
+        let statements = vec![Statement {
+            sql: "UPDATE consumer SET name = ? WHERE id = ?",
+            values: vec![Value::Text(name.to_string()), Value::Int(row_id)],
+        }];
+        // A full store accepts this, because the consumer is about to drain the backlog.
+        let transaction = Transaction { effect: WriteEffect::Bookkeeping, statements, ..Transaction::default() };
+        write_connection.commit(&transaction).await?;
+        let mut log = topic.log();
+        if let Some(consumer) = log.consumers.remove(FIRST_CONSUMER) {
+            log.consumers.insert(name.clone(), consumer);
+        }
+        Ok(())
+    }
+
     /// Unparks a consumer that connects, so that it gets every message from now on.
     pub(crate) async fn unpark(
         &self,
@@ -96,6 +132,9 @@ impl Ledger {
             topic
         });
         topic.log().add_consumer(name, row.get(1), Cursor::starting_at(self.next_id));
+        // A new topic has no share yet.
+        self.shared_quota.make_due();
+        self.update_shared_quota(write_connection);
         Ok(())
     }
 

@@ -33,6 +33,9 @@ impl Ledger {
                 continue;
             }
             oldest = oldest.min(first);
+            if log.policy.ttl_seconds.is_none() {
+                continue;
+            }
             let end = self.topics.times().first_id_after(end_ms);
             let expired = log.stored_messages().map(|(id, _)| id).take_while(|id| *id < end).take(budget);
             if let Some((count, last_id)) = (1..).zip(expired).last() {

@@ -44,23 +44,25 @@ pub struct Ledger {
     garbage: Vec<u64>,
     /// Backlog time of the next check for expired messages.
     next_sweep_ms: i64,
-    /// Whether there may be messages that will expire.
+    /// Whether there may be messages, which can expire or have to give way to other data.
     may_expire: bool,
     shared_quota: SharedQuota,
+    /// Whether the last batch has made a topic give way to other data, so that the next one may have to continue.
+    is_shrinking: bool,
 }
 
 /// Size and age limits of backlogs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BacklogLimits {
-    /// Default quota of a persistent topic.
+    /// Default quota of Cumulocity's persistent topics.
     pub quota_bytes: u64,
-    /// Default time to live of a message.
+    /// Default time to live in Cumulocity's topics, and wherever else messages must expire.
     pub ttl_seconds: u64,
     /// Size of the body cache, which all topics share.
     pub cache_bytes: usize,
     /// Default quota of a non-persistent topic.
     pub non_persistent_quota_bytes: u64,
-    /// Whether the largest backlogs shrink when history needs their space (`delete-oldest`).
+    /// Whether Cumulocity's largest backlogs also shrink when history needs their space (`delete-oldest`).
     pub yields_to_history: bool,
 }
 
@@ -85,7 +87,7 @@ impl Ledger {
             && self.shared_quota.is_due()
             && let Ok(store) = write_connection.measure_fill()
         {
-            self.shared_quota.update(&self.topics, store);
+            self.shared_quota.update(&self.topics, store, write_connection.disk_capacity());
         }
     }
 
@@ -110,7 +112,7 @@ impl Ledger {
     #[must_use]
     pub(crate) fn next_cleanup_in(&self) -> Option<Duration> {
         let until_sweep = self.next_sweep_ms.saturating_sub(self.topics.now_ms()).max(0).cast_unsigned();
-        match (self.garbage.is_empty(), self.may_expire) {
+        match (self.garbage.is_empty() && !self.is_shrinking, self.may_expire) {
             (false, _) => Some(Duration::ZERO),
             (true, true) => Some(Duration::from_millis(until_sweep)),
             (true, false) => None,
@@ -160,7 +162,7 @@ impl Ledger {
                 Ok(plan) if plan == ReclaimPlan::default() => {}
                 Ok(plan) => plans.push((topic, plan)),
                 Err(ReclaimError::NeedsNewBatch) => return Err(StageError::NeedsNewBatch),
-                Err(ReclaimError::Full { .. }) if skip_full || topic.key().is_subscription_owned() => {
+                Err(ReclaimError::Full { .. }) if skip_full || !topic.can_reject() => {
                     full_topics.push(topic.id);
                 }
                 Err(ReclaimError::Full { used, quota }) => {
@@ -273,12 +275,27 @@ impl Ledger {
         staged
     }
 
-    /// Completes a batch: stages expiry if it is due, and adds the rows for cursors, gaps and the clock.
+    /// Completes a batch: stages shrinking and expiry if due, and adds the rows for cursors, gaps and the clock.
     pub(crate) fn seal(&mut self, staged: &mut StagedBatch) {
+        self.shrink_oversized(staged);
         if staged.transaction.now_ms >= self.next_sweep_ms {
             self.expire(staged);
         }
         self.finish_batch(staged);
+    }
+
+    /// Frees space in the topics that are above their share, as if they had got a message.
+    fn shrink_oversized(&mut self, staged: &mut StagedBatch) {
+        self.is_shrinking = false;
+        for topic in std::mem::take(&mut self.shared_quota.oversized) {
+            let plan = quota_enforcement::plan_reclaim(&topic.log(), staged.topic_updates.get(&topic.id), 0);
+            let Ok(plan) = plan else { continue };
+            if plan != ReclaimPlan::default() {
+                staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
+            }
+            self.is_shrinking = true;
+            self.shared_quota.make_due();
+        }
     }
 
     fn finish_batch(&self, staged: &mut StagedBatch) {
@@ -302,6 +319,7 @@ impl Ledger {
     pub(crate) fn apply(&mut self, staged: StagedBatch) {
         self.notify_watchers(&staged);
         self.next_id += staged.id_count();
+        self.shared_quota.record_growth(staged.transaction.row_bytes());
         for (missed, rejection) in staged.reports {
             missed.push(rejection);
         }
@@ -325,10 +343,9 @@ impl Ledger {
             self.garbage.extend(consumer_update.apply(&mut log, below));
         }
         for update in staged.topic_updates.into_values() {
-            self.shared_quota.record_append(update.bytes);
             update.topic.delete_below(update.deleted_below());
-            let consumers = update.topic.consumer_count() as u64;
             let mut log = update.topic.log();
+            let consumers = log.consumers.len() as u64;
             let parked = log.parked_count as u64;
             log.drops.record(MissReason::Parked, update.messages * parked);
             log.drops.record(MissReason::Full, update.skipped * consumers);

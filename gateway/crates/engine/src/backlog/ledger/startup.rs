@@ -18,7 +18,7 @@ use crate::backlog::topic::Topic;
 use crate::backlog::topic_key::TopicKey;
 use crate::backlog::topic_log::TopicEntry;
 use crate::backlog::topic_registry::TopicRegistry;
-use crate::backlog::topic_settings::{OnFull, SettingsRegistry, TopicPolicy};
+use crate::backlog::topic_settings::{SettingsRegistry, TopicPolicy};
 use crate::backlog::{BodyCache, gap_messages};
 use crate::consumer::{Cursor, Slot};
 
@@ -35,11 +35,8 @@ impl Ledger {
     ) -> LocalBoxFuture<'_, Result<Self, StoreError>> {
         Box::pin(async move {
             let BacklogLimits { quota_bytes, ttl_seconds, non_persistent_quota_bytes, .. } = limits;
-            let persistent = TopicPolicy { quota_bytes, ttl_seconds, on_full: OnFull::Reject, gap_messages: false };
-            let mut registry = SettingsRegistry::new(
-                persistent,
-                TopicPolicy { quota_bytes: non_persistent_quota_bytes, ..persistent },
-            );
+            let cumulocity = TopicPolicy::cumulocity(quota_bytes, ttl_seconds);
+            let mut registry = SettingsRegistry::new(cumulocity, non_persistent_quota_bytes);
             registry.load(write_connection).await?;
             let topics = TopicRegistry::new(registry, clock);
             topics.losses().load(write_connection).await?;
@@ -56,7 +53,7 @@ impl Ledger {
             let stored = BacklogTimeCheckpoint::load(write_connection).await?;
             let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
             topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
-            Ok(Self {
+            let mut ledger = Self {
                 bodies,
                 topics,
                 next_id,
@@ -65,7 +62,10 @@ impl Ledger {
                 next_sweep_ms: 0,
                 may_expire: true,
                 shared_quota: SharedQuota::new(limits.yields_to_history),
-            })
+                is_shrinking: false,
+            };
+            ledger.update_shared_quota(write_connection);
+            Ok(ledger)
         })
     }
 }

@@ -53,6 +53,7 @@ impl CommitLoop {
                     ack_count += 1;
                 }
                 WriterCommand::Attach { .. }
+                | WriterCommand::AwaitFirstConsumer { .. }
                 | WriterCommand::Unsubscribe { .. }
                 | WriterCommand::StoreSettings { .. }
                 | WriterCommand::Release { .. }

@@ -85,6 +85,10 @@ impl CommitLoop {
                 Some(WriterCommand::Attach { request, admission, reply }) => {
                     let _ = reply.send(self.attach(&request, admission).await);
                 }
+                Some(WriterCommand::AwaitFirstConsumer { key, admission, reply }) => {
+                    let added = self.ledger.await_first_consumer(&mut self.write_connection, &key, admission).await;
+                    let _ = reply.send(added.map_err(|error| to_write_error(&error)));
+                }
                 Some(WriterCommand::Unsubscribe { key, consumer, statements, reply }) => {
                     let removed =
                         self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer, statements).await;
@@ -397,6 +401,8 @@ impl CommitLoop {
         request: &AttachRequest,
         admission: StoreAdmission,
     ) -> Result<ConsumerConnection, AttachError> {
+        let taken_over = self.ledger.take_over_placeholder(&mut self.write_connection, request).await;
+        taken_over.map_err(|error| to_write_error(&error))?;
         self.ledger.unpark(&mut self.write_connection, request).await.map_err(|error| to_write_error(&error))?;
         if let Some(attached) = self.ledger.attach(request, self.limits.group) {
             return Ok(attached?);

@@ -559,6 +559,13 @@ impl WriteConnection {
         Ok(StoreFill { used_bytes: used_pages * PAGE_BYTES, max_bytes: self.max_pages * PAGE_BYTES })
     }
 
+    /// The size at which the database leaves only the reserve on its disk. `u64::MAX` if that is unknown.
+    #[must_use]
+    pub fn disk_capacity(&self) -> u64 {
+        let (Ok(pages), Some(available)) = (self.page_count(), self.available_bytes()) else { return u64::MAX };
+        (pages * PAGE_BYTES).saturating_add(available.saturating_sub(self.reserve_bytes))
+    }
+
     fn page_count(&self) -> Result<u64, StoreError> {
         self.query_pragma("PRAGMA page_count")
     }

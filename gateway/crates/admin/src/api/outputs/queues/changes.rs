@@ -10,8 +10,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
-use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_changes::SubscriptionError;
+use tidegate_core::subscriptions::{queues, subscription_changes};
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_engine::output::Output;
@@ -160,11 +160,13 @@ async fn remove_consumer(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str
     Ok(existed)
 }
 
-/// Removes what a crash has left of outputs that were being created or deleted. Runs before clients can connect.
+/// Removes what a crash has left of outputs and queues that were being created or deleted. Runs before clients can
+/// connect.
 ///
 /// It asks the database and not the output manager, so that an output that failed to resume keeps its messages.
 pub fn remove_leftovers(app: &AdminState) -> BoxFuture<'_, sqlx::Result<()>> {
     Box::pin(async move {
+        queues::remove_orphaned(app).await;
         let sql = "SELECT tenant, body ->> 'subscription' FROM subscription
                UNION SELECT tenant, name FROM topic_setting
                EXCEPT SELECT tenant, topic FROM push";

@@ -9,10 +9,9 @@ use tidegate_server::http::problem::{Problem, ProblemKind};
 
 use super::spec::OutputQueueSpec;
 use crate::AdminState;
-use crate::site_file::queue_policy::{defaults_key, site_file_defaults};
 
-/// Returns the settings to store for a queue. All tenants share the disk, so only an operator gets more than the
-/// tenant's default. Other users may keep what an operator has granted.
+/// Returns the settings to store for a queue. Only an operator can exceed a limit that the tenant's settings have. Other
+/// users may keep what an operator has granted.
 pub(crate) fn queue_settings(
     app: &AdminState,
     caller: &Caller,
@@ -20,28 +19,24 @@ pub(crate) fn queue_settings(
     spec: &OutputQueueSpec,
 ) -> Result<TopicSettings, ApiError> {
     let is_operator = caller.principal.allows(Role::TidegateOperator);
-    let usual = app.topics.policy(&defaults_key(&queue.tenant));
-    let active = app.topics.policy(queue);
-    for (field, requested, max) in [
-        ("quotaBytes", spec.quota_bytes, usual.quota_bytes.max(active.quota_bytes)),
-        ("ttlSeconds", spec.ttl_seconds, usual.ttl_seconds.max(active.ttl_seconds)),
-    ] {
-        if requested > Some(max) && !is_operator {
+    let stored = app.topics.topic_settings(queue);
+    let usual = app.topics.tenant_settings(&queue.tenant);
+    let choose = |field: &str, requested: Option<u64>, stored: Option<u64>, usual: Option<u64>| {
+        if let Some(max) = usual.and(usual.max(stored))
+            && requested > Some(max)
+            && !is_operator
+        {
             let message =
                 format!("Access is denied. Raising {field} above {max} needs the role {}.", Role::TidegateOperator);
-            return Err(Problem::new(ProblemKind::Forbidden, message).into());
+            return Err(ApiError::from(Problem::new(ProblemKind::Forbidden, message)));
         }
-    }
-    let stored = app.topics.topic_settings(queue);
-    let defaults = site_file_defaults(app, &queue.tenant, true);
-    let default_quota = defaults.quota_bytes.filter(|bytes| is_operator || *bytes <= active.quota_bytes);
-    // If a client sends back the effective value, do not pin it, so that later changes of the default still apply.
-    let keeps_quota = spec.quota_bytes == Some(active.quota_bytes);
-    let keeps_ttl = spec.ttl_seconds == Some(active.ttl_seconds);
+        // If a client sends back the effective value, do not pin it, so that later changes of the default still apply.
+        Ok(if requested == stored.or(usual) { stored } else { requested })
+    };
     Ok(TopicSettings {
-        quota_bytes: if keeps_quota { stored.quota_bytes } else { spec.quota_bytes.or(default_quota) },
-        ttl_seconds: if keeps_ttl { stored.ttl_seconds } else { spec.ttl_seconds },
-        ..defaults
+        quota_bytes: choose("quotaBytes", spec.quota_bytes, stored.quota_bytes, usual.quota_bytes)?,
+        ttl_seconds: choose("ttlSeconds", spec.ttl_seconds, stored.ttl_seconds, usual.ttl_seconds)?,
+        ..TopicSettings::default()
     })
 }
 

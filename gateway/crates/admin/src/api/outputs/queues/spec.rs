@@ -32,7 +32,7 @@ pub(crate) const NOT_FOR_HOME_ASSISTANT: &str =
 /// The error for `subscription`, whose topic would lack states and current values.
 pub(crate) const NOT_FOR_SITE_LINK: &str = "is not for the format tidegate, which needs an output with its own queue";
 
-/// What an output sends, and how much its queue on disk keeps. A full queue drops its oldest messages.
+/// What an output sends, and how much its queue on disk keeps.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct OutputQueueSpec {
@@ -74,12 +74,11 @@ pub struct OutputQueueSpec {
     /// What happens to a message on which one of these plugins fails. Default: `hold`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) on_fault: Option<OnFault>,
-    /// The size of the queue. Default: 256 MiB, but at most a quarter of `store.max_bytes`. For a user without
-    /// `ROLE_TIDEGATE_OPERATOR`, `backlog.quota_bytes` is both the default and the maximum.
+    /// The maximum size of the queue. Default: its share of the store.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = max_of("backlog.quota_bytes")))]
     pub(crate) quota_bytes: Option<u64>,
-    /// How long a message may wait in the queue. Default: `backlog.ttl_seconds`. More needs `ROLE_TIDEGATE_OPERATOR`.
+    /// How long a message may wait in the queue. By default, messages do not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = max_of("backlog.ttl_seconds")))]
     pub(crate) ttl_seconds: Option<u64>,
@@ -127,9 +126,8 @@ impl OutputQueueSpec {
     pub(crate) fn of(app: &App, output: &Output) -> Option<Self> {
         output.topic.owning_output()?;
         let tenant = &output.topic.tenant;
-        let policy = app.topics.policy(&output.topic);
-        let limits =
-            Self { quota_bytes: Some(policy.quota_bytes), ttl_seconds: Some(policy.ttl_seconds), ..Self::default() };
+        let policy = app.topics.resolve_settings(&output.topic, app.topics.topic_settings(&output.topic));
+        let limits = Self { quota_bytes: policy.quota_bytes, ttl_seconds: policy.ttl_seconds, ..Self::default() };
         // The recovery of a damaged database can lose the subscription. The next update creates it again.
         let Some((subscription, route)) =
             app.subscription_index.get(tenant, output.id).zip(app.routes.get(tenant, output.id))
