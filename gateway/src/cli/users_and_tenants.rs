@@ -23,7 +23,7 @@ use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_server::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use tidegate_server::http::request::encode_path_segment;
-use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal, needs_upgrade};
+use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
 use super::account_display::{TenantSummary, UserSummary, format_roles, print_tenants, print_users, role_names};
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode, decode_all};
@@ -465,13 +465,12 @@ impl OfflineStore {
     pub(super) async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let config = Config::load(config, environment())?;
         let lock = lock_database(data_dir, "the gateway is running, use --url, or stop the gateway first").await?;
-        // Opening the store reports any error.
-        if needs_upgrade(&data_dir.join(FILE_NAME)).await.unwrap_or(false) {
+        let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
+        if store.was_upgraded {
             super::terminal::eprint(
-                "tidegate: upgrading the database. To go back, restore an older backup, such as before-upgrade-*.db.",
+                "tidegate: upgraded the database. To go back, restore an older backup, such as before-upgrade-*.db.",
             );
         }
-        let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             super::terminal::eprint(&format!("tidegate: {loss}"));
         }

@@ -349,7 +349,7 @@ async fn offline_command_announces_that_it_upgrades_the_database() {
     for upgrades in [true, false] {
         let (succeeded, _, error) = gateway.run(&["user", "list", "--data", "data"], "");
         assert!(succeeded, "{error}");
-        assert_eq!(error.contains("upgrading the database"), upgrades, "{error}");
+        assert_eq!(error.contains("upgraded the database"), upgrades, "{error}");
     }
 }
 

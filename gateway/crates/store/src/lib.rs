@@ -46,7 +46,7 @@ pub use overlay::{DiskFault, DiskOverlay};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 pub use previous_run::PreviousRun;
 pub use recover::{PreparedRecovery, RecoverError, RecoveryReport, prepare_empty_database, prepare_recovery, recover};
-pub use schema_version::{ensure_known_schema, needs_upgrade};
+pub use schema_version::ensure_known_schema;
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
@@ -212,6 +212,8 @@ pub struct Store {
     pub data_loss: Option<DataLoss>,
     /// Whether the database has everything that the gateway's previous run did.
     pub previous_run: PreviousRun,
+    /// Whether opening has migrated the database of an earlier version.
+    pub was_upgraded: bool,
 }
 
 impl Store {
@@ -303,7 +305,7 @@ impl Store {
             .pragma("temp_store", "MEMORY")
             .connect()
             .await?;
-        migrate(&mut connection, dir, config, overlay.fault()).await?;
+        let was_upgraded = migrate(&mut connection, dir, config, overlay.fault()).await?;
         if !overlay.is_degraded() {
             backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
         }
@@ -319,7 +321,7 @@ impl Store {
         let writer =
             WriteConnection::new(connection, dir, config, overlay.clone(), readers.clone(), long_reads.clone()).await?;
         reads::read_faults::reset();
-        Ok(Self { writer, readers, long_reads, overlay, data_loss, previous_run })
+        Ok(Self { writer, readers, long_reads, overlay, data_loss, previous_run, was_upgraded })
     }
 
     /// Checkpoints the WAL and closes all connections.
@@ -348,15 +350,17 @@ fn file_uri(file: &Path, parameter: &str) -> String {
     format!("file:{}?{parameter}", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
+/// Returns whether the database was one of an earlier version.
 async fn migrate(
     connection: &mut SqliteConnection,
     dir: &Path,
     config: &config::StoreConfig,
     fault: Option<DiskFault>,
-) -> Result<(), StoreError> {
+) -> Result<bool, StoreError> {
     use sqlx::migrate::MigrateError;
     let newest = schema_version::check_schema_version(&mut *connection).await?;
-    if schema_version::is_outdated(newest) {
+    let is_outdated = schema_version::is_outdated(newest);
+    if is_outdated {
         upgrade_backup::create(connection, dir, newest, config, fault).await?;
         tracing::info!("updating the database, which takes a few seconds per million objects");
     }
@@ -371,7 +375,8 @@ async fn migrate(
         MigrateError::Execute(error) => error.into(),
         other => StoreError::Database(other.into()),
     })?;
-    upgrade_backup::finish(connection).await
+    upgrade_backup::finish(connection).await?;
+    Ok(is_outdated)
 }
 
 /// Formats a size for `PRAGMA cache_size`, which takes KiB as a negative number and pages as a positive one.

@@ -10,19 +10,10 @@ use super::{StoreError, open_read_only};
 
 /// Fails unless `file` is a database of this or an earlier version. It changes nothing.
 pub async fn ensure_known_schema(file: &Path) -> Result<(), StoreError> {
-    if read_schema_version(file).await? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
-}
-
-/// Whether opening the database `file` would migrate it. It changes nothing.
-pub async fn needs_upgrade(file: &Path) -> Result<bool, StoreError> {
-    Ok(is_outdated(read_schema_version(file).await?))
-}
-
-async fn read_schema_version(file: &Path) -> Result<i64, StoreError> {
     let mut connection = open_read_only(file).await?;
     let version = check_schema_version(&mut connection).await;
     connection.close().await?;
-    version
+    if version? == 0 { Err(StoreError::Foreign) } else { Ok(()) }
 }
 
 /// Accepts only databases written by this or an earlier version. Returns the newest applied migration, or 0 if there is

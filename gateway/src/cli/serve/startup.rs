@@ -122,7 +122,7 @@ pub(super) async fn start_components(
         tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
-    let Store { writer: mut write_connection, readers, long_reads, overlay, data_loss, previous_run } =
+    let Store { writer: mut write_connection, readers, long_reads, overlay, data_loss, previous_run, .. } =
         database.open().await?;
     let current_values =
         CurrentValues::load(write_connection.live_values(), &long_reads, &clock).await.with_context(open_error)?;

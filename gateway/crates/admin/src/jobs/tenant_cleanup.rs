@@ -135,9 +135,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use tidegate_dsh::log::sqlite::SqliteLogs;
-    use tidegate_engine::backlog::{BacklogLimits, Ledger, TopicKey};
-    use tidegate_engine::consumer::GroupLimits;
-    use tidegate_engine::writer::ConsumerLimits;
+    use tidegate_engine::backlog::TopicKey;
+    use tidegate_engine::writer::WriterFixture;
     use tidegate_store::{Statement, Store};
 
     use super::*;
@@ -147,15 +146,10 @@ mod tests {
 
     /// Sets up a newly removed tenant with objects and settings, and a second tenant.
     async fn set_up(dir: &std::path::Path, setup_sql: &'static str) -> TenantCleanup {
-        let Store { mut writer, readers, .. } =
+        let Store { writer, readers, .. } =
             Store::open(dir, &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, ..BacklogLimits::default() };
-        let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
-        let topics = ledger.topics();
-        let limits =
-            ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
-        let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
+        let WriterFixture { writer, topics, .. } = WriterFixture::start(writer, &readers, &clock).await.unwrap();
         let inventory_index = Arc::new(InventoryIndex::default());
         let stop = CancellationToken::new();
         let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, None, stop).await.unwrap();

@@ -12,7 +12,7 @@ use tidegate_base::reading::{DiscreteValue, MAX_AHEAD_MS, is_historical};
 use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::chunk::{ChunkRow, Position};
-use tidegate_store::current_numbers::{NumberSource, save_statements};
+use tidegate_store::current_numbers::{NumberSource, is_on_time, save_statements};
 use tidegate_store::{FeedEntry, FeedValues, Snapshot, Statement, StoreError, Value, WriteEffect};
 
 use crate::App;
@@ -187,6 +187,7 @@ fn read_due(snapshot: &Snapshot, now_ms: i64) -> Result<BTreeMap<Option<String>,
                 position,
                 time_ms,
                 arrival_ms: now_ms,
+                is_on_time: is_on_time(time_ms, now_ms),
                 body: row.body.into(),
                 is_doubtful: false,
             };

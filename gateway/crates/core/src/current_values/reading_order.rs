@@ -11,6 +11,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::reading::MAX_BEHIND_MS;
 
 use crate::device_data::object::{DatedReading, Timing};
+use crate::devices::pair::DevicePair;
 
 /// The table is cleared when it reaches this size. An entry takes about 50 bytes.
 const MAX_VALUES: usize = 50_000;
@@ -62,6 +63,12 @@ impl ReadingOrder {
             reading.arrival.timing = Timing::Corrected { ahead_ms: reading.time_ms - current_ms };
         }
         self.record(keys, reading, NewestReading { current_ms, earliest_successor_ms: reading.time_ms });
+    }
+
+    /// Gives each of two devices the entries of the other.
+    pub(super) fn exchange(&mut self, devices: DevicePair) {
+        let moved: Vec<_> = self.0.extract_if(|(device, _), _| devices.both().contains(device)).collect();
+        self.0.extend(moved.into_iter().map(|((device, hash), newest)| ((devices.swap(device), hash), newest)));
     }
 
     /// Skips the values that have a newer reading.
@@ -128,6 +135,15 @@ mod tests {
             self.0.classify(dated, 0);
             std::array::from_fn(|index| arrivals[index].current_ms(readings[index].1).expect("it is no forecast"))
         }
+    }
+
+    #[test]
+    fn the_order_moves_with_the_hardware() {
+        let device = Device::with_slow_clock();
+        device.0.exchange(DevicePair { kept: 2, retired: 1 });
+        // The other hardware has a late reading, so its next ones are checked against the order.
+        assert_eq!(device.send(20_500, [("b", 1_000)]), [1_000]);
+        assert_eq!(device.send(21_000, [("a", 19_000)]), [19_000]);
     }
 
     #[test]

@@ -16,6 +16,7 @@
 //! The history keeps the times of measurements as they are dated.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
@@ -25,6 +26,8 @@ use super::reading_order::ReadingOrder;
 use crate::device_data::object::{Arrival, DatedReading, Timing};
 use crate::devices::pair::DevicePair;
 
+/// A reading with such an offset gives no reason to doubt its source's clock.
+const PLAUSIBLE_OFFSETS_MS: RangeInclusive<i64> = -MAX_BEHIND_MS..=MAX_AHEAD_MS;
 /// Two offsets are compared only if their readings have arrived at least this far apart.
 const MIN_SPAN_MS: i64 = 5_000;
 /// How much the delay of readings may vary, for example because a sender collects them.
@@ -58,8 +61,8 @@ impl DatedReading<'_> {
         self.time_ms - self.arrival.received_ms
     }
 
-    fn is_on_time(&self) -> bool {
-        (-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&self.offset_ms())
+    fn has_plausible_time(&self) -> bool {
+        PLAUSIBLE_OFFSETS_MS.contains(&self.offset_ms())
     }
 
     fn is_fresh(&self) -> bool {
@@ -98,6 +101,8 @@ pub struct SourceClocks(Mutex<ClockTable>);
 struct ClockTable {
     by_device: FastHashMap<u64, SourceClock>,
     order: ReadingOrder,
+    /// Whether any clock has had an error, a sample or a correction since the start.
+    has_doubtful_clocks: bool,
     /// The sum of the jumps of the gateway's clock that the errors include.
     jumps_ms: Option<i64>,
     /// The devices whose stored error is out of date.
@@ -106,7 +111,7 @@ struct ClockTable {
 
 impl SourceClocks {
     pub(super) fn new(errors: FastHashMap<u64, ClockError>, now_ms: i64) -> Self {
-        let mut table = ClockTable::default();
+        let mut table = ClockTable { has_doubtful_clocks: !errors.is_empty(), ..ClockTable::default() };
         for (device, error) in errors {
             let clock = SourceClock { error: Some(error), corrected_ms: Some(now_ms), ..SourceClock::default() };
             table.by_device.insert(device, clock);
@@ -124,7 +129,7 @@ impl SourceClocks {
         let mut others = Vec::new();
         // Without an arrival, the gateway has made the reading itself.
         for reading in readings.filter(|reading| reading.arrival.received_ms != 0) {
-            if !reading.is_on_time() {
+            if !reading.has_plausible_time() {
                 others.push(reading);
             } else if reading.is_fresh() {
                 // Without an offset, the gateway has dated the reading.
@@ -146,8 +151,10 @@ impl SourceClocks {
         for reading in &others {
             table.note_correction(reading);
         }
-        for reading in others.iter_mut().chain(&mut on_time) {
-            table.keep_order(reading);
+        if table.has_doubtful_clocks {
+            for reading in others.iter_mut().chain(&mut on_time) {
+                table.keep_order(reading);
+            }
         }
     }
 
@@ -155,6 +162,7 @@ impl SourceClocks {
     pub(crate) fn exchange(&self, devices: DevicePair) {
         let mut table = self.0.lock();
         devices.swap_entries(&mut table.by_device);
+        table.order.exchange(devices);
         table.changed.extend(devices.both());
     }
 
@@ -196,6 +204,7 @@ impl ClockTable {
         let clock = self.by_device.entry(device).or_default();
         let before = clock.error;
         change(clock);
+        self.has_doubtful_clocks |= clock.error.is_some() || clock.sample.is_some() || clock.corrected_ms.is_some();
         let has_changed = match (before, clock.error) {
             (Some(before), Some(after)) => (before.ahead_ms - after.ahead_ms).abs() > MAX_JITTER_MS,
             (before, after) => before != after,
@@ -215,7 +224,7 @@ impl ClockTable {
     fn keep_order(&mut self, reading: &mut DatedReading<'_>) {
         let Some(clock) = self.by_device.get(&reading.device) else { return };
         let may_be_hidden = clock.corrected_ms.is_some_and(|corrected_ms| reading.time_ms < corrected_ms);
-        let may_precede_correction = reading.is_on_time() && (clock.error.is_some() || clock.sample.is_some());
+        let may_precede_correction = reading.has_plausible_time() && (clock.error.is_some() || clock.sample.is_some());
         if (may_be_hidden || may_precede_correction) && reading.is_fresh() && reading.arrival.timing == Timing::AsDated
         {
             self.order.place_uncorrected(reading);
@@ -232,7 +241,8 @@ impl ClockTable {
             clock.sample = None;
             let before = clock.error.or(clock.known_series.map(|series| ClockError { ahead_ms: 0, series }));
             let after = before.map(|error| ClockError { ahead_ms: error.ahead_ms - jump_ms, ..error });
-            clock.error = after.filter(|error| !(-MAX_BEHIND_MS..=MAX_AHEAD_MS).contains(&error.ahead_ms));
+            clock.error = after.filter(|error| !PLAUSIBLE_OFFSETS_MS.contains(&error.ahead_ms));
+            self.has_doubtful_clocks |= clock.error.is_some();
             self.changed.insert(*device);
         }
     }

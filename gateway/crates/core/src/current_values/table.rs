@@ -22,12 +22,8 @@ use crate::discrete::cache::DiscreteCache;
 use crate::history::rows::MeasurementRef;
 use crate::measurements::measurement::series_hash;
 
-/// A measurement without a row in `time_correction` counts as it is dated, and was on time.
-const UNSAVED: &str = "SELECT own.time, own.id, own.body, own.source, own.type,
-      iif(correction.device IS NULL, 0, correction.ahead), ifnull(correction.on_time, 1)
-    FROM measurement AS own LEFT JOIN time_correction AS correction ON correction.device = own.source
-      AND correction.measurement = (SELECT max(measurement) FROM time_correction WHERE device = own.source AND measurement <= own.id)
-    WHERE own.id > ? AND NOT EXISTS (SELECT 1 FROM forecast WHERE time = own.time AND id = own.id) ORDER BY own.id LIMIT ?";
+const UNSAVED: &str = "SELECT time, id, body, source, type FROM measurement AS own
+    WHERE id > ? AND NOT EXISTS (SELECT 1 FROM forecast WHERE time = own.time AND id = own.id) ORDER BY id LIMIT ?";
 const ROWS_PER_READ: i64 = 4096;
 
 /// A search that is under way may find what the commit deletes, so the count of a doubtful number rises too.
@@ -89,7 +85,8 @@ impl CurrentValues {
             }
             next = last_id;
         }
-        unsaved.start(watermark, reads.read_step(read_corrections).await?);
+        let corrections = reads.read_step(|snapshot: &Snapshot| TimeCorrection::read_latest(snapshot)).await?;
+        unsaved.start(watermark, corrections);
         let clocks = SourceClocks::new(errors, now_ms);
         Ok(Self {
             discrete: DiscreteCache::new(),
@@ -168,17 +165,6 @@ fn read_saved_state(snapshot: &Snapshot) -> Result<(u64, FastHashMap<u64, ClockE
     Ok((watermark.unwrap_or(0).max(0).cast_unsigned(), errors.collect::<Result<_, _>>()?))
 }
 
-/// The last recorded correction of each device's times.
-fn read_corrections(snapshot: &Snapshot) -> Result<FastHashMap<u64, TimeCorrection>, StoreError> {
-    let mut statement =
-        snapshot.prepare("SELECT device, ahead, on_time, max(measurement) FROM time_correction GROUP BY device")?;
-    let rows = statement.query_map([], |row| {
-        let correction = TimeCorrection { ahead_ms: row.get(1)?, is_on_time: row.get(2)? };
-        Ok((row.get::<_, i64>(0)?.cast_unsigned(), correction))
-    })?;
-    Ok(rows.collect::<Result<_, _>>()?)
-}
-
 /// Measurements, each with the hash of its series, and the id after which more may follow.
 type UnsavedPage = (Vec<(u64, NumberSource)>, Option<u64>);
 
@@ -196,14 +182,14 @@ fn read_unsaved(snapshot: &Snapshot, after_id: u64, now_ms: i64) -> Result<Unsav
         last_id = Some(position.id);
         bytes += body.len();
         // A forecast is skipped. It is saved when it becomes current, unless it is cancelled first.
-        let ahead_ms: Option<i64> = row.get(5)?;
+        let TimeCorrection { ahead_ms, is_on_time } = TimeCorrection::read(snapshot, source, position.id)?;
         if let Some(ahead_ms) = ahead_ms.filter(|_| !is_historical(kind)) {
             let time_ms = position.time_ms - ahead_ms;
-            let is_on_time: bool = row.get(6)?;
-            // The arrival is not stored. Its estimate must not put a measurement on time that was not.
-            let arrival_ms = if is_on_time { time_ms } else { now_ms.max(time_ms + MAX_BEHIND_MS + 1) };
+            // The arrival is not stored, and the clock may be behind after a reboot.
+            let arrival_ms = now_ms.max(time_ms + MAX_BEHIND_MS);
             let body = Bytes::copy_from_slice(body);
-            let source = NumberSource { device: source, position, time_ms, arrival_ms, body, is_doubtful: false };
+            let source =
+                NumberSource { device: source, position, time_ms, arrival_ms, is_on_time, body, is_doubtful: false };
             sources.push((series_hash(&source.body), source));
         }
     }

@@ -75,15 +75,15 @@ fn readings_of<'a>(body: &'a [u8], typed: Option<&'a TypedMeasurement>) -> Store
 
 /// A measurement or a report of states, whose [`Arrival::timing`] is to be set.
 pub struct DatedReading<'a> {
-    /// The id of its device.
+    /// The id of the reading's device.
     pub device: u64,
-    /// A hash of its names.
+    /// A hash of the names in the reading.
     pub series: u64,
-    /// Its values, which are read only if its device has corrected readings.
+    /// The reading's values, which are read only if the device has corrected readings.
     pub values: StoredReadings<'a>,
-    /// As its source has dated it.
+    /// The time that the source has given the reading.
     pub time_ms: i64,
-    /// Receives the result.
+    /// Receives the reading's timing.
     pub arrival: &'a mut Arrival,
 }
 

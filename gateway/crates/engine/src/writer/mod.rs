@@ -43,6 +43,7 @@ mod commit_timing;
 #[cfg(test)]
 mod deferral_tests;
 mod delayed_acks;
+mod fixture;
 mod gathering;
 mod health;
 #[cfg(test)]
@@ -73,6 +74,8 @@ use self::commit_loop::{CommitLoop, MaintenanceState};
 use self::commit_timing::DeferredSchedule;
 pub use self::commit_timing::{DEFERRED_INTERVAL, DEFERRED_LEAD_TIME};
 use self::delayed_acks::DelayedAcks;
+#[doc(hidden)]
+pub use self::fixture::WriterFixture;
 pub use self::gathering::Gathering;
 use self::outage_log::OutageLog;
 use super::backlog::{

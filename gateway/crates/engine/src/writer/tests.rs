@@ -31,7 +31,7 @@ impl TestWriter {
     }
 
     pub(super) async fn open_at(dir: &Path, clock: Clock) -> Self {
-        let Store { writer: mut write_connection, readers, .. } =
+        let Store { writer: write_connection, readers, .. } =
             Store::open(dir, &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let limits = BacklogLimits {
             quota_bytes: QUOTA,
@@ -40,11 +40,10 @@ impl TestWriter {
             non_persistent_quota_bytes: 100,
             yields_to_history: false,
         };
-        let ledger = Ledger::load(&mut write_connection, readers.clone(), limits, clock.clone()).await.unwrap();
-        let (topics, bodies) = (ledger.topics(), ledger.bodies());
-        let limits =
+        let consumers =
             ConsumerLimits { max_topics: 3, max_consumers: 3, group: GroupLimits { window: 10_000, max_members: 2 } };
-        let (writer, task) = Writer::spawn(write_connection, ledger, clock.clone(), limits);
+        let WriterFixture { writer, task, topics, bodies } =
+            WriterFixture::start_with(write_connection, &readers, &clock, limits, consumers).await.unwrap();
         Self { writer, topics, task, bodies, readers, clock }
     }
 

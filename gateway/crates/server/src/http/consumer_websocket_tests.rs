@@ -11,10 +11,10 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tempfile::TempDir;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::StoreConfig;
-use tidegate_engine::backlog::{AttachRequest, BacklogLimits, Ledger, TopicKey, TopicMessage};
-use tidegate_engine::consumer::{ConsumerKind, GroupLimits};
+use tidegate_engine::backlog::{AttachRequest, TopicKey, TopicMessage};
+use tidegate_engine::consumer::ConsumerKind;
 use tidegate_engine::delivery::{ConnectionEpochs, Delivery};
-use tidegate_engine::writer::{Change, ConsumerLimits, Writer};
+use tidegate_engine::writer::{Change, Writer, WriterFixture};
 use tidegate_store::{Store, StoreError};
 use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 use tokio::task::JoinHandle;
@@ -44,21 +44,10 @@ impl TestBacklog {
     /// Also returns the delivery of the topic's consumer.
     async fn open() -> (Self, Delivery) {
         let directory = tempfile::tempdir().unwrap();
-        let Store { writer: mut database, readers, .. } =
-            Store::open(directory.path(), &StoreConfig::default()).await.unwrap();
+        let Store { writer, readers, .. } = Store::open(directory.path(), &StoreConfig::default()).await.unwrap();
         let clock = Clock::system();
-        let limits = BacklogLimits {
-            quota_bytes: 1 << 20,
-            ttl_seconds: 3_600,
-            cache_bytes: 1 << 20,
-            non_persistent_quota_bytes: 1 << 20,
-            yields_to_history: false,
-        };
-        let ledger = Ledger::load(&mut database, readers, limits, clock.clone()).await.unwrap();
-        let bodies = ledger.bodies();
-        let group = GroupLimits { window: 100, max_members: 1 };
-        let limits = ConsumerLimits { max_topics: 1, max_consumers: 1, group };
-        let (writer, writer_task) = Writer::spawn(database, ledger, clock, limits);
+        let WriterFixture { writer, task: writer_task, bodies, .. } =
+            WriterFixture::start(writer, &readers, &clock).await.unwrap();
         let topic = Arc::new(TopicKey { tenant: "t".into(), name: "a".into(), non_persistent: false });
         let request = AttachRequest {
             topic: topic.clone(),

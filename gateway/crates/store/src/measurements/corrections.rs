@@ -3,23 +3,49 @@
 //! A stored measurement has only its own time, but a start after a crash must order the unsaved ones as they were ordered
 //! on arrival. A row is written only when a device's correction changes, so a steady error costs no write per reading.
 
+use rusqlite::{Connection, OptionalExtension as _, Row};
 use tidegate_base::fast_hash::FastHashMap;
 
 use super::current_numbers::is_on_time;
-use crate::{ObjectRow, Statement, Value};
+use crate::{ObjectRow, Statement, StoreError, Value};
 
 /// What decides the order of a measurement, besides its own time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeCorrection {
-    /// What to subtract from its time. `None` stands for a forecast.
+    /// What to subtract from the measurement's time. `None` stands for a forecast.
     pub ahead_ms: Option<i64>,
-    /// Whether its corrected time is within five seconds of its arrival.
+    /// Whether the measurement's corrected time is within five seconds of its arrival.
     pub is_on_time: bool,
 }
 
 impl TimeCorrection {
     /// The usual case, which needs no row.
     const NONE: Self = Self { ahead_ms: Some(0), is_on_time: true };
+
+    /// Reads the correction that applies to a stored measurement.
+    pub fn read(connection: &Connection, device: u64, measurement: u64) -> Result<Self, StoreError> {
+        let sql = "SELECT ahead, on_time FROM time_correction WHERE device = ? AND measurement <= ?
+                   ORDER BY measurement DESC LIMIT 1";
+        let key = [device, measurement].map(u64::cast_signed);
+        let found = connection.prepare_cached(sql)?.query_row(key, Self::from_row).optional()?;
+        Ok(found.unwrap_or(Self::NONE))
+    }
+
+    /// Reads the last recorded correction of each device.
+    pub fn read_latest(connection: &Connection) -> Result<FastHashMap<u64, Self>, StoreError> {
+        let sql = "SELECT ahead, on_time, device, max(measurement) FROM time_correction GROUP BY device";
+        let mut statement = connection.prepare(sql)?;
+        let rows = statement.query_map([], |row| Ok((row.get::<_, i64>(2)?.cast_unsigned(), Self::from_row(row)?)))?;
+        Ok(rows.collect::<Result<_, _>>()?)
+    }
+
+    fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self { ahead_ms: row.get(0)?, is_on_time: row.get(1)? })
+    }
+
+    fn to_values(self) -> [Value; 2] {
+        [self.ahead_ms.map_or(Value::Null, Value::Int), Value::Int(self.is_on_time.into())]
+    }
 
     fn of(row: &ObjectRow) -> Self {
         Self {
@@ -36,10 +62,12 @@ pub(super) struct TimeCorrections {
     by_device: FastHashMap<u64, (TimeCorrection, u64)>,
     /// The highest id that has been committed.
     max_id: u64,
+    /// The rows of the commit that was attempted last.
+    prepared: Vec<CorrectionChange>,
 }
 
 /// A row of `time_correction`.
-pub(super) struct CorrectionChange {
+struct CorrectionChange {
     device: u64,
     measurement: u64,
     correction: TimeCorrection,
@@ -50,11 +78,17 @@ pub(super) struct CorrectionChange {
 impl TimeCorrections {
     pub(super) fn new(corrections: FastHashMap<u64, TimeCorrection>) -> Self {
         let unusual = corrections.into_iter().filter(|(_, correction)| *correction != TimeCorrection::NONE);
-        Self { by_device: unusual.map(|(device, correction)| (device, (correction, 0))).collect(), max_id: 0 }
+        let by_device = unusual.map(|(device, correction)| (device, (correction, 0))).collect();
+        Self { by_device, ..Self::default() }
     }
 
-    /// The rows that must be committed with these measurements.
-    pub(super) fn changes(&self, measurements: &[ObjectRow]) -> Vec<CorrectionChange> {
+    /// Returns the statements that must be committed with these measurements.
+    pub(super) fn prepare(&mut self, measurements: &[ObjectRow]) -> Vec<Statement> {
+        self.prepared = self.changes(measurements);
+        self.prepared.iter().flat_map(CorrectionChange::to_statements).collect()
+    }
+
+    fn changes(&self, measurements: &[ObjectRow]) -> Vec<CorrectionChange> {
         let mut changes = Vec::new();
         let mut changed = FastHashMap::default();
         let mut max_id = self.max_id;
@@ -75,9 +109,9 @@ impl TimeCorrections {
         changes
     }
 
-    /// Call this after the commit.
+    /// Call this after the commit of the measurements that were prepared last.
     pub(super) fn record(&mut self, measurements: &[ObjectRow]) {
-        for change in self.changes(measurements).into_iter().filter(|change| !change.is_overtaken) {
+        for change in self.prepared.drain(..).filter(|change| !change.is_overtaken) {
             self.by_device.insert(change.device, (change.correction, change.measurement));
         }
         self.max_id = measurements.iter().map(|row| row.id).fold(self.max_id, u64::max);
@@ -90,17 +124,18 @@ impl TimeCorrections {
 }
 
 impl CorrectionChange {
-    pub(super) fn to_statements(&self) -> impl Iterator<Item = Statement> + use<> {
+    fn to_statements(&self) -> impl Iterator<Item = Statement> + use<> {
         const KEEP_FOR_LATER_IDS: &str = "INSERT OR IGNORE INTO time_correction(device, measurement, ahead, on_time)
-            SELECT ?1, ?2 + 1, iif(max(measurement) IS NULL, 0, ahead), ifnull(on_time, 1) FROM time_correction
+            SELECT ?1, ?2 + 1, iif(max(measurement) IS NULL, ?3, ahead), ifnull(on_time, ?4) FROM time_correction
             WHERE device = ?1 AND measurement <= ?2";
         const INSERT: &str =
             "INSERT OR REPLACE INTO time_correction(device, measurement, ahead, on_time) VALUES (?, ?, ?, ?)";
-        let mut values = vec![Value::Int(self.device.cast_signed()), Value::Int(self.measurement.cast_signed())];
-        let keep = self.is_overtaken.then(|| Statement { sql: KEEP_FOR_LATER_IDS, values: values.clone() });
-        values.push(self.correction.ahead_ms.map_or(Value::Null, Value::Int));
-        values.push(Value::Int(self.correction.is_on_time.into()));
-        keep.into_iter().chain([Statement { sql: INSERT, values }])
+        let statement = |sql, correction: TimeCorrection| {
+            let key = [self.device, self.measurement].map(|id| Value::Int(id.cast_signed()));
+            Statement { sql, values: key.into_iter().chain(correction.to_values()).collect() }
+        };
+        let keep = self.is_overtaken.then(|| statement(KEEP_FOR_LATER_IDS, TimeCorrection::NONE));
+        keep.into_iter().chain([statement(INSERT, self.correction)])
     }
 }
 
@@ -118,7 +153,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use proptest::prelude::*;
-    use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
+    use rusqlite::params_from_iter;
 
     use super::*;
     use crate::measurements::empty_row;
@@ -132,14 +167,6 @@ mod tests {
             .prop_shuffle()
     }
 
-    fn stored_correction(connection: &Connection, row: &ObjectRow) -> TimeCorrection {
-        let sql = "SELECT ahead, on_time FROM time_correction WHERE device = ? AND measurement <= ?
-                   ORDER BY measurement DESC";
-        let read = |row: &rusqlite::Row<'_>| Ok(TimeCorrection { ahead_ms: row.get(0)?, is_on_time: row.get(1)? });
-        let found = connection.query_row(sql, [row.source, row.id].map(u64::cast_signed), read);
-        found.optional().unwrap().unwrap_or(TimeCorrection::NONE)
-    }
-
     proptest! {
         #[test]
         fn each_correction_is_stored_exactly_in_any_order_of_commits(rows in measurements(), per_commit in 1..4usize) {
@@ -149,13 +176,14 @@ mod tests {
             connection.execute_batch(include_str!("../../migrations/0069_late_measurements.sql")).unwrap();
             let mut corrections = TimeCorrections::default();
             for commit in rows.chunks(per_commit) {
-                for statement in corrections.changes(commit).iter().flat_map(CorrectionChange::to_statements) {
+                for statement in corrections.prepare(commit) {
                     connection.execute(statement.sql, params_from_iter(&statement.values)).unwrap();
                 }
                 corrections.record(commit);
             }
             for row in &rows {
-                prop_assert_eq!(stored_correction(&connection, row), TimeCorrection::of(row), "id {}", row.id);
+                let stored = TimeCorrection::read(&connection, row.source, row.id).unwrap();
+                prop_assert_eq!(stored, TimeCorrection::of(row), "id {}", row.id);
             }
         }
     }

@@ -12,8 +12,6 @@ use crate::{Statement, Value};
 const MAX_UNIT_CHARS: usize = 100;
 /// A number outlasts its history, so a device that keeps inventing names loses those that it has reported longest ago.
 const MAX_ROWS_PER_DEVICE: i64 = 4000;
-/// A measurement that is dated this close to its arrival is on time.
-const ON_TIME_MS: i64 = MAX_BEHIND_MS;
 
 /// The first two terms of the condition are [`NumberSource::supersedes`]. The third is the horizon of a skipped number.
 const SAVE: &str =
@@ -43,8 +41,10 @@ pub struct NumberSource {
     pub position: Position,
     /// Its time by the gateway's clock.
     pub time_ms: i64,
-    /// When it has reached the gateway.
+    /// When the measurement has reached the gateway. After a crash, this is only an upper bound.
     pub arrival_ms: i64,
+    /// See [`is_on_time`].
+    pub is_on_time: bool,
     /// See [`crate::ObjectRow::body`].
     pub body: Bytes,
     /// Whether it may have been deleted.
@@ -64,8 +64,8 @@ impl NumberSource {
     /// A measurement that is on time also replaces one that is only slightly ahead, as it does for rules. Its horizon
     /// does not depend on its exact arrival, which a start after a crash does not know.
     fn horizon_ms(&self) -> i64 {
-        if is_on_time(self.time_ms, self.arrival_ms) {
-            self.time_ms.saturating_add(ON_TIME_MS)
+        if self.is_on_time {
+            self.time_ms.saturating_add(MAX_BEHIND_MS)
         } else {
             self.arrival_ms.saturating_add(MAX_AHEAD_MS)
         }
@@ -111,8 +111,10 @@ impl NumberSource {
     }
 }
 
-pub(super) fn is_on_time(time_ms: i64, arrival_ms: i64) -> bool {
-    time_ms.abs_diff(arrival_ms) <= ON_TIME_MS.unsigned_abs()
+/// Whether a measurement is dated within a few seconds of its arrival.
+#[must_use]
+pub fn is_on_time(time_ms: i64, arrival_ms: i64) -> bool {
+    time_ms.abs_diff(arrival_ms) <= MAX_BEHIND_MS.unsigned_abs()
 }
 
 /// The `measurement` with this id replaces a number that is dated after `time_ms`, and was current before it arrived.
@@ -242,6 +244,7 @@ mod tests {
                 position: Position { time_ms, id },
                 time_ms,
                 arrival_ms,
+                is_on_time: is_on_time(time_ms, arrival_ms),
                 body,
                 is_doubtful: false,
             }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
 
-use super::corrections::{CorrectionChange, TimeCorrection, TimeCorrections, prune_statement};
-use super::current_numbers::{NumberSource, save_newest_statements};
+use super::corrections::{TimeCorrection, TimeCorrections, prune_statement};
+use super::current_numbers::{NumberSource, is_on_time, save_newest_statements};
 use crate::chunk::Position;
 use crate::{ObjectRow, Statement, Transaction, Value};
 
@@ -93,9 +93,9 @@ impl UnsavedMeasurements {
 
     /// What must be committed with `measurements`, so that a start after a crash restores them. Usually nothing.
     pub(crate) fn statements_for(&self, measurements: &[ObjectRow]) -> Vec<Statement> {
-        let corrections = self.0.lock().corrections.changes(measurements);
-        let watermark = self.lower_watermark_for(measurements).map(watermark_statement);
-        corrections.iter().flat_map(CorrectionChange::to_statements).chain(watermark).collect()
+        let mut statements = self.0.lock().corrections.prepare(measurements);
+        statements.extend(self.lower_watermark_for(measurements).map(watermark_statement));
+        statements
     }
 
     /// Ids are allocated before their commits, so one may be below the watermark. Returns the watermark that
@@ -119,6 +119,7 @@ impl UnsavedMeasurements {
                 position: Position { time_ms: row.time_ms, id: row.id },
                 time_ms,
                 arrival_ms: row.created_ms,
+                is_on_time: is_on_time(time_ms, row.created_ms),
                 body: row.body.clone(),
                 is_doubtful: false,
             };

@@ -341,9 +341,7 @@ mod tests {
     use bytes::Bytes;
     use tidegate_base::time::timestamps::DAY_MS;
     use tidegate_core::history::sealing::seal_for_test;
-    use tidegate_engine::backlog::{BacklogLimits, Ledger};
-    use tidegate_engine::consumer::GroupLimits;
-    use tidegate_engine::writer::ConsumerLimits;
+    use tidegate_engine::writer::WriterFixture;
     use tidegate_store::{ObjectRow, Store};
 
     use super::*;
@@ -357,14 +355,10 @@ mod tests {
     impl Fixture {
         async fn new(now_ms: i64) -> Self {
             let dir = tempfile::tempdir().unwrap();
-            let Store { mut writer, readers, long_reads, .. } =
+            let Store { writer, readers, long_reads, .. } =
                 Store::open(dir.path(), &tidegate_base::config::StoreConfig::default()).await.unwrap();
-            let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, ..BacklogLimits::default() };
             let clock = Clock::manual(now_ms);
-            let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
-            let limits =
-                ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
-            let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
+            let WriterFixture { writer, .. } = WriterFixture::start(writer, &readers, &clock).await.unwrap();
             let config =
                 config::RetentionConfig { events_days: 2, alarms_days: 1, operations_days: 1, ..Default::default() };
             let history = History::new(long_reads, writer.clone());

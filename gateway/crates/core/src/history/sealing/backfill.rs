@@ -14,7 +14,7 @@ use tidegate_base::reading::{MAX_AHEAD_MS, StoredReadings};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::writer::Change;
 use tidegate_store::chunk::{ChunkRow, Position, table};
-use tidegate_store::current_numbers::{NumberSource, save_statements};
+use tidegate_store::current_numbers::{NumberSource, is_on_time, save_statements};
 use tidegate_store::{Snapshot, Statement, StoreError, Value};
 
 use super::boundaries::Boundaries;
@@ -269,6 +269,7 @@ impl BackfillStep {
                 position: *position,
                 time_ms,
                 arrival_ms: now_ms,
+                is_on_time: is_on_time(time_ms, now_ms),
                 body: body.clone().into(),
                 is_doubtful: false,
             })

@@ -2,20 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::sync::LazyLock;
-
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::tz::TimeZone;
 use rusqlite::Connection;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::StoreConfig;
 use tidegate_base::time::timestamps::DAY_MS;
-use tidegate_engine::backlog::{BacklogLimits, Ledger};
-use tidegate_engine::consumer::GroupLimits;
-use tidegate_engine::writer::{Change, ConsumerLimits, WriteError, Writer};
+use tidegate_engine::writer::{Change, WriteError, WriterFixture};
 use tidegate_store::chunk::{Chunk, MAX_ROW_BYTES, Position, Summary};
 use tidegate_store::{FILE_NAME, ObjectRow, Statement, Store};
-use tokio::runtime::Runtime;
 
 use super::backfill::{self, PastMeasurement};
 use super::boundaries::Boundaries;
@@ -31,10 +26,6 @@ const HOUR_MS: i64 = 60 * MINUTE_MS;
 const NOW_MS: i64 = 2000 * DAY_MS + 12 * HOUR_MS;
 const ROWS: &str = "SELECT count(*) FROM measurement";
 const CHUNK_LENGTHS: &str = "SELECT count FROM measurement_chunk ORDER BY source, last_time, last_id";
-
-/// A writer's thread outlives its test by a moment. On the test's own runtime, it could poll a timer during the shutdown,
-/// and that panic would end the whole test process.
-static WRITER_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 struct Fixture {
     history: History,
@@ -59,13 +50,9 @@ impl Fixture {
 
     async fn with_config(config: StoreConfig) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let Store { mut writer, readers, long_reads, .. } = Store::open(dir.path(), &config).await.unwrap();
+        let Store { writer, readers, long_reads, .. } = Store::open(dir.path(), &config).await.unwrap();
         let clock = Clock::manual(NOW_MS);
-        let ledger = Ledger::load(&mut writer, readers.clone(), BacklogLimits::default(), clock.clone()).await.unwrap();
-        let limits =
-            ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
-        let _entered = WRITER_RUNTIME.enter();
-        let (writer, _) = Writer::spawn(writer, ledger, clock, limits);
+        let WriterFixture { writer, .. } = WriterFixture::start(writer, &readers, &clock).await.unwrap();
         Self {
             history: History::new(long_reads, writer),
             space: SpaceGauge { readers, config },

@@ -8,9 +8,7 @@ use proptest::prelude::*;
 use prost::Message as _;
 use tempfile::TempDir;
 use tidegate_base::config;
-use tidegate_engine::backlog::{BacklogLimits, Ledger};
-use tidegate_engine::consumer::GroupLimits;
-use tidegate_engine::writer::ConsumerLimits;
+use tidegate_engine::writer::WriterFixture;
 use tidegate_store::{Statement, Store, Value};
 use tokio_util::sync::CancellationToken;
 
@@ -60,13 +58,10 @@ impl TestLog {
     }
 
     async fn start_with(dir: &Path, retention: &'static str, config: &config::StoreConfig) -> Self {
-        let Store { mut writer, readers, .. } = Store::open(dir, config).await.unwrap();
+        let Store { writer, readers, .. } = Store::open(dir, config).await.unwrap();
         let clock = Clock::manual(10 * HOUR_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, ..BacklogLimits::default() };
-        let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
-        let limits =
-            ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
-        let (writer, writer_task) = Writer::spawn(writer, ledger, clock.clone(), limits);
+        let WriterFixture { writer, task: writer_task, .. } =
+            WriterFixture::start(writer, &readers, &clock).await.unwrap();
         let sql = "INSERT OR IGNORE INTO stream(id, name, created, body) VALUES (1, 's', 0, ?)";
         writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(retention.into())] }]).await.unwrap();
         let stop = CancellationToken::new();
