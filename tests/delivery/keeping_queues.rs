@@ -72,6 +72,7 @@ async fn only_cumulocitys_queues_commands_and_explicit_times_to_live_expire() {
     let (is_healthy, status, _) = gateway.run(&["status"], "");
     let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(!is_healthy && words.contains("ours: 1 message pending for 2 d 14 h, and no consumer"), "{status}");
+    assert!(words.contains("brief") && !words.contains("(first consumer)"), "{status}");
     succeed(&gateway, "output enable hook");
     assert_eq!(value_of(&endpoint.next().await.json()), 1);
     // The first consumer learns what it has missed before it connected.

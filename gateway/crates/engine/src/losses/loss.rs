@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 
-use crate::backlog::TopicKey;
+use crate::backlog::{FIRST_CONSUMER, TopicKey};
 
 /// Messages that a receiver will never get.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,11 @@ pub enum LossSubject {
 }
 
 impl LossSubject {
+    /// What a queue loses before it has a consumer counts for the queue.
     pub(super) fn consumer(queue: &TopicKey, name: &str) -> Self {
+        if name == FIRST_CONSUMER {
+            return Self::Queue { queue: queue.name.clone() };
+        }
         Self::Consumer { queue: queue.name.clone(), name: name.into() }
     }
 }
