@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 const RETAINED_CAPACITY: usize = 256;
 
 /// Like `binary_search`, for items sorted by id, with fast paths for consecutive ids and for appending.
-pub(super) fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
+fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
     // The index that `id` has if there are no gaps before it.
     let guess = items.front().and_then(|first| usize::try_from(id.checked_sub(id_of(first))?).ok());
     match guess {

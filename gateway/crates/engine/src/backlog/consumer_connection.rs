@@ -63,8 +63,11 @@ impl ConsumerConnection {
         let TopicLog { entries, consumers, .. } = &mut *log;
         let ConsumerState { cursor, gaps, replayed, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
-            let holes =
-                cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
+            let holes = cursor
+                .holes
+                .iter()
+                .filter_map(|id| position(entries, *id))
+                .map(|index| entries.at(index).message_ref());
             let mut group = ConsumerGroup::new(request.kind, limits, cursor.hi, holes);
             if !request.is_pipelined {
                 group.disable_pipelining(stats.redeliveries.delayed());

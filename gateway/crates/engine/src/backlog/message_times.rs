@@ -7,8 +7,10 @@ use std::collections::VecDeque;
 
 /// Resolution of the times, until the list reaches `MAX_STEPS`.
 const STEP_MS: i64 = 1_000;
-/// Limit on entries, which take 16 bytes each. At the limit they are merged into half as many, of equal length.
+/// Limit on entries, which take 16 bytes each. At the limit the older ones are merged into steps of equal length.
 const MAX_STEPS: usize = 1 << 17;
+/// These are never merged, so that a backlog of many months does not delay the expiry of another topic's messages.
+const RECENT_STEPS: usize = MAX_STEPS / 4;
 
 /// Maps message ids to backlog time in ms.
 #[derive(Default)]
@@ -44,6 +46,7 @@ impl MessageTimes {
         let span_ms = self.newest_ms() - self.steps[0].1;
         let interval_ms = (span_ms.cast_unsigned() / (MAX_STEPS as u64 / 2)).next_power_of_two().cast_signed();
         let mut steps = Vec::from(std::mem::take(&mut self.steps));
+        let recent = steps.split_off(steps.len() - RECENT_STEPS);
         steps.dedup_by(|later, earlier| {
             let is_same_interval = later.1 / interval_ms == earlier.1 / interval_ms;
             if is_same_interval {
@@ -51,6 +54,7 @@ impl MessageTimes {
             }
             is_same_interval
         });
+        steps.extend(recent);
         self.steps = steps.into();
         self.merged_step_ms = self.merged_step_ms.max(interval_ms);
     }
@@ -112,6 +116,17 @@ mod tests {
         times.forget_below(99);
         times.push(14, 5_000);
         assert_eq!((times.steps.len(), times.time_of(14)), (1, Some(60_000)));
+    }
+
+    #[test]
+    fn recent_times_stay_exact_beside_a_backlog_of_a_year() {
+        let mut times = MessageTimes::default();
+        let time = |id: u64| id.cast_signed() * 60_000;
+        for id in 1..=365 * 1_440 {
+            times.push(id, time(id));
+            let recent = id.saturating_sub(1_000).max(1);
+            assert_eq!(times.time_of(recent), Some(time(recent)));
+        }
     }
 
     #[test]

@@ -30,8 +30,8 @@
 //!   `origin` is Cumulocity's, unless an output owns it.
 //! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
 //!
-//! `msg` has no index on `topic`. One scan at startup rebuilds each topic's ids and reference counts in memory, at 16
-//! bytes per message. Of the bodies, only the newest are cached.
+//! `msg` has no index on `topic`. One scan at startup rebuilds each topic's ids and reference counts. Those of a long
+//! backlog move to a temporary file (`paged_list.rs`). Of the bodies, only the newest are cached.
 
 mod backlog_clock;
 mod body_cache;
@@ -47,6 +47,7 @@ mod ledger;
 mod message_times;
 mod missed_messages;
 mod missed_period;
+mod paged_list;
 mod peek;
 mod quota_enforcement;
 pub(crate) mod quota_errors;

@@ -59,9 +59,9 @@ impl Topic {
     }
 }
 
-fn take_ids<'a>(entries: impl Iterator<Item = &'a TopicEntry>, limit: usize) -> Vec<u64> {
+fn take_ids(entries: impl Iterator<Item = TopicEntry>, limit: usize) -> Vec<u64> {
     let mut bytes = 0;
-    let fits = |entry: &&TopicEntry| {
+    let fits = |entry: &TopicEntry| {
         let fits = bytes < MAX_PEEK_BYTES;
         bytes += entry.len as usize;
         fits

@@ -14,6 +14,7 @@ use super::consumer_state::ConsumerState;
 use super::gap_messages::{Gap, Gaps};
 use super::missed_messages::{MissReason, MissedMessages};
 use super::missed_period::MissedPeriod;
+use super::paged_list::PagedList;
 use super::quota_errors::{MissedTopics, QuotaExceeded};
 use super::replay_receiver::ReplayBatch;
 use super::time_offsets::TimeOffsets;
@@ -228,7 +229,7 @@ impl StagedBatch {
             }
             let freed_before = self.transaction.freed.len();
             for id in consumer_update.acknowledged.iter().filter(|id| **id >= deleted_below) {
-                let Some(refs) = log.position(*id).map(|index| log.entries[index].refs) else { continue };
+                let Some(refs) = log.position(*id).map(|index| log.entries.at(index).refs) else { continue };
                 if refs == 1 || refs == *ack_counts.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
                     self.transaction.freed.push(*id);
                 }
@@ -349,12 +350,12 @@ impl ConsumerUpdate {
 
     /// Applies the update after the commit, which deleted all messages below `below`. Returns the messages that became
     /// unreferenced but still have rows.
-    pub(super) fn apply(self, log: &mut TopicLog, below: u64) -> Vec<u64> {
+    pub(super) fn apply(self, log: &mut TopicLog, below: u64) -> PagedList<u64> {
         let Self { consumer, cursor, acknowledged, missed, parked, cursor_row_due_ms, gaps, withdrawn, .. } = self;
         let garbage = match parked {
             None => {
                 log.acknowledge(&consumer, cursor, &acknowledged, missed.iter().map(|missed| missed.bytes).sum());
-                Vec::new()
+                PagedList::default()
             }
             Some(mode) => log.park(&consumer, cursor, mode),
         };

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
+use super::paged_list::PagedList;
 use super::time_offsets::TimeOffsets;
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
 use super::topic_settings::{OnFull, TopicPolicy};
@@ -34,7 +35,8 @@ impl Topic {
         let log = TopicLog {
             policy,
             shared_quota_bytes: u64::MAX,
-            entries: VecDeque::new(),
+            entries: PagedList::default(),
+            max_len: 0,
             held: HeldQueues::default(),
             non_persistent_bodies: VecDeque::new(),
             messages: 0,
@@ -51,12 +53,11 @@ impl Topic {
         Self { id, key, log: Mutex::new(log), newest_id: watch::Sender::new(0) }
     }
 
-    /// Size of the largest message in the backlog, or 0 if it is empty.
+    /// An upper bound on the size of the messages in the backlog, or 0 if it is empty.
     #[must_use]
     pub fn max_message_bytes(&self) -> usize {
         let log = self.log();
-        let lengths = log.entries.iter().map(|entry| entry.len).chain(log.held.iter().map(|entry| entry.len));
-        lengths.max().unwrap_or_default() as usize
+        if log.messages == 0 { 0 } else { log.max_len as usize }
     }
 
     /// The key that identifies the topic.
@@ -230,7 +231,7 @@ impl Topic {
     #[must_use]
     pub(crate) fn bytes_of(&self, ids: &[u64]) -> usize {
         let log = self.log();
-        ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries[index].len as usize).sum()
+        ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries.at(index).len as usize).sum()
     }
 
     /// The size at which the topic is full: its own quota, or its share of the store if that is less.

@@ -8,11 +8,11 @@ use tidegate_base::telemetry::messages_dropped;
 use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
 use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
+use super::paged_list::{PagedList, Record};
 use super::time_offsets::TimeOffsets;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{Cursor, MessageRef, Slot};
-use crate::id_map;
 
 /// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
 /// than a commit has messages.
@@ -33,7 +33,9 @@ pub(super) struct TopicLog {
     /// The topic's share of the limit on all backlogs; see [`super::shared_quota`].
     pub(super) shared_quota_bytes: u64,
     /// Sorted by id. Unreferenced entries stay until they reach the front.
-    pub(super) entries: VecDeque<TopicEntry>,
+    pub(super) entries: PagedList<TopicEntry>,
+    /// The size of the largest message since the topic was last empty.
+    pub(super) max_len: u32,
     /// Messages that await evaluation.
     pub(super) held: HeldQueues,
     /// The bodies of `entries`. Only used by non-persistent topics.
@@ -58,8 +60,20 @@ pub(super) struct TopicLog {
 /// Limit on the disconnected consumers that a non-persistent topic remembers.
 const MAX_DEPARTED_CONSUMERS: usize = 1000;
 
+impl Record for TopicEntry {
+    fn to_bits(self) -> u128 {
+        let Self { id, len, refs, slot } = self;
+        u128::from(id) | (u128::from(len) << 64) | (u128::from(refs) << 96) | (u128::from(slot) << 112)
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "each cast selects one field")]
+    fn from_bits(bits: u128) -> Self {
+        Self { id: bits as u64, len: (bits >> 64) as u32, refs: (bits >> 96) as u16, slot: (bits >> 112) as Slot }
+    }
+}
+
 impl TopicEntry {
-    pub(super) fn message_ref(&self) -> MessageRef {
+    pub(super) fn message_ref(self) -> MessageRef {
         MessageRef { id: self.id, slot: self.slot, len: self.len }
     }
 }
@@ -68,8 +82,9 @@ pub(super) fn body_len(body: &Bytes) -> u32 {
     u32::try_from(body.len()).unwrap_or(u32::MAX)
 }
 
-pub(super) fn position(entries: &VecDeque<TopicEntry>, id: u64) -> Option<usize> {
-    id_map::search(entries, id, |entry| entry.id).ok()
+pub(super) fn position(entries: &PagedList<TopicEntry>, id: u64) -> Option<usize> {
+    let index = entries.partition_point(|entry| entry.id < id);
+    entries.get(index).filter(|entry| entry.id == id).map(|_| index)
 }
 
 /// Extracts the backlog time from a message id of a non-persistent topic.
@@ -95,16 +110,20 @@ impl TopicLog {
 
     pub(super) fn ids_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> + '_ {
         let start = self.entries.partition_point(|entry| entry.id < from);
-        let end = self.entries.partition_point(|entry| entry.id < to).max(start);
-        self.entries.range(start..end).map(|entry| entry.id)
+        self.entries.range(start..).map(|entry| entry.id).take_while(move |id| *id < to)
     }
 
     /// Appends a message, which must be newer than all others.
     pub(super) fn push(&mut self, entry: TopicEntry) {
-        self.messages += 1;
-        self.bytes += u64::from(entry.len);
+        self.count_message(entry.len);
         self.appended_bytes += u64::from(entry.len);
         self.entries.push_back(entry);
+    }
+
+    fn count_message(&mut self, len: u32) {
+        self.max_len = if self.messages == 0 { len } else { self.max_len.max(len) };
+        self.messages += 1;
+        self.bytes += u64::from(len);
     }
 
     /// Adds a consumer that needs none of the current messages.
@@ -115,8 +134,7 @@ impl TopicLog {
 
     /// Appends a held message.
     pub(super) fn push_held(&mut self, entry: HeldEntry) {
-        self.messages += 1;
-        self.bytes += u64::from(entry.len);
+        self.count_message(entry.len);
         self.held.push(entry);
     }
 
@@ -150,7 +168,7 @@ impl TopicLog {
     pub(super) fn missed_below(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
         let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
         let positions = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
-        positions.map(|index| self.entries[index]).fold(
+        positions.map(|index| self.entries.at(index)).fold(
             None,
             |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
                 let missed =
@@ -211,7 +229,7 @@ impl TopicLog {
 
     /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.
     pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed_bytes: u64) {
-        let bytes = |id: &u64| self.position(*id).map_or(0, |index| u64::from(self.entries[index].len));
+        let bytes = |id: &u64| self.position(*id).map_or(0, |index| u64::from(self.entries.at(index).len));
         let done_bytes = ids.iter().map(bytes).sum::<u64>() + missed_bytes;
         let Some(consumer) = self.consumers.get_mut(consumer) else { return };
         consumer.cursor = cursor;
@@ -229,16 +247,18 @@ impl TopicLog {
     }
 
     /// Drops all of a consumer's references. Returns the messages that became unreferenced.
-    pub(super) fn release_all(&mut self, consumer: &str) -> Vec<u64> {
-        let Some(consumer) = self.consumers.get(consumer) else { return Vec::new() };
-        let needed = self.entries.iter().map(|entry| entry.id).filter(|id| consumer.needs(*id));
-        let needed: Vec<u64> = needed.collect();
-        needed.into_iter().filter(|id| self.release(*id)).collect()
+    pub(super) fn release_all(&mut self, consumer: &str) -> PagedList<u64> {
+        let mut unreferenced = PagedList::new(self.entries.file());
+        let Some(consumer) = self.consumers.get(consumer) else { return unreferenced };
+        let mut needed = PagedList::new(self.entries.file());
+        needed.extend(self.entries.iter().map(|entry| entry.id).filter(|id| consumer.needs(*id)));
+        unreferenced.extend(needed.drain().filter(|id| self.release(*id)));
+        unreferenced
     }
 
     /// Drops a lagging consumer's backlog and moves it to `cursor`, past all current messages. Returns the messages
     /// that became unreferenced.
-    pub(super) fn park(&mut self, name: &str, cursor: Cursor, mode: ParkMode) -> Vec<u64> {
+    pub(super) fn park(&mut self, name: &str, cursor: Cursor, mode: ParkMode) -> PagedList<u64> {
         let garbage = self.release_all(name);
         let Some(consumer) = self.consumers.get_mut(name) else { return garbage };
         consumer.skip_below(cursor.hi);
@@ -261,7 +281,7 @@ impl TopicLog {
     /// Drops one reference to a message. Returns true if it was the last.
     pub(super) fn release(&mut self, id: u64) -> bool {
         let Some(position) = self.position(id) else { return false };
-        let entry = &mut self.entries[position];
+        let entry = self.entries.at_mut(position);
         entry.refs = entry.refs.saturating_sub(1);
         if entry.refs > 0 {
             return false;

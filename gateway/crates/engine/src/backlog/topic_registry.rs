@@ -15,6 +15,7 @@ use super::held_messages::HoldingSubscription;
 use super::idle_topics::IdleTopics;
 use super::message_times::MessageTimes;
 use super::missed_messages::MissedMessages;
+use super::paged_list::{PageFile, PagedList};
 use super::topic::Topic;
 use super::topic_log::non_persistent_id_to_ms;
 use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
@@ -43,13 +44,14 @@ pub(super) struct RegistryState {
     /// The part of it that belonged to topics that yield their space.
     pub(super) last_yielding_bytes: AtomicU64,
     watchers: TopicWatchers,
+    page_file: PageFile,
     losses: Losses,
 }
 
 pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Sync>;
 
 impl TopicRegistry {
-    pub(super) fn new(settings: SettingsRegistry, clock: Clock) -> Self {
+    pub(super) fn new(settings: SettingsRegistry, clock: Clock, page_file: PageFile) -> Self {
         let topics = RwLock::default();
         let settings = RwLock::new(settings);
         let times = Mutex::default();
@@ -67,6 +69,7 @@ impl TopicRegistry {
             last_disk_bytes: AtomicU64::new(0),
             last_yielding_bytes: AtomicU64::new(0),
             watchers: TopicWatchers::default(),
+            page_file,
             losses: Losses::default(),
         }))
     }
@@ -260,7 +263,9 @@ impl TopicRegistry {
         Gap { reason: *reason, missed: *messages, first_ms, last_ms }
     }
 
+    /// Adds a persistent topic that has no messages yet.
     pub(super) fn insert(&self, topic: Arc<Topic>) {
+        topic.log().entries = PagedList::new(Some(self.0.page_file.clone()));
         self.0.topics.write().insert(topic.key.clone(), topic);
     }
 

@@ -67,6 +67,21 @@ impl Statement {
     }
 }
 
+/// A row of `msg`, without its body.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageSummary {
+    /// Message id.
+    pub id: u64,
+    /// Row id of the topic.
+    pub topic: i64,
+    /// When the message was queued, in backlog time.
+    pub time_ms: i64,
+    /// The size of the body.
+    pub len: u32,
+    /// The hash of the source.
+    pub slot: u16,
+}
+
 /// A row of `measurement` or `event`.
 #[derive(Clone, Debug)]
 pub struct ObjectRow {

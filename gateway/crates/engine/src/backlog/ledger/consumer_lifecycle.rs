@@ -172,10 +172,10 @@ impl Ledger {
             .await?;
         fault_points::point("unsubscribe");
         let mut log = topic.log();
-        self.garbage.extend(log.release_all(name));
+        self.garbage.extend(log.release_all(name).drain());
         if is_last {
             let held = log.held.ids_below(u64::MAX);
-            self.garbage.extend(&held);
+            self.garbage.extend(held.iter().copied());
             log.remove_held(held);
         }
         if let Some(consumer) = log.consumers.remove(name) {

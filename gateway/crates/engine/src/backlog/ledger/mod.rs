@@ -15,6 +15,7 @@ use tidegate_store::{MessageRow, Statement, StoreError, Transaction, Value, Writ
 use super::backlog_clock::BacklogTimeCheckpoint;
 use super::held_messages::HeldEntry;
 use super::missed_messages::MissReason;
+use super::paged_list::PagedList;
 use super::quota_enforcement::{ReclaimError, StageError};
 use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
@@ -41,7 +42,7 @@ pub struct Ledger {
     /// from which they could resume.
     next_non_persistent_id: u64,
     /// Messages that lost their last reference outside a batch. Their rows are still to be deleted.
-    garbage: Vec<u64>,
+    garbage: PagedList<u64>,
     /// Backlog time of the next check for expired messages.
     next_sweep_ms: i64,
     /// Whether there may be messages, which can expire or have to give way to other data.
@@ -95,7 +96,7 @@ impl Ledger {
     pub(crate) fn stage(&mut self) -> StagedBatch {
         let now_ms = self.topics.now_ms();
         self.next_non_persistent_id = self.next_non_persistent_id.max(now_ms.cast_unsigned() << NON_PERSISTENT_ID_BITS);
-        let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(MAX_GARBAGE_PER_COMMIT));
+        let garbage: Vec<u64> = self.garbage.drain().take(MAX_GARBAGE_PER_COMMIT).collect();
         // If cursors and deletions are lost, messages are only delivered again.
         let transaction = Transaction {
             effect: WriteEffect::Bookkeeping,
@@ -340,7 +341,7 @@ impl Ledger {
             let below = staged.topic_updates.get(&topic.id).map_or(0, TopicUpdate::deleted_below);
             let mut log = topic.log();
             self.record_dropped_deliveries(&consumer_update, &mut log);
-            self.garbage.extend(consumer_update.apply(&mut log, below));
+            self.garbage.extend(consumer_update.apply(&mut log, below).drain());
         }
         for update in staged.topic_updates.into_values() {
             update.topic.delete_below(update.deleted_below());

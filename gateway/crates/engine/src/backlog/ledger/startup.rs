@@ -6,12 +6,14 @@ use std::sync::Arc;
 use futures_util::future::LocalBoxFuture;
 use sqlx::Row as _;
 use tidegate_base::clock::Clock;
-use tidegate_store::{StoreError, WriteConnection};
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_store::{MessageSummary, StoreError, WriteConnection};
 
 use super::{BacklogLimits, Ledger};
 use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::backlog::held_messages::HeldEntry;
 use crate::backlog::missed_period::MissedPeriod;
+use crate::backlog::paged_list::{PageFile, PagedList};
 use crate::backlog::shared_quota::SharedQuota;
 use crate::backlog::time_offsets::TimeOffsets;
 use crate::backlog::topic::Topic;
@@ -20,10 +22,7 @@ use crate::backlog::topic_log::TopicEntry;
 use crate::backlog::topic_registry::TopicRegistry;
 use crate::backlog::topic_settings::{SettingsRegistry, TopicPolicy};
 use crate::backlog::{BodyCache, gap_messages};
-use crate::consumer::{Cursor, Slot};
-
-/// Messages per query in the startup scan.
-const SCAN_PAGE_SIZE: i64 = 20_000;
+use crate::consumer::Cursor;
 
 impl Ledger {
     /// Loads the topics, the consumers and the ids of all stored messages.
@@ -38,11 +37,12 @@ impl Ledger {
             let cumulocity = TopicPolicy::cumulocity(quota_bytes, ttl_seconds);
             let mut registry = SettingsRegistry::new(cumulocity, non_persistent_quota_bytes);
             registry.load(write_connection).await?;
-            let topics = TopicRegistry::new(registry, clock);
+            let page_file = PageFile::new(write_connection.directory().into());
+            let topics = TopicRegistry::new(registry, clock, page_file.clone());
             topics.losses().load(write_connection).await?;
             let topics_by_row_id = load_topics(write_connection, &topics).await?;
             let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id, topics.wall_ms()).await?;
-            let mut garbage = Vec::new();
+            let mut garbage = PagedList::new(Some(page_file));
             next_id_floor =
                 next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
             let stored_watermark: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'")
@@ -73,10 +73,10 @@ impl Ledger {
 async fn load_topics(
     write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
-) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
+) -> Result<FastHashMap<i64, Arc<Topic>>, StoreError> {
     let sql = "SELECT id, tenant, name, behind, ahead, offsets_until FROM topic";
     let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
-    let mut topics_by_row_id = HashMap::new();
+    let mut topics_by_row_id = FastHashMap::default();
     for row in rows {
         let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
         let key = TopicKey { tenant, name, non_persistent: false };
@@ -93,7 +93,7 @@ async fn load_topics(
 /// Loads consumers, cursors and gaps. Returns the highest `hi` of all cursors.
 async fn load_consumers(
     write_connection: &mut WriteConnection,
-    topics: &HashMap<i64, Arc<Topic>>,
+    topics: &FastHashMap<i64, Arc<Topic>>,
     now_ms: i64,
 ) -> Result<u64, StoreError> {
     let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to
@@ -123,48 +123,22 @@ async fn load_consumers(
 
 /// Loads the message ids and counts their references. Unreferenced messages become garbage. Returns the highest id plus
 /// one.
-///
-/// Each query concatenates thousands of rows, because fetching a million rows one by one would take seconds.
 async fn load_messages(
     write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
-    topics_by_row_id: &HashMap<i64, Arc<Topic>>,
-    garbage: &mut Vec<u64>,
+    topics_by_row_id: &FastHashMap<i64, Arc<Topic>>,
+    garbage: &mut PagedList<u64>,
 ) -> Result<u64, StoreError> {
     let held = load_held(write_connection).await?;
     let mut last_id = 0u64;
-    loop {
-        let columns: (Option<String>, Option<String>, Option<String>, Option<String>) = sqlx::query_as(
-            "SELECT group_concat(id, ' '), group_concat(topic, ' '), group_concat((length(body) << 16) | slot, ' '),
-             group_concat(ts, ' ')
-             FROM (SELECT id, topic, slot, ts, body FROM msg WHERE id > ? ORDER BY id LIMIT ?)",
-        )
-        .bind(last_id.cast_signed())
-        .bind(SCAN_PAGE_SIZE)
-        .fetch_one(write_connection.connection())
-        .await?;
-        let (Some(ids), Some(rows), Some(packed), Some(times)) = columns else { return Ok(last_id + 1) };
-        let ids = parse_numbers(&ids).map(i64::cast_unsigned);
-        for (((id, row), packed), ms) in
-            ids.zip(parse_numbers(&rows)).zip(parse_numbers(&packed)).zip(parse_numbers(&times))
-        {
-            last_id = id;
-            let (len, slot) = (u32::try_from(packed >> 16).unwrap_or(u32::MAX), (packed & 0xffff) as Slot);
-            let Some(topic) = topics_by_row_id.get(&row) else {
-                garbage.push(id);
-                continue;
-            };
+    write_connection.scan_messages(|MessageSummary { id, topic, time_ms, len, slot }| {
+        last_id = id;
+        let Some(topic) = topics_by_row_id.get(&topic) else { return garbage.push_back(id) };
+        let mut log = topic.log();
+        if let Some(subscription) = held.get(&id) {
+            log.push_held(HeldEntry { id, subscription: *subscription, len, slot });
+        } else if log.consumers.values().any(|consumer| consumer.needs(id)) {
             let mut refs = 0;
-            let mut log = topic.log();
-            if let Some(subscription) = held.get(&id) {
-                log.push_held(HeldEntry { id, subscription: *subscription, len, slot });
-                topics.times().push(id, ms);
-                continue;
-            }
-            if !log.consumers.values().any(|consumer| consumer.needs(id)) {
-                garbage.push(id);
-                continue;
-            }
             for consumer in log.consumers.values_mut() {
                 if consumer.needs(id) {
                     refs += 1;
@@ -173,9 +147,12 @@ async fn load_messages(
                 }
             }
             log.push(TopicEntry { id, len, refs, slot });
-            topics.times().push(id, ms);
+        } else {
+            return garbage.push_back(id);
         }
-    }
+        topics.times().push(id, time_ms);
+    })?;
+    Ok(last_id + 1)
 }
 
 /// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has
@@ -186,8 +163,4 @@ async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64
                FROM msg WHERE held IS NOT NULL";
     let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
     Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())
-}
-
-fn parse_numbers(text: &str) -> impl Iterator<Item = i64> + '_ {
-    text.split(' ').filter_map(|number| number.parse().ok())
 }

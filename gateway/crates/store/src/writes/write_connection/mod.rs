@@ -20,6 +20,7 @@ use self::wal_maintenance::{
     BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_REWRITTEN, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
 };
 use super::audit_rows;
+use super::transaction::MessageSummary;
 use crate::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };
@@ -349,6 +350,27 @@ impl WriteConnection {
     /// For reads during startup, before anything else uses the connection.
     pub fn connection(&mut self) -> &mut SqliteConnection {
         &mut self.connection
+    }
+
+    /// The directory of the database.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Visits all queued messages in the order of their ids, without reading their bodies. This blocks, so it is only
+    /// for the start.
+    pub fn scan_messages(&self, mut visit: impl FnMut(MessageSummary)) -> Result<(), StoreError> {
+        // Fetching a column costs more than computing one.
+        let sql = "SELECT id, topic, ts, (length(body) << 16) | slot FROM msg ORDER BY id";
+        let mut statement = self.direct_connection.prepare(sql)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            let (id, topic, time_ms, packed): (i64, i64, i64, i64) = row.try_into()?;
+            let len = u32::try_from(packed >> 16).unwrap_or(u32::MAX);
+            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot: (packed & 0xffff) as u16 });
+        }
+        Ok(())
     }
 
     /// Tells whether the store is in the degraded mode.
