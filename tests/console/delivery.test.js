@@ -305,7 +305,7 @@ test("subscriptions, outputs and queues", async (t) => {
     await label("When full").selectOption("");
     await confirm("Save");
     await see("The quota is nearly used up.");
-    assert.deepEqual((await gateway.api("GET", TOPIC)).settings, { quotaBytes: 131072, gapMessages: true });
+    assert.deepEqual((await gateway.api("GET", TOPIC)).settings, { origin: "tidegate", quotaBytes: 131072 });
     await visit(page, "#/topics");
     await checkPage(page, "topics");
     await visit(page, `#/subscriptions/${subscriptionId}`);
@@ -335,7 +335,7 @@ test("subscriptions, outputs and queues", async (t) => {
     assert.deepEqual(pages, ["Home", "Queues", "System"]);
   });
 
-  await t.test("a user who only manages subscriptions also gets a topic that drops its oldest messages", async (t) => {
+  await t.test("a user who only manages subscriptions also gets a topic that refuses no messages", async (t) => {
     await gateway.addUser("builder", ["NOTIFICATION_2_ADMIN"]);
     const builder = await openConsole(t, gateway, { user: "builder", address: "#/subscriptions/new" });
     await builder.getByLabel("Name").fill("mine");
