@@ -272,10 +272,9 @@ mod tests {
 
     #[test]
     fn a_thousand_forgotten_topics_cost_no_share_and_shrink_first() {
-        let with_forgotten = |size: u64, each: u64| {
-            let mut topics = vec![(Tidegate, size), (Cumulocity, 0)];
-            topics.resize(1_002, (Forgotten, each * MB / 1_000));
-            topics[0].1 *= MB;
+        let with_forgotten = |size: u64, forgotten: u64| {
+            let mut topics = vec![(Tidegate, size * MB), (Cumulocity, 0)];
+            topics.resize(1_002, (Forgotten, forgotten * MB / 1_000));
             let used_bytes = topics.iter().map(|(_, size)| size).sum::<u64>() + 200 * MB;
             let division = Division::new(&topics, StoreFill { used_bytes, max_bytes: 1_000 * MB }, u64::MAX, false);
             let quota = |(class, size): &(ShareClass, u64)| division.shares(*class).quota_for(*size, *size);
@@ -283,7 +282,7 @@ mod tests {
         };
         assert_eq!(with_forgotten(0, 600), [600, 600, 600]);
         assert_eq!(with_forgotten(180, 600), [600, 600, 570]);
-        assert_eq!(with_forgotten(600, 0), [600, 600, 37], "a new subscription has some space");
+        assert_eq!(with_forgotten(750, 40), [750, 600, 37], "forgotten topics always have some space");
     }
 
     #[test]
