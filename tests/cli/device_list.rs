@@ -1,22 +1,14 @@
 //! What `tidegate device list` shows to people and to scripts.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
-
 use serde_json::{Value, json};
 
-use super::shell::{assert_fails, assert_prints, run};
+use super::shell::{assert_fails, assert_prints, lines_in_terminal, run};
 use crate::devices::inputs::register_device;
 use crate::harness::Gateway;
 
 /// The header and the first row that a command prints to a terminal.
 fn table_in_terminal(gateway: &Gateway, arguments: &[&str]) -> String {
-    let terminal = nix::pty::openpty(None, None).unwrap();
-    let mut child = gateway.cli_command(arguments, "").stdout(terminal.slave).spawn().unwrap();
-    let mut screen = BufReader::new(File::from(terminal.master));
-    let lines: Vec<_> = (&mut screen).lines().take(2).map(Result::unwrap).collect();
-    assert!(child.wait().unwrap().success());
-    lines.join("\n")
+    lines_in_terminal(gateway, arguments, 2).join("\n")
 }
 
 #[tokio::test]

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::shell::lines_in_terminal;
 use crate::harness::{
-    ChildProcess, Gateway, PASSWORD, eventually, measurement, measurement_subscription, own_admin, own_tenant, value_of,
+    ChildProcess, Gateway, PASSWORD, eventually, measurement, measurement_subscription, own_admin, own_tenant,
+    tenant_subscription, value_of,
 };
 
 fn cli_env(gateway: &Gateway) -> Vec<(String, String)> {
@@ -360,4 +362,38 @@ async fn listen_exits_immediately_on_permanent_errors() {
         assert_eq!(process.stdout(), "");
     }
     gateway.post_measurement(&measurement(&device, "t", 1)).await.expect(201);
+}
+
+#[tokio::test]
+async fn terminal_shows_the_name_and_values_and_a_pipe_gets_the_body() {
+    let gateway = Gateway::shared().await;
+    let body = json!({"name": "Cold\u{1b}room", "c8y_IsDevice": {}});
+    let device = gateway.post("/inventory/managedObjects", &body).await.expect(201).json()["id"].take();
+    gateway.subscribe(&tenant_subscription("Sub1", &["measurements", "alarms"])).await;
+    for consumer in ["socket", "mqtt", "pipe"] {
+        gateway.consumer("Sub1", consumer).await.close().await;
+    }
+    let time = format!("{:.3}", jiff::Timestamp::now());
+    let reading = json!({
+        "source": {"id": device}, "type": "climate", "time": time,
+        "temperature": {"temperature": {"value": 28.5, "unit": "°C"}}, "door": {"count": {"value": 3}},
+    });
+    gateway.post_measurement(&reading).await.expect(201);
+    let alarm =
+        json!({"source": {"id": device}, "type": "warm", "time": time, "text": "Too warm", "severity": "MAJOR"});
+    gateway.post("/alarm/alarms", &alarm).await.expect(201);
+
+    let expected = [
+        format!(r"{time}  Cold\u001broom  door.count=3  temperature=28.5 °C"),
+        format!(r"{time}  Cold\u001broom  alarm MAJOR ACTIVE warm: Too warm"),
+    ];
+    let listen = ["listen", "--subscription", "Sub1", "--count", "2"];
+    for options in [&["--subscriber", "socket"][..], &["--subscriber", "mqtt", "--mqtt"]] {
+        assert_eq!(lines_in_terminal(&gateway, &[&listen, options].concat(), 2), expected, "{options:?}");
+    }
+    // A replay has no alarms.
+    assert_eq!(lines_in_terminal(&gateway, &[&listen[..], &["--from", "-1h"]].concat(), 1), expected[..1]);
+    let (_, piped, _) = gateway.run(&[&listen[..], &["--subscriber", "pipe"]].concat(), "");
+    let start = format!("/{}/measurements/{} CREATE {{", own_tenant(), device.as_str().unwrap());
+    assert!(piped.starts_with(&start), "{piped}");
 }

@@ -1,5 +1,8 @@
 //! Runs command lines whose arguments contain no spaces.
 
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+
 use serde_json::Value;
 
 use crate::harness::Gateway;
@@ -27,4 +30,14 @@ pub(super) fn assert_prints(gateway: &Gateway, line: &str, text: &str) {
 pub(super) fn assert_fails(gateway: &Gateway, line: &str, reason: &str) {
     let (succeeded, stdout, stderr) = gateway.run(&line.split(' ').collect::<Vec<_>>(), "");
     assert!(!succeeded && stderr.contains(reason), "{line}: {stdout}{stderr}");
+}
+
+/// The first `count` lines that a command prints to a terminal.
+pub(super) fn lines_in_terminal(gateway: &Gateway, arguments: &[&str], count: usize) -> Vec<String> {
+    let terminal = nix::pty::openpty(None, None).unwrap();
+    let mut child = gateway.cli_command(arguments, "").stdout(terminal.slave).spawn().unwrap();
+    let mut screen = BufReader::new(File::from(terminal.master));
+    let lines = (&mut screen).lines().take(count).map(Result::unwrap).collect();
+    assert!(child.wait().unwrap().success());
+    lines
 }

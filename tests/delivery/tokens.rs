@@ -7,7 +7,7 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, eventually, measurement_subscription, upgrade_status, value_of};
+use crate::harness::{Gateway, Mqtt5Login, PASSWORD, eventually, measurement_subscription, upgrade_status, value_of};
 
 const PATH: &str = "/notification2/token";
 
@@ -325,4 +325,37 @@ async fn expired_token_can_unsubscribe_but_a_forged_one_cannot() {
     let call = gateway.call("POST", &format!("/notification2/unsubscribe?token={expired}"));
     call.body("text/plain", "").await.expect(200);
     assert_eq!(consumer.wait_for_close().await, Some(1000));
+}
+
+#[tokio::test]
+async fn tokens_end_with_their_user() {
+    const USER: &str = "/user/edge/users/ann";
+    let mut gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN").await;
+    let mut tokens = Vec::new();
+    for subscriber in ["socket", "mqtt"] {
+        let request = gateway.post(PATH, &json!({"subscription": "Sub1", "subscriber": subscriber}));
+        tokens.push(request.user("ann", PASSWORD).await.expect(200).json()["token"].as_str().unwrap().to_owned());
+    }
+    let mqtt_login = Mqtt5Login::new("worker").user("", &tokens[1]);
+
+    // Neither a restart nor a new password revokes them.
+    gateway.restart().await;
+    let mut socket = gateway.consumer_with_token(&tokens[0]).await.unwrap();
+    gateway.put(USER, &json!({"password": "another good password"})).await.expect(200);
+    let mut mqtt = mqtt_login.connect(gateway.listener_addr("mqtt")).await;
+
+    gateway.delete(USER).await.expect(204);
+    assert_eq!(socket.wait_for_close().await, Some(1008));
+    assert_eq!(mqtt.disconnected().await.reason_code, 0x87);
+    gateway.measure(&device, "t", 1).await;
+
+    // A new user of that name does not bring them back.
+    gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN").await;
+    assert_eq!(gateway.consumer_with_token(&tokens[0]).await.err(), Some(401));
+    assert_eq!(mqtt_login.try_connect(gateway.listener_addr("mqtt")).await.err().unwrap().reason_code, 0x86);
+    gateway.unsubscribe(&tokens[0]).await.expect_error(401, "user was removed");
+    assert_eq!(value_of(&gateway.reconnect("Sub1", "socket").await.receive().await.json()), 1);
 }

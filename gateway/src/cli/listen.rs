@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, unless_stopped};
 use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_delay};
 use super::client::{ClientArgs, GatewayClient};
+use super::message_lines::MessageLines;
 use super::replay::print_history;
 use super::terminal::{eprint, escape_line};
 
@@ -108,6 +109,7 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
         stop,
         mqtt_client_id,
         has_checked_subscriptions: false,
+        lines: MessageLines::for_stdout(),
         printed_count: 0,
         backoff,
         last_notice,
@@ -136,6 +138,7 @@ struct TopicListener {
     mqtt_client_id: Option<String>,
     /// Whether we have checked that a subscription feeds the queue.
     has_checked_subscriptions: bool,
+    lines: MessageLines,
     /// Messages printed and acknowledged.
     printed_count: u64,
     /// Reset whenever a message arrives.
@@ -275,7 +278,7 @@ impl TopicListener {
             let Some(notification) = unless_stopped(&stop, consumer.next()).await else { return Ok(()) };
             let notification = notification?;
             self.backoff.reset();
-            if !self.print(&notification)? {
+            if !self.print(&notification).await? {
                 return Ok(());
             }
             consumer.acknowledge(&notification).await?;
@@ -285,8 +288,12 @@ impl TopicListener {
     }
 
     /// Prints a message. Returns `false` if standard output is closed.
-    fn print(&self, notification: &Notification) -> Result<bool, ConnectError> {
-        let output = if self.args.raw { format_raw(&notification.text) } else { notification.frame().to_line() };
+    async fn print(&mut self, notification: &Notification) -> Result<bool, ConnectError> {
+        let output = if self.args.raw {
+            format_raw(&notification.text)
+        } else {
+            self.lines.format(&self.client, &notification.frame()).await
+        };
         let mut out = io::stdout().lock();
         match out.write_all(output.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),

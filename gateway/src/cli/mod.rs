@@ -27,6 +27,7 @@ mod input_commands;
 mod listen;
 mod lookup_table;
 mod manual;
+mod message_lines;
 mod messaging;
 mod mqtt_commands;
 mod output_commands;

@@ -21,7 +21,9 @@ use tidegate_base::process::data_dir::lock;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::audit::{Actor, AuditScope};
 use tidegate_server::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
-use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
+use tidegate_server::access::{
+    AccountId, DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest,
+};
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
@@ -339,7 +341,14 @@ async fn prepare_user_change(
                 role_fields(roles, tenant)?.roles.unwrap_or_default()
             };
             let hash = password.hash(*mqtt_only).await?;
-            let row = UserRow { tenant: tenant.clone(), name: name.clone(), hash, roles, is_mqtt_only: *mqtt_only };
+            let row = UserRow {
+                id: AccountId::random(),
+                tenant: tenant.clone(),
+                name: name.clone(),
+                hash,
+                roles,
+                is_mqtt_only: *mqtt_only,
+            };
             let account = Account::from_row(row)?;
             let statements = users.add(&account).await?;
             print_next_step(name, &role_names(roles), *mqtt_only);

@@ -171,21 +171,24 @@ async fn deleting_a_consumer_cancels_its_request_in_flight() {
 }
 
 #[tokio::test]
-async fn unsubscribing_with_a_token_deletes_a_push_consumer() {
+async fn token_cannot_delete_a_push_consumer() {
     let (mut gateway, device) = start_gateway("").await;
     let mut endpoint = MockEndpoint::start().await;
     for request in [
         consumer_request("subA", &endpoint.url("/")),
         json!({"subscription": "Sub1", "subscriber": "subA", "nonPersistent": true, "push": {"uri": endpoint.url("/")}}),
     ] {
-        gateway.post(PATH, &request).await.expect(201);
+        // The token is older than the output.
         let token = json!({"subscription": "Sub1", "subscriber": "subA", "nonPersistent": request["nonPersistent"]});
         let token = gateway.request_token(&token).await;
-        gateway.unsubscribe(&token).await.expect(200);
+        let path_of = |created: Value| format!("{PATH}/{}", created["id"].as_str().unwrap());
+        let path = path_of(gateway.post(PATH, &request).await.expect(201).json());
+        gateway.unsubscribe(&token).await.expect_error(409, "is an output");
+        gateway.delete(&path).await.expect(204);
         assert_eq!(gateway.get(PATH).await.expect(200).json()["consumers"], json!([]));
         // The same name can be used again at once.
-        gateway.post(PATH, &request).await.expect(201);
-        gateway.unsubscribe(&token).await.expect(200);
+        let path = path_of(gateway.post(PATH, &request).await.expect(201).json());
+        gateway.delete(&path).await.expect(204);
     }
     measure(&gateway, &device, 1..=1).await;
     assert_only_a_marker_arrives(&gateway, &device, &mut endpoint).await;

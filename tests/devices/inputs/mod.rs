@@ -13,6 +13,7 @@ pub(crate) mod limits;
 mod notices;
 mod odd_payloads;
 mod other_brokers;
+mod repetitions;
 mod routing;
 mod set_aside;
 mod single_commit;

@@ -32,6 +32,9 @@ pub struct RawMessage {
     /// `u32::MAX` if the time is unknown or longer.
     #[prost(uint32, tag = "9")]
     pub max_delay_ms: u32,
+    /// Whether it has come with QoS 1 and the DUP flag, so that its results may be stored already.
+    #[prost(bool, tag = "10")]
+    pub is_resent: bool,
 }
 
 /// A property of a [`RawMessage`].

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 71] = files![
+const FILES: [(&str, &str); 72] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -86,6 +86,7 @@ const FILES: [(&str, &str); 71] = files![
     "0070_mqtt_packet_ids",
     "0071_losses",
     "0072_queue_origin",
+    "0073_account_ids",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -121,7 +122,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 71] = [
+    const RELEASED: [(i64, &str); 72] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -193,5 +194,6 @@ mod tests {
         (70, "6e9acb691ac1"),
         (71, "f417227140c9"),
         (72, "acda0870d7d0"),
+        (73, "40e189f1ba24"),
     ];
 }

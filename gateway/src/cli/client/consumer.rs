@@ -211,7 +211,7 @@ pub(crate) struct ParsedFrame<'a> {
 
 impl<'a> ParsedFrame<'a> {
     /// Never fails: unknown headers are skipped, and missing lines are treated as empty.
-    fn parse(text: &'a str) -> Self {
+    pub(crate) fn parse(text: &'a str) -> Self {
         let (headers, body) = text.split_once("\n\n").unwrap_or((text, ""));
         let mut lines = headers.split('\n');
         let mut next_line = || lines.next().unwrap_or_default();

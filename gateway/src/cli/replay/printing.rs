@@ -12,11 +12,13 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidegate_admin::api::replay::stream::StatusLine;
 use tidegate_base::media_type;
+use tidegate_base::notification_frame::BASE64_HEADER;
 use tidegate_core::replay::ReplayPhase;
 
 use super::progress::ProgressReport;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::consumer::ParsedFrame;
+use crate::cli::message_lines::MessageLines;
 use crate::cli::terminal::{eprint, escape_line, print_escaped};
 
 /// The gateway sends its status about once a second, unless a plugin is very slow.
@@ -37,16 +39,15 @@ struct PlainMessage<'a> {
     source: &'a str,
 }
 
-/// Formats a message as `listen` does for a live one.
-fn format_message(tenant: &str, json: &str) -> serde_json::Result<String> {
+/// Converts a message to the frame that `listen` gets for a live one.
+fn to_frame(tenant: &str, json: &str) -> serde_json::Result<String> {
     let PlainMessage { body, body_base64, content_type, api, action, source } = serde_json::from_str(json)?;
     let mut body = Cow::Borrowed(body_base64.unwrap_or_else(|| body.map_or("null", RawValue::get)));
     if body_base64.is_none() && !media_type::is_json(&content_type) {
         body = serde_json::from_str::<String>(&body)?.into();
     }
-    let description = &format!("/{tenant}/{api}/{source}");
-    let base64 = body_base64.is_some();
-    Ok(ParsedFrame { ack: "", description, action, body: &body, base64, message_id: None }.to_line())
+    let encoding = if body_base64.is_some() { format!("{BASE64_HEADER}\n") } else { String::new() };
+    Ok(format!("\n/{tenant}/{api}/{source}\n{action}\n{encoding}\n{body}"))
 }
 
 /// Prints the replay at `path`, or its first `count` messages. With `json`, they are printed as the gateway sends them.
@@ -59,6 +60,7 @@ pub(crate) async fn print_history(
 ) -> anyhow::Result<()> {
     let mut body = client.open_download(Method::GET, path, Bytes::new()).await?;
     let mut remaining = count.unwrap_or(u64::MAX);
+    let mut lines = MessageLines::for_stdout();
     let mut report = None;
     let mut pending = Vec::new();
     while remaining > 0 {
@@ -76,7 +78,11 @@ pub(crate) async fn print_history(
                 latest = Some(replay);
             } else if remaining > 0 {
                 remaining -= 1;
-                output += &if json { escape_line(line) + "\n" } else { format_message(tenant, line)? };
+                output += &if json {
+                    escape_line(line) + "\n"
+                } else {
+                    lines.format(client, &ParsedFrame::parse(&to_frame(tenant, line)?)).await
+                };
             }
         }
         pending.drain(..=last_break);
@@ -108,7 +114,10 @@ mod tests {
             (r#""bodyBase64":"AAE=","contentType":"application/octet-stream""#, "base64:AAE="),
         ] {
             let json = format!(r#"{{{fields},"api":"events","action":"CREATE","source":"7"}}"#);
-            assert_eq!(format_message("edge", &json).unwrap(), format!("/edge/events/7 CREATE {expected}\n"));
+            assert_eq!(
+                ParsedFrame::parse(&to_frame("edge", &json).unwrap()).to_line(),
+                format!("/edge/events/7 CREATE {expected}\n")
+            );
         }
     }
 }

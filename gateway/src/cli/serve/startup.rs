@@ -279,7 +279,7 @@ pub(super) async fn start_components(
         clock: clock.clone(),
         login_tokens: LoginTokens::new(&login_key, clock.clone()),
         refused_logins: RefusedLogins::new(auth.clone()),
-        auth,
+        auth: auth.clone(),
         store: readers,
         long_reads,
         previous_run,
@@ -327,7 +327,7 @@ pub(super) async fn start_components(
         json_trees,
         new_operations: announcement_channel(),
         alarm_changes: tidegate_core::alarms::transaction::change_channel(),
-        tokens: ConsumerTokens::new(&consumer_key, clock),
+        tokens: ConsumerTokens::new(&consumer_key, clock, auth),
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
     let sites = Sites::load(&core, base_url).await?;

@@ -100,6 +100,7 @@ async fn receive(
         transport: active.spec.source.kind().transport.to_owned(),
         user: None,
         is_replay: false,
+        is_resent: false,
         max_delay_ms: 0,
     };
     match input.queue.append(vec![message], Vec::new()).await {

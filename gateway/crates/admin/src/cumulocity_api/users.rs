@@ -16,7 +16,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::paging::{MAX_PAGE_SIZE, PageRequest, render_json_page};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_server::access::accounts::{Account, UserFields, UserTable};
-use tidegate_server::access::{AuthError, Principal, Role, Roles, UserRow, generate_password, is_guest};
+use tidegate_server::access::{AccountId, AuthError, Principal, Role, Roles, UserRow, generate_password, is_guest};
 use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use tidegate_store::Statement;
@@ -46,7 +46,7 @@ pub(crate) async fn create(
         return Err(InvalidInput::new("", message).into());
     };
     let hash = app.auth.hash_user_password(password, is_mqtt_only).await?;
-    let row = UserRow { tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only };
+    let row = UserRow { id: AccountId::random(), tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only };
     let account = Account::from_row(row)?.with_fields(fields);
     add_users(&app, &caller.principal, vec![(account.clone(), TopicPermissions::default())]).await?;
     let location = Some(self_link(&caller, &account));

@@ -7,7 +7,7 @@ use tidegate_base::message::Tenant;
 use tidegate_broker::TopicPermissions;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::accounts::{Account, AccountError, device_user_name};
-use tidegate_server::access::{Role, Roles, UserRow, is_guest, unusable_password_hash};
+use tidegate_server::access::{AccountId, Role, Roles, UserRow, is_guest, unusable_password_hash};
 use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteFileItem};
@@ -78,6 +78,7 @@ fn plan_user(
     }
     planner.caller.require(Role::UserManagementAdmin)?;
     let account = Account::from_row(UserRow {
+        id: AccountId::random(),
         tenant: planner.tenant.clone(),
         name: name.to_owned(),
         hash: unusable_password_hash(),

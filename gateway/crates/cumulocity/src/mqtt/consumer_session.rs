@@ -21,6 +21,7 @@ use tidegate_server::mqtt::codec::{
 use tidegate_server::mqtt::session::{
     DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError, login_revoked,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::consumer_filter::{ConsumerFilter, NOTIFICATION_TOPIC_PREFIX};
 use super::device_identity::DeviceIdentity;
@@ -42,6 +43,8 @@ pub(super) struct ClientSession {
     /// Whether the client wants nothing to outlast its connection.
     is_clean_session: bool,
     role: ClientRole,
+    /// Cancelled when the user of the client's token is removed.
+    token_revoked: Option<CancellationToken>,
     consumers: Vec<TopicConsumer>,
     /// `None` unless the client has subscribed to a dashboard topic.
     json_readers: Option<JsonReaders>,
@@ -81,7 +84,11 @@ impl ClientSession {
     fn new(app: Arc<App>, login: &MqttLogin, role: ClientRole) -> Self {
         let client_id = login.client_id.as_str().into();
         let is_clean_session = login.session_expiry_seconds == 0 || !login.has_client_id;
-        Self { app, client_id, is_clean_session, role, consumers: Vec::new(), json_readers: None }
+        let token_revoked = match &role {
+            ClientRole::Consumer(claims) => Some(claims.revocation(&app.auth)),
+            ClientRole::User(..) => None,
+        };
+        Self { app, client_id, token_revoked, is_clean_session, role, consumers: Vec::new(), json_readers: None }
     }
 
     /// Returns the name of a user's consumer. A client id of letters and digits, like the consumer names in tokens, is
@@ -187,6 +194,9 @@ impl ClientSession {
 
     /// Checks that a user still exists, and still has the roles for its subscriptions.
     fn check_access(&self) -> Result<(), Reason> {
+        if self.token_revoked.as_ref().is_some_and(CancellationToken::is_cancelled) {
+            return Err(login_revoked());
+        }
         let ClientRole::User(rest_client, _) = &self.role else { return Ok(()) };
         rest_client.abort_reason().map_or(Ok(()), Err)?;
         if !self.consumers.is_empty() {
@@ -372,7 +382,9 @@ impl Session for ClientSession {
                 let json_readers = self.json_readers.iter().map(|readers| readers.ready().boxed());
                 device.chain([rest_client.aborted().boxed()]).chain(consumers).chain(json_readers).collect()
             }
-            ClientRole::Consumer(_) => consumers.collect(),
+            ClientRole::Consumer(_) => {
+                consumers.chain(self.token_revoked.iter().map(|revoked| revoked.cancelled().boxed())).collect()
+            }
         };
         match sources.len() {
             0 => pending().boxed(),

@@ -139,7 +139,7 @@ impl CumulocitySessionFactory {
         if let Some(token) = login.token().filter(|token| token.matches('.').count() == 2) {
             match self.app.tokens.verify(token, self.app.clock.now_ms()) {
                 Ok(claims) => return Ok(Some(ClientIdentity::Consumer(claims))),
-                Err(error @ ConsumerTokenError::Expired { .. }) => {
+                Err(error @ (ConsumerTokenError::Expired { .. } | ConsumerTokenError::Revoked)) => {
                     count_refused_login(&self.app, &login.peer, &error).await;
                     return Err(Reason::new(ReasonCode::BadUserNameOrPassword, error.to_string()));
                 }

@@ -31,7 +31,11 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let (claims, lifetime_minutes) = parse_request(&fields, tenant, |name| has_queue(&app, tenant, name))?;
-    // The token can unsubscribe its consumer, which may be an output.
+    let claims = ConsumerClaims {
+        issued_to: Some(app.auth.account_id(&caller.principal).ok_or(AuthError::BadCredentials)?),
+        ..claims
+    };
+    // The token has the name of a consumer, which may be an output.
     output_powers::check_readers(
         &app,
         &caller.principal,
@@ -77,6 +81,7 @@ fn parse_request(
         subscriber: name("subscriber")?,
         shared: flag("shared")?,
         non_persistent: flag("nonPersistent")?,
+        issued_to: None,
     };
     let lifetime_minutes = match fields.get("expiresInMinutes") {
         None | Some("0") => DEFAULT_LIFETIME_MINUTES,
@@ -108,6 +113,11 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
     };
     let topic = token_topic(&claims);
     audit::identify(&topic.tenant, "(token)");
+    // An output can take over a consumer, whose former client may still unsubscribe when it shuts down.
+    if app.outputs.of_consumer(&topic, &claims.subscriber).is_some() {
+        let message = format!("The subscriber '{}' is an output, which a token cannot remove.", claims.subscriber);
+        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
+    }
     audit::action("delete", "consumer", &claims.subscriber, || json!({"subscription": topic.name}));
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {
         Ok(([(CONTENT_TYPE, "application/json")], r#"{"result":"DONE"}"#).into_response())

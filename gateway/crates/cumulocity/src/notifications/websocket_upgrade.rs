@@ -48,7 +48,13 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let max_frame_bytes =
         app.config.limits.frame_bytes.max(connection.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
     let max_frame_bytes = max_frame_bytes * if json.is_some() { MAX_JSON_GROWTH } else { 1 };
-    let options = WebSocketOptions { peer, max_frame_bytes, idle_timeout, stopping: app.stopping.clone() };
+    let options = WebSocketOptions {
+        peer,
+        max_frame_bytes,
+        idle_timeout,
+        stopping: app.stopping.clone(),
+        revoked: claims.revocation(&app.auth),
+    };
     let writer = app.writer.clone();
     let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);

@@ -76,6 +76,7 @@ fn to_message(record: &LogRecord, request: &StreamReadRequest<'_>) -> Option<Raw
         transport: "stream".to_owned(),
         user: None,
         is_replay: false,
+        is_resent: false,
         max_delay_ms: 0,
     })
 }

@@ -128,6 +128,7 @@ fn read(input: &BatchCommitter, filter: &str, after: Option<&str>) -> (Vec<Arc<R
         transport: "mqtt".to_owned(),
         user: publisher.map(|publisher| publisher.user.to_string()),
         is_replay: true,
+        is_resent: false,
         max_delay_ms: 0,
     };
     (page.into_iter().map(to_raw).map(Arc::new).collect(), next)

@@ -192,6 +192,7 @@ impl InputQueue {
             user: self.user_of(publisher).map(str::to_owned),
             is_replay: publisher.is_replaying,
             max_delay_ms: publisher.reception.max_delay_ms,
+            is_resent: publisher.reception.is_duplicate && message.qos == 1,
         }
     }
 

@@ -90,6 +90,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    pub(super) fn has_resent_message(&self) -> bool {
+        self.messages.iter().filter_map(|claimed| claimed.message.as_ref()).any(|message| message.is_resent)
+    }
+
     /// Leaves all but the first `count` messages to a later batch.
     pub(crate) fn truncate(&mut self, count: usize) {
         self.is_cut_short |= count < self.messages.len();

@@ -26,6 +26,7 @@ use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
 use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
 use super::late_results::LateMessage;
 use super::online_reports::online_reports;
+use super::repetitions::ResentMessage;
 use super::state_shares::StateShares;
 use crate::hubs::HubTracker;
 use crate::queue::InputQueue;
@@ -53,6 +54,8 @@ pub(crate) struct DecodedBatch<'a> {
     pub(crate) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
     /// The decoded messages that had been set aside.
     pub(crate) late_messages: Vec<LateMessage>,
+    /// The decoded messages that may be repetitions.
+    pub(crate) resent_messages: Vec<ResentMessage>,
     /// The senders of the messages that crashed the decoder, and an estimate of the time that this took.
     pub(crate) crashes: Vec<Origin>,
     pub(crate) crash_time: Duration,
@@ -88,6 +91,7 @@ impl<'a> BatchDecoder<'a, '_> {
             state_shares: StateShares::default(),
             outcomes: Vec::with_capacity(size),
             late_messages: Vec::new(),
+            resent_messages: Vec::new(),
             crashes: Vec::new(),
             crash_time: Duration::ZERO,
             blocked: HashSet::new(),
@@ -262,9 +266,14 @@ impl DecodedBatch<'_> {
             self.devices.truncate(devices_before);
             return Err(reason);
         }
+        let indices = self.objects.len()..self.objects.len() + objects.len();
+        if message.is_resent {
+            let resent = ResentMessage { seq: claimed.seq, received_ms: message.time_ms, objects: indices.clone() };
+            self.resent_messages.push(resent);
+        }
         if decoder.was_set_aside(claimed) {
             self.late_messages.push(LateMessage {
-                objects: self.objects.len()..self.objects.len() + objects.len(),
+                objects: indices,
                 failed_ms: claimed.failed_ms.unwrap_or(message.time_ms),
                 is_overtaken: claimed.is_overtaken(),
             });

@@ -15,6 +15,7 @@ pub(crate) mod devices;
 pub(crate) mod late_results;
 mod online_reports;
 mod polled_devices;
+mod repetitions;
 pub(crate) mod results;
 pub(crate) mod scheduler;
 mod state_reset;
@@ -43,6 +44,7 @@ use self::decoding::{BatchDecoder, DecodedBatch};
 use self::descriptions::StoredDescriptions;
 use self::devices::{CreatedDevices, PlannedDevice};
 use self::late_results::DeviceUpdateTimes;
+use self::repetitions::remove_repetitions;
 use self::results::DecodedResults;
 use self::scheduler::{Scheduler, Selection};
 use self::state_reset::delete_decoder_state;
@@ -278,6 +280,12 @@ impl InputWorker {
         if batch.messages.is_empty() {
             return Ok(None);
         }
+        if batch.has_resent_message() && !self.uncommitted.is_empty() {
+            // Its first attempt may be among the uncommitted messages, and is looked up in history.
+            self.queue.release_claim();
+            self.flush().await;
+            return Ok(Some(Instant::now()));
+        }
         self.uncommitted.mark_blocked(&mut batch);
         match self.decode(active, batch, None, None).await {
             Ok(last_seq) => self.queue.update(|state| {
@@ -447,6 +455,7 @@ impl InputWorker {
             state_shares,
             outcomes,
             late_messages,
+            resent_messages,
             crashes,
             crash_time,
             ..
@@ -484,7 +493,7 @@ impl InputWorker {
             PlannedDevice::New(index) => first_device + index as u64,
         };
         let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
-        let reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
+        let mut reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
         if active.spec.monitors_source() {
             self.committer.origins.record(queue, self.first_current_seq, &objects, &reports);
         }
@@ -492,6 +501,8 @@ impl InputWorker {
         DeclarationRecorder { app, served: &self.committer.served, queue, active }.record_decoded(&outcomes);
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
+        } else if !resent_messages.is_empty() {
+            Box::pin(remove_repetitions(app, &resent_messages, &mut objects, &mut reports)).await;
         }
 
         let results = DecodedResults {

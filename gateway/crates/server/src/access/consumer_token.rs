@@ -1,13 +1,18 @@
 //! Tokens of notification consumers. They are HS256 JWTs with the claims of Cumulocity's Notifications 2.0, because the
 //! Java and Go clients parse them.
+//!
+//! A token ends with the user that has requested it. A further claim could break those clients, so the user's
+//! [`AccountId`] is a part of `jti`.
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
+use tokio_util::sync::CancellationToken;
 
 use super::jwt::{JwtCodec, JwtError, MAX_TOKEN_BYTES, is_unexpired};
 use super::signing_keys::SigningKey;
+use super::{AccountId, Authenticator};
 use crate::access::limits::ConnectionOwner;
 
 /// Maximum token lifetime: 100 years. Longer requests are capped rather than refused, because one Cumulocity client
@@ -30,12 +35,28 @@ pub struct ConsumerClaims {
     pub shared: bool,
     /// Whether the token is for the non-persistent topic of that name.
     pub non_persistent: bool,
+    /// The user that has requested the token. Tokens of version 0.5 do not record it.
+    pub issued_to: Option<AccountId>,
 }
 
 impl ConsumerClaims {
     /// The party that connections with this token count against.
     pub fn connection_owner(&self) -> ConnectionOwner {
         ConnectionOwner::Consumers(self.tenant.clone(), self.subscription.as_str().into())
+    }
+
+    /// Signals that the token's user has been removed, which may already be the case.
+    ///
+    /// Removing a whole tenant revokes no token, so that its consumers can still fetch their backlogs.
+    pub fn revocation(&self, auth: &Authenticator) -> CancellationToken {
+        let Some(account) = self.issued_to else { return CancellationToken::new() };
+        auth.removal_of(&self.tenant, account).unwrap_or_else(|| {
+            let revocation = CancellationToken::new();
+            if auth.has_tenant(&self.tenant) {
+                revocation.cancel();
+            }
+            revocation
+        })
     }
 }
 
@@ -51,6 +72,9 @@ pub enum ConsumerTokenError {
     /// The signature is valid, but the token is not for a notification consumer.
     #[error("The token is not for a notification consumer.")]
     WrongKind,
+    /// See [`ConsumerClaims::revocation`].
+    #[error("The token's user was removed.")]
+    Revoked,
     /// The signature is valid, but the token expired at `expired_at`. It can still be used to unsubscribe its consumer.
     #[error("The token has expired.")]
     Expired {
@@ -95,14 +119,15 @@ impl From<JwtError> for ConsumerTokenError {
 pub struct ConsumerTokens {
     codec: JwtCodec,
     clock: Clock,
+    auth: Authenticator,
 }
 
 impl ConsumerTokens {
     /// Creates the issuer from the [`super::KeyKind::Consumer`] key. A forward jump of `clock` does not shorten the
     /// lifetime of a token.
     #[must_use]
-    pub fn new(key: &SigningKey, clock: Clock) -> Self {
-        Self { codec: JwtCodec::new(key), clock }
+    pub fn new(key: &SigningKey, clock: Clock, auth: Authenticator) -> Self {
+        Self { codec: JwtCodec::new(key), clock, auth }
     }
 
     /// Mints a token that is valid for `minutes` (capped at [`MAX_TOKEN_MINUTES`]) from `now_ms`, in milliseconds since
@@ -123,7 +148,7 @@ impl ConsumerTokens {
             shared: claims.shared.then_some(TrueFlag::True),
             topic: format!("{}/{TOPIC_KIND}/{}", claims.tenant, claims.subscription),
             volatile: claims.non_persistent.then_some(TrueFlag::True),
-            jti: random_jti(),
+            jti: new_jti(claims.issued_to),
             iat: now_seconds,
             exp: now_seconds.saturating_add(lifetime_seconds),
         };
@@ -131,12 +156,12 @@ impl ConsumerTokens {
         if token.len() > MAX_TOKEN_BYTES { Err(ConsumerTokenError::Malformed) } else { Ok(token) }
     }
 
-    /// Verifies a token's signature and its expiry at `now_ms` (milliseconds since the epoch), and returns its claims.
+    /// Verifies a token's signature, its user and its expiry at `now_ms` (milliseconds since the epoch), and returns its claims.
     ///
     /// # Errors
     /// [`ConsumerTokenError`]. [`ConsumerTokenError::Expired`] still carries the claims.
     pub fn verify(&self, token: &str, now_ms: i64) -> Result<ConsumerClaims, ConsumerTokenError> {
-        self.decode_unexpired(token, now_ms).map(|(_, claims)| claims)
+        self.decode_valid(token, now_ms).map(|(_, claims)| claims)
     }
 
     /// Verifies a token and returns its payload as JSON.
@@ -144,18 +169,20 @@ impl ConsumerTokens {
     /// # Errors
     /// As for [`ConsumerTokens::verify`].
     pub fn describe(&self, token: &str, now_ms: i64) -> Result<String, ConsumerTokenError> {
-        let (payload, _) = self.decode_unexpired(token, now_ms)?;
+        let (payload, _) = self.decode_valid(token, now_ms)?;
         Ok(serde_json::to_string(&payload).expect("invariant: strings and numbers serialize"))
     }
 
-    fn decode_unexpired(
+    fn decode_valid(
         &self,
         token: &str,
         now_ms: i64,
     ) -> Result<(ConsumerTokenPayload, ConsumerClaims), ConsumerTokenError> {
         let payload: ConsumerTokenPayload = self.codec.verify(token)?;
         let claims = payload.claims()?;
-        if is_unexpired(payload.iat, payload.exp, now_ms, &self.clock) {
+        if claims.revocation(&self.auth).is_cancelled() {
+            Err(ConsumerTokenError::Revoked)
+        } else if is_unexpired(payload.iat, payload.exp, now_ms, &self.clock) {
             Ok((payload, claims))
         } else {
             Err(ConsumerTokenError::Expired { claims, expired_at: payload.exp })
@@ -190,18 +217,28 @@ impl ConsumerTokenPayload {
             subscription: subscription.to_owned(),
             shared: self.shared.is_some(),
             non_persistent: self.volatile.is_some(),
+            issued_to: account_of_jti(&self.jti),
         };
         if claims.are_valid() { Ok(claims) } else { Err(ConsumerTokenError::Malformed) }
     }
 }
 
-/// A random UUID (RFC 9562, version 4).
-fn random_jti() -> String {
+/// A UUID (RFC 9562) of version 8 whose first 48 bits are the account, or without an account a random one of version 4.
+fn new_jti(account: Option<AccountId>) -> String {
     let mut id = u128::from_be_bytes(random());
-    id = id & !(0xf << 76) | 4 << 76;
     id = id & !(3 << 62) | 2 << 62;
     let hex = format!("{id:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    let (head, version) = match account {
+        Some(AccountId(account)) => (format!("{account:012x}"), '8'),
+        None => (hex[..12].to_owned(), '4'),
+    };
+    format!("{}-{}-{version}{}-{}-{}", &head[..8], &head[8..], &hex[13..16], &hex[16..20], &hex[20..])
+}
+
+fn account_of_jti(jti: &str) -> Option<AccountId> {
+    let [high, low, version, ..] = jti.split('-').collect::<Vec<_>>()[..] else { return None };
+    let account = i64::from_str_radix(&[high, low].concat(), 16).ok()?;
+    version.starts_with('8').then_some(AccountId(account))
 }
 
 #[cfg(test)]
@@ -215,13 +252,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::access::UserMap;
     use crate::access::jwt::HEADER;
 
     const NOW_MS: i64 = 1_796_000_000_123;
     const NOW: i64 = 1_796_000_000;
 
     fn tokens() -> ConsumerTokens {
-        ConsumerTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS))
+        ConsumerTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS), Authenticator::new(UserMap::default()))
     }
 
     fn claims() -> ConsumerClaims {
@@ -231,6 +269,7 @@ mod tests {
             subscription: "Sub2".into(),
             shared: false,
             non_persistent: false,
+            issued_to: None,
         }
     }
 
@@ -278,12 +317,16 @@ mod tests {
 
     #[test]
     fn jti_is_a_random_uuid() {
-        let (first, second) = (random_jti(), random_jti());
+        let (first, second) = (new_jti(None), new_jti(None));
         assert_ne!(first, second);
         let groups: Vec<_> = first.split('-').collect();
         assert_eq!(groups.iter().map(|group| group.len()).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
         assert!(groups[2].starts_with('4') && groups[3].starts_with(['8', '9', 'a', 'b']), "{first}");
         assert!(groups.concat().bytes().all(|byte| byte.is_ascii_hexdigit()));
+        assert_eq!(account_of_jti(&first), None);
+        for account in [AccountId(0), AccountId::random()] {
+            assert_eq!(account_of_jti(&new_jti(Some(account))), Some(account));
+        }
     }
 
     #[test]
@@ -340,8 +383,14 @@ mod tests {
         let mut runner = TestRunner::new(Config { cases: 10_000, failure_persistence: None, ..Config::default() });
         runner
             .run(&strategy, |(tenant, subscriber, subscription, shared, non_persistent, minutes)| {
-                let claims =
-                    ConsumerClaims { tenant: tenant.as_str().into(), subscriber, subscription, shared, non_persistent };
+                let claims = ConsumerClaims {
+                    tenant: tenant.as_str().into(),
+                    subscriber,
+                    subscription,
+                    shared,
+                    non_persistent,
+                    issued_to: None,
+                };
                 let token = tokens.mint(&claims, minutes, NOW_MS).unwrap();
                 let payload = token.split('.').nth(1).unwrap();
                 prop_assert!(payload.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{}", payload);

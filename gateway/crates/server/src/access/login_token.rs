@@ -215,12 +215,19 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::access::passwords::cheap_hash;
-    use crate::access::{ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, Roles, UserMap, UserRow};
+    use crate::access::{AccountId, ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, Roles, UserMap, UserRow};
 
     const NOW_MS: i64 = 1_796_000_000_123;
 
     fn row(tenant: &str, name: &str, hash: &str, roles: Roles) -> UserRow {
-        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles, is_mqtt_only: false }
+        UserRow {
+            id: AccountId::random(),
+            tenant: tenant.into(),
+            name: name.into(),
+            hash: hash.into(),
+            roles,
+            is_mqtt_only: false,
+        }
     }
 
     fn login(auth: &Authenticator, tenant: &str, user: &str) -> SessionLogin {
@@ -289,6 +296,7 @@ mod tests {
         let foreign = LoginTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS));
         let foreign = foreign.issue(&login(&auth, "edge", "ann"), "gateway", NOW_MS).unwrap();
         let claims = ConsumerClaims {
+            issued_to: None,
             tenant: "edge".into(),
             subscriber: "ann".into(),
             subscription: "ann".into(),
@@ -296,7 +304,9 @@ mod tests {
             non_persistent: false,
         };
         // Rejected even though it is signed with the same key.
-        let consumer_token = ConsumerTokens::new(&key, Clock::manual(NOW_MS)).mint(&claims, 60, NOW_MS).unwrap();
+        let consumer_token = ConsumerTokens::new(&key, Clock::manual(NOW_MS), Authenticator::new(UserMap::default()))
+            .mint(&claims, 60, NOW_MS)
+            .unwrap();
         for token in [&*foreign, &consumer_token, "", "a.b.c", &"x".repeat(100_000), "\u{e4}"] {
             assert_eq!(tokens.verify(token.as_bytes(), &auth, NOW_MS), Err(AuthError::ForeignToken), "{token:.99}");
         }

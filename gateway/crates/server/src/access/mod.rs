@@ -37,7 +37,7 @@ pub use session_login::SessionLogin;
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
 pub use stored_hash::check_password_hash;
 use tidegate_base::message::Tenant;
-pub use user_map::{ANONYMOUS_USER, UNKNOWN_USER, UserRow, check_name as check_user_name, is_guest};
+pub use user_map::{ANONYMOUS_USER, AccountId, UNKNOWN_USER, UserRow, check_name as check_user_name, is_guest};
 pub(crate) use user_map::{MAX_USER_CHARS, PasswordVersion, UserMap};
 
 /// The tenant that is assumed for a user name without a tenant prefix.

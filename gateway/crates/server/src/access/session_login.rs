@@ -40,11 +40,12 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::access::passwords::cheap_hash;
-    use crate::access::{Role, Roles, UserMap, UserRow};
+    use crate::access::{AccountId, Role, Roles, UserMap, UserRow};
 
     #[tokio::test]
     async fn login_tracks_changes_to_its_user() {
         let row = |hash: &str, roles| UserRow {
+            id: AccountId(1),
             tenant: "edge".into(),
             name: "ann".into(),
             hash: hash.into(),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use siphasher::sip::SipHasher24;
 use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
+use tokio_util::sync::CancellationToken;
 
 use super::roles::Roles;
 use super::stored_hash::StoredHash;
@@ -23,9 +25,23 @@ pub fn is_guest(name: &str) -> bool {
     matches!(name, ANONYMOUS_USER | UNKNOWN_USER)
 }
 
+/// Identifies a user from its creation to its removal, whatever its password. It has 48 bits, to fit into a token's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccountId(pub(super) i64);
+
+impl AccountId {
+    /// The id for a new user.
+    #[must_use]
+    pub fn random() -> Self {
+        Self(i64::from_be_bytes(random()) & 0xffff_ffff_ffff)
+    }
+}
+
 /// A user as stored.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UserRow {
+    /// Distinguishes the user from an earlier one with the same name.
+    pub id: AccountId,
     /// The tenant that the user belongs to.
     pub tenant: Tenant,
     /// The user name, unique within the tenant.
@@ -63,6 +79,9 @@ pub struct PasswordVersion(u64);
 /// The in-memory record of one user.
 #[derive(Clone)]
 pub(super) struct UserRecord {
+    id: AccountId,
+    /// Cancelled when the user is removed, unless its whole tenant is.
+    removed: CancellationToken,
     pub(super) hash: Arc<StoredHash>,
     pub(super) password_version: PasswordVersion,
     pub(super) roles: Roles,
@@ -98,15 +117,23 @@ impl UserMap {
         };
         // The stored hash contains a random salt, so each new hash gives a different version.
         let password_version = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
-        let user =
-            UserRecord { hash: Arc::new(hash), password_version, roles: row.roles, is_mqtt_only: row.is_mqtt_only };
+        let removed = self.get(&row.tenant, &row.name).map(|user| user.removed.clone()).unwrap_or_default();
+        let UserRow { id, roles, is_mqtt_only, .. } = row;
+        let user = UserRecord { id, removed, hash: Arc::new(hash), password_version, roles, is_mqtt_only };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
 
     /// Removes one user. Returns `false` if the user did not exist.
     pub(crate) fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
-        self.0.get_mut(tenant).is_some_and(|users| users.remove(name).is_some())
+        let Some(user) = self.0.get_mut(tenant).and_then(|users| users.remove(name)) else { return false };
+        user.removed.cancel();
+        true
+    }
+
+    /// Signals the removal of a user. `None` if there is no such user.
+    pub(super) fn removal_of(&self, tenant: &Tenant, id: AccountId) -> Option<CancellationToken> {
+        self.0.get(tenant)?.values().find(|user| user.id == id).map(|user| user.removed.child_token())
     }
 
     /// Removes all users of a tenant.
@@ -130,6 +157,10 @@ impl UserMap {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn account_id(&self, tenant: &Tenant, name: &str) -> Option<AccountId> {
+        self.get(tenant, name).map(|user| user.id)
     }
 
     pub(super) fn get(&self, tenant: &Tenant, name: &str) -> Option<&UserRecord> {
@@ -160,7 +191,14 @@ mod tests {
     use crate::access::roles::Role;
 
     fn row(tenant: &str, name: &str, hash: &str) -> UserRow {
-        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles: Roles::NONE, is_mqtt_only: false }
+        UserRow {
+            id: AccountId::random(),
+            tenant: tenant.into(),
+            name: name.into(),
+            hash: hash.into(),
+            roles: Roles::NONE,
+            is_mqtt_only: false,
+        }
     }
 
     #[test]

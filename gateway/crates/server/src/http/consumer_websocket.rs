@@ -51,6 +51,8 @@ pub struct WebSocketOptions {
     pub idle_timeout: Duration,
     /// Cancelled when the gateway stops.
     pub stopping: CancellationToken,
+    /// Cancelled when the user of the client's token is removed.
+    pub revoked: CancellationToken,
 }
 
 fn config(frame_bytes: usize) -> WebSocketConfig {
@@ -233,6 +235,7 @@ where
     // Create these futures once, or each iteration would take locks that all connections share.
     let mut stopping = pin!(options.stopping.child_token().cancelled_owned());
     let mut unsubscribed = pin!(delivery.connection.unsubscribed().clone().cancelled_owned());
+    let mut revoked = pin!(options.revoked.cancelled());
     let mut evicted = pin!(options.peer.handle().evicted());
     // Browsers cannot send pings, but they answer ours.
     let ping_interval = MAX_PING_INTERVAL.min(options.idle_timeout / 3);
@@ -270,6 +273,7 @@ where
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
             () = &mut unsubscribed => return WebSocketCloseReason::CloseWith(CloseCode::Normal, "unsubscribed"),
+            () = &mut revoked => return WebSocketCloseReason::CloseWith(CloseCode::Policy, "the token's user was removed"),
             // There is no closing handshake, because its frame would wait behind the unread ones.
             limit = &mut evicted => {
                 return WebSocketCloseReason::ConnectionLost(Error::Io(std::io::Error::other(limit.description())));

@@ -80,6 +80,7 @@ async fn connect(delivery: Delivery, writer: Writer) -> Client {
         max_frame_bytes: 1 << 10,
         idle_timeout: IDLE_TIMEOUT,
         stopping: CancellationToken::new(),
+        revoked: CancellationToken::new(),
     };
     tokio::spawn(serve(server, delivery, None, writer, options));
     WebSocketStream::from_raw_socket(client, Role::Client, None).await

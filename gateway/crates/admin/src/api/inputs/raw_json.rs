@@ -114,6 +114,7 @@ pub fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessage, Inv
         transport,
         user: text("user")?,
         is_replay: false,
+        is_resent: false,
         max_delay_ms: 0,
     })
 }
@@ -167,6 +168,7 @@ mod tests {
                 transport: "webhook".to_owned(),
                 user: Some("u".to_owned()),
                 is_replay: false,
+                is_resent: false,
                 max_delay_ms: 0,
             };
             let mut rendered = json!(render_raw(&message));

@@ -10,7 +10,7 @@ mod raw;
 mod tags;
 mod template;
 pub mod tidegate;
-pub(crate) mod values;
+pub mod values;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

@@ -84,6 +84,14 @@ pub(crate) fn write_values(api: &str, body: Option<&JsonFields<'_>>, out: &mut V
     body.and_then(ValueFields::collect).unwrap_or_default().write(out);
 }
 
+/// The `values` and `units` of a message's body, as a JSON object.
+#[must_use]
+pub fn values_json(api: &str, body: &[u8]) -> String {
+    let mut fields = Vec::new();
+    write_values(api, body_fields(body).as_ref(), &mut fields);
+    to_object(&fields)
+}
+
 /// The fields of `values`, `units` and `aggregates`, as JSON text without braces.
 #[derive(Default)]
 struct ValueFields {

@@ -230,7 +230,10 @@ impl BrokerReader {
             let mut properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
             properties.extend(self.queue.sessions().map(Sessions::connection_property));
             let reception = Reception { packet_id, is_duplicate, max_delay_ms };
-            batch.messages.push((RawMessage { payload: payload.to_vec(), properties, ..message }, reception));
+            batch.messages.push((
+                RawMessage { payload: payload.to_vec(), properties, is_resent: is_duplicate, ..message },
+                reception,
+            ));
         }
     }
 

@@ -13,7 +13,7 @@ use tidegate_engine::audit::{self, View};
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::{AccountError, TenantTable};
-use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_password_hash, is_guest};
+use crate::access::{AccountId, DEFAULT_TENANT, Role, Roles, UserRow, check_password_hash, is_guest};
 
 /// The optional fields that describe the person.
 const PROFILE_FIELDS: [&str; 5] = ["displayName", "email", "firstName", "lastName", "phone"];
@@ -21,7 +21,8 @@ const PROFILE_FIELDS: [&str; 5] = ["displayName", "email", "firstName", "lastNam
 /// Fields that only the gateway sets. They are ignored in requests, because clients send back what they have read.
 const READ_ONLY_FIELDS: [&str; 5] = ["id", "self", "effectiveRoles", "groups", "lastPasswordChange"];
 
-const SELECT_USERS: &str = "SELECT tenant, name, hash, roles, mqtt_only, profile FROM user WHERE tenant = ?";
+const SELECT_USERS: &str =
+    "SELECT tenant, name, hash, roles, mqtt_only, profile, account_id FROM user WHERE tenant = ?";
 
 const DEVICE_USER_PREFIX: &str = "device_";
 
@@ -244,7 +245,14 @@ impl Account {
     /// # Errors
     /// If the name is invalid.
     pub fn new(tenant: &Tenant, name: String, hash: String, roles: Roles) -> Result<Self, InvalidInput> {
-        Self::from_row(UserRow { tenant: tenant.clone(), name, hash, roles, is_mqtt_only: false })
+        Self::from_row(UserRow {
+            id: AccountId::random(),
+            tenant: tenant.clone(),
+            name,
+            hash,
+            roles,
+            is_mqtt_only: false,
+        })
     }
 
     /// Creates an account that can log in only over MQTT. The hash may be one of Mosquitto's.
@@ -253,7 +261,14 @@ impl Account {
     /// If the name or the hash is invalid.
     pub fn for_mqtt(tenant: &Tenant, name: String, hash: String) -> Result<Self, InvalidInput> {
         check_password_hash(&hash).map_err(|reason| InvalidInput::new("", reason))?;
-        Self::from_row(UserRow { tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only: true })
+        Self::from_row(UserRow {
+            id: AccountId::random(),
+            tenant: tenant.clone(),
+            name,
+            hash,
+            roles: Roles::NONE,
+            is_mqtt_only: true,
+        })
     }
 
     /// Validates `row`, and gives it an empty profile.
@@ -312,8 +327,10 @@ impl Account {
             text(&row.roles.to_string()),
             Value::Text(self.profile_json()),
             Value::Int(row.is_mqtt_only.into()),
+            Value::Int(row.id.0),
         ];
-        let sql = "INSERT INTO user(tenant, name, hash, roles, profile, mqtt_only) VALUES (?, ?, ?, ?, ?, ?)";
+        let sql =
+            "INSERT INTO user(tenant, name, hash, roles, profile, mqtt_only, account_id) VALUES (?, ?, ?, ?, ?, ?, ?)";
         Statement { sql, values }
     }
 
@@ -335,6 +352,7 @@ fn account_from_row(row: &SqliteRow) -> Result<Account, AccountError> {
     let decode_error = |column: &'static str| sqlx::Error::Decode(format!("user.{column} is damaged").into());
     Ok(Account {
         row: UserRow {
+            id: AccountId(row.try_get(6)?),
             tenant: row.try_get::<&str, _>(0)?.into(),
             name: row.try_get(1)?,
             hash: row.try_get(2)?,
@@ -377,10 +395,12 @@ fn parse_roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles,
 /// # Errors
 /// If the database fails or a row is damaged.
 pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::UserMap> {
-    let rows = sqlx::query("SELECT tenant, name, hash, roles, mqtt_only FROM user").fetch_all(store).await?;
+    let rows =
+        sqlx::query("SELECT tenant, name, hash, roles, mqtt_only, account_id FROM user").fetch_all(store).await?;
     let mut users = Vec::with_capacity(rows.len());
     for row in rows {
         users.push(UserRow {
+            id: AccountId(row.try_get(5)?),
             tenant: row.try_get::<&str, _>(0)?.into(),
             name: row.try_get(1)?,
             hash: row.try_get(2)?,

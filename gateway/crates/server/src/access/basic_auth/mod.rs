@@ -27,12 +27,14 @@ use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::access::credentials::{BASE64, Credentials, resolve_login};
 use crate::access::passwords::hash_user_password;
 use crate::access::user_map::{ANONYMOUS_USER, UNKNOWN_USER, UserError, UserMap, UserRecord, UserRow};
 use crate::access::{
-    AuthError, ClientConnection, DEFAULT_TENANT, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal, Roles,
+    AccountId, AuthError, ClientConnection, DEFAULT_TENANT, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS,
+    Principal, Roles,
 };
 
 /// How long an outcome stays in the cache.
@@ -246,6 +248,17 @@ impl Authenticator {
         let user = self.user(&principal.tenant, &principal.user)?;
         (user.password_version == principal.password_version)
             .then(|| Principal { roles: user.roles, ..principal.clone() })
+    }
+
+    /// The id of the user's account, or `None` if the user has been removed.
+    #[must_use]
+    pub fn account_id(&self, principal: &Principal) -> Option<AccountId> {
+        self.0.state().users.account_id(&principal.tenant, &principal.user)
+    }
+
+    /// Signals the removal of a user. `None` if there is no such user.
+    pub(super) fn removal_of(&self, tenant: &Tenant, id: AccountId) -> Option<CancellationToken> {
+        self.0.state().users.removal_of(tenant, id)
     }
 
     /// Adds or replaces a user, and invalidates the user's cached outcomes.

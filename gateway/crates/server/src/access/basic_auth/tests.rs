@@ -9,7 +9,14 @@ use crate::access::roles::{Role, Roles};
 const ROLES: Roles = Roles::NONE.with(Role::MeasurementAdmin);
 
 fn row(tenant: &str, name: &str, password: &str) -> UserRow {
-    UserRow { tenant: tenant.into(), name: name.into(), hash: cheap_hash(password), roles: ROLES, is_mqtt_only: false }
+    UserRow {
+        id: AccountId::random(),
+        tenant: tenant.into(),
+        name: name.into(),
+        hash: cheap_hash(password),
+        roles: ROLES,
+        is_mqtt_only: false,
+    }
 }
 
 fn authenticator() -> Authenticator {
