@@ -363,3 +363,44 @@ async fn binary_output_is_base64_in_frames_and_raw_in_pushes() {
     assert_eq!(request.header("content-type"), "application/octet-stream");
     assert_eq!(request.body, BINARY_OUTPUT);
 }
+
+#[tokio::test]
+async fn filters_for_readings_pass_alarms() {
+    let gateway = Gateway::shared().await;
+    let device = gateway.device("freezer").await;
+    let fence =
+        json!({"latitude": "lat", "longitude": "lon", "circle": {"lat": 0, "lng": 0, "meters": 1}, "pass": "inside"});
+    // The messages are a reading of another value, an event, an alarm and its clearing.
+    let cases = [
+        ("threshold", json!({"value": "t", "above": 1}), "events alarms alarms"),
+        ("threshold", json!({"value": "t", "above": 1, "missing": "drop"}), ""),
+        ("geofence", fence, "events alarms alarms"),
+        ("deadband", json!({"value": "t", "band": 1}), "measurements events alarms alarms"),
+        ("rate-limit", json!({"seconds": 3600}), "measurements alarms alarms"),
+        ("rate-limit", json!({"seconds": 3600, "limitAlarms": true}), "measurements"),
+        ("sampling", json!({"every": 10}), "measurements alarms alarms"),
+        ("sampling", json!({"share": 0}), "alarms alarms"),
+    ];
+    let mut consumers = Vec::new();
+    for (index, (plugin, settings, _)) in cases.iter().enumerate() {
+        let topic = format!("Sub{index}");
+        let mut subscription = tenant_subscription(&topic, &["measurements", "events", "alarms"]);
+        subscription["tidegate"] = json!({"filters": [{"plugin": plugin, "settings": settings}]});
+        gateway.subscribe(&subscription).await;
+        consumers.push(gateway.consumer(&topic, "subA").await);
+    }
+    let time = gateway.measure(&device, "other", 1).await["time"].take();
+    let mut object = json!({"source": {"id": device}, "type": "warm", "time": time, "text": "Too warm"});
+    gateway.post("/event/events", &object).await.expect(201);
+    object["severity"] = "MAJOR".into();
+    let alarm = gateway.post("/alarm/alarms", &object).await.expect(201).json();
+    let alarm_path = format!("/alarm/alarms/{}", alarm["id"].as_str().unwrap());
+    gateway.put(&alarm_path, &json!({"status": "CLEARED"})).await.expect(200);
+
+    for ((plugin, settings, expected), consumer) in cases.iter().zip(&mut consumers) {
+        let mut frames = consumer.take(expected.split_whitespace().count()).await;
+        frames.extend(consumer.drain().await);
+        let apis: Vec<_> = frames.iter().map(|frame| frame.description.split('/').nth(2).unwrap()).collect();
+        assert_eq!(apis.join(" "), *expected, "{plugin} {settings}");
+    }
+}

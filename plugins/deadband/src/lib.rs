@@ -14,8 +14,7 @@ use serde::Deserialize;
 struct Settings {
     value: ValuePointer,
     band: f64,
-    #[serde(default)]
-    missing: Missing,
+    missing: Option<Missing>,
 }
 
 /// The filter.
@@ -26,7 +25,7 @@ pub struct Deadband {
 }
 
 impl Deadband {
-    /// Parses the settings: `{"value": name or pointer, "band": number, "missing": "drop" (default) or "pass"}`.
+    /// Parses the settings: `{"value": name or pointer, "band": number, "missing": "pass" (default) or "drop"}`.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
@@ -48,7 +47,8 @@ impl Deadband {
     /// Returns whether the message passes, and updates `last`, the last value of its source that passed.
     pub fn passes(&self, last: &mut Option<Number>, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
-            return self.settings.missing.passes();
+            // The filter thins out one value, and must not silence the devices that have only others.
+            return self.settings.missing != Some(Missing::Drop);
         };
         let (pointer, band) = (&self.settings.value.0, self.band);
         let passes = last.is_none_or(|last| {

@@ -36,14 +36,15 @@ impl Guest for Component {
         FILTER.with_borrow(|filter| {
             let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
-                if kit::is_states(message.meta.api.as_deref()) {
+                let api = message.meta.api.as_deref();
+                if kit::is_states(api) {
                     return Ok(true);
                 }
                 if !filter.keeps_state() {
-                    return Ok(filter.passes(&mut None, position(message)));
+                    return Ok(filter.passes(&mut None, api, position(message)));
                 }
                 Ok(kit::update_state(&source_state::get(), source_state::set, |side| {
-                    filter.passes(side, position(message))
+                    filter.passes(side, api, position(message))
                 }))
             };
             batch.iter().map(passes).collect()

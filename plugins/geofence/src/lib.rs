@@ -58,7 +58,7 @@ impl Geofence {
     ///   `lat` and `lng`.
     /// - Either `circle`, as `{"lat", "lng", "meters"}`, or `polygon`, as `[{"lat", "lng"}, …]`.
     /// - `pass`: `"inside"`, `"outside"`, `"enter"`, `"leave"` or `"crossings"`.
-    /// - `missing`: `"drop"` (default) or `"pass"`.
+    /// - `missing`: `"drop"` or `"pass"`. By default, only alarms and events pass.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
@@ -86,9 +86,9 @@ impl Geofence {
     }
 
     /// Returns whether the message passes, and updates `side`, which says whether its source is inside the fence.
-    pub fn passes(&self, side: &mut Option<bool>, position: Option<Position>) -> bool {
+    pub fn passes(&self, side: &mut Option<bool>, api: Option<&str>, position: Option<Position>) -> bool {
         let Some(position) = position else {
-            return self.missing.passes();
+            return self.missing.passes(api);
         };
         let inside = self.fence.contains(position);
         let mut has_crossed = || side.replace(inside) != Some(inside);

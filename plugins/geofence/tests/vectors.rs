@@ -7,6 +7,6 @@ fn vectors() {
     vectors::filter("geofence", Geofence::parse, |filter, state, message| {
         let [lat, lng] = filter.pointers().map(|pointer| message.number(&pointer));
         let position = lat.zip(lng).map(|(lat, lng)| Position { lat, lng });
-        filter.passes(state, position)
+        filter.passes(state, None, position)
     });
 }

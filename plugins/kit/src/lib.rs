@@ -90,22 +90,35 @@ pub fn is_states(api: Option<&str>) -> bool {
     api == Some("states")
 }
 
+/// Whether a message of this API raises, changes or clears an alarm.
+#[must_use]
+pub fn is_alarm(api: Option<&str>) -> bool {
+    api == Some("alarms")
+}
+
 /// How a filter handles messages that lack the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Missing {
     /// Drop the message.
-    #[default]
     Drop,
     /// Pass the message.
     Pass,
+    /// Pass alarms and events, which a condition on readings says nothing about, and drop other messages.
+    #[default]
+    #[serde(skip)]
+    PassAlarmsAndEvents,
 }
 
 impl Missing {
-    /// Whether a message without the value passes.
+    /// Whether a message of this API passes without the value.
     #[must_use]
-    pub fn passes(self) -> bool {
-        self == Self::Pass
+    pub fn passes(self, api: Option<&str>) -> bool {
+        match self {
+            Self::Drop => false,
+            Self::Pass => true,
+            Self::PassAlarmsAndEvents => is_alarm(api) || api == Some("events"),
+        }
     }
 }
 

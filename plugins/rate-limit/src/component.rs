@@ -34,7 +34,7 @@ impl Guest for Component {
         FILTER.with_borrow(|filter| {
             let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
-                Ok(kit::is_states(message.meta.api.as_deref())
+                Ok(filter.exempts(message.meta.api.as_deref())
                     || kit::update_state(&source_state::get(), source_state::set, |state| {
                         filter.passes(state, message.meta.time.as_deref())
                     }))

@@ -36,12 +36,16 @@ impl Guest for Component {
         FILTER.with_borrow(|filter| {
             let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |message: &Message| {
+                let api = message.meta.api.as_deref();
+                if kit::is_alarm(api) {
+                    return Ok(true);
+                }
                 let source = source(message);
                 // A share selects devices, and so applies to their states too.
                 if !filter.keeps_state() {
                     return Ok(filter.passes(&mut None, source));
                 }
-                if kit::is_states(message.meta.api.as_deref()) {
+                if kit::is_states(api) {
                     return Ok(true);
                 }
                 Ok(kit::update_state(&source_state::get(), source_state::set, |left| filter.passes(left, source)))

@@ -1,4 +1,4 @@
-//! Passes every n-th message of each source, or all messages from a fraction of the sources.
+//! Passes every n-th message of each source, or all messages from a fraction of the sources. Alarms always pass.
 //!
 //! [`Sampling`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
 //! world.

@@ -67,7 +67,7 @@ impl Threshold {
     /// - Either `above` or `below`: the limit.
     /// - `hysteresis`: a number, 0 by default.
     /// - `pass`: `"beyond"` (default) or `"crossings"`.
-    /// - `missing`: `"drop"` (default) or `"pass"`.
+    /// - `missing`: `"drop"` or `"pass"`. By default, only alarms and events pass.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
@@ -99,9 +99,9 @@ impl Threshold {
     }
 
     /// Returns whether the message passes, and updates `side`, which says whether its source is beyond the limit.
-    pub fn passes(&self, side: &mut Option<bool>, value: Option<Reading<'_>>) -> bool {
+    pub fn passes(&self, side: &mut Option<bool>, api: Option<&str>, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
-            return self.settings.missing.passes();
+            return self.settings.missing.passes(api);
         };
         let previous = *side;
         let current = self.limit.is_beyond(value, &self.settings.value.0, previous == Some(true), self.hysteresis);
