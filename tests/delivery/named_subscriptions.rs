@@ -98,12 +98,12 @@ async fn cumulocitys_api_accepts_a_hyphen_only_in_the_token_for_an_existing_queu
 }
 
 #[tokio::test]
-async fn only_a_subscription_that_asks_for_states_gets_them() {
+async fn subscription_gets_states_unless_it_declines_them() {
     let gateway = Gateway::start().await;
     let decoder = json!({"plugin": "json", "settings": {"device": "door"}});
     create_input(&gateway, "door", &json!({"topic": "door", "decoder": decoder})).await;
-    succeed(&gateway, "subscription create with --include-states true");
-    succeed(&gateway, "subscription create without");
+    succeed(&gateway, "subscription create with");
+    succeed(&gateway, "subscription create without --include-states false");
     let mut with = connect(&gateway, "with", "&pipeline=true").await;
     let mut without = connect(&gateway, "without", "").await;
     let mut sensor = Mqtt5Login::new("sensor").connect(gateway.listener_addr("mqtt")).await;

@@ -231,7 +231,6 @@ async function renderDetail({ root, signal }, id) {
   show();
   every(REFRESH_MS, signal, refresh);
   const { push } = output;
-  const keepsLetters = push.deadLetters ?? Boolean(push.format ?? push.batch);
   const trace = managesQueue && linkButton("Trace a message", path`#/trace?output=${id}`, { small: true });
   const showWaiting = () => showWaitingMessages(output, { name: output.subscriber }, signal);
   const readsMessages = hasQueue(output) && (isAdmin || hasRole("TIDEGATE_NOTIFICATION_READ"));
@@ -252,7 +251,6 @@ async function renderDetail({ root, signal }, id) {
       card({ title: "Destination" }, facts([
         ["Kind", KINDS[kindOf(push)].title],
         ...factsOf(FIELDS, push),
-        ["If it refuses", keepsLetters ? "Keep the message as a dead letter" : "The message blocks the output"],
       ])),
       card({ title: "What it sends", actions: trace }, facts([
         ["Data", dataOf(output)],

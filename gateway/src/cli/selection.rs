@@ -23,7 +23,7 @@ pub(super) struct SelectionOptions {
     /// Kinds of data, such as measurements,events,alarms (default: measurements, and more for outputs to Cumulocity)
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     apis: Vec<String>,
-    /// Whether to also send on/off values, texts and availability (default: false)
+    /// Whether to also send on/off values, texts and availability (default: true with measurements, unless --type-filter is given)
     #[arg(long, value_name = "BOOL")]
     include_states: Option<bool>,
     /// Only data of this type, or of several: "'climate' or 'power'"

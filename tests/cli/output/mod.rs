@@ -86,7 +86,6 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
     expect(&gateway, "output delete hook", 1, &["several outputs are named hook", "reads pmups"]);
     expect(&gateway, &format!("output update hook --subscription pmups --uri {uri}"), 0, &[]);
     let other = json_of(&gateway, "output pause hook --subscription pmups");
-    assert_eq!(other["push"]["deadLetters"], true, "also without a format");
     assert_eq!((&other["subscription"], &other["paused"]), (&json!("pmups"), &json!(true)));
     expect(&gateway, &format!("output delete {}", other["id"].as_str().unwrap()), 0, &["deleted the output hook"]);
     expect(&gateway, "output show hook --subscription pmups", 1, &["there is no output hook of the queue pmups"]);

@@ -263,7 +263,7 @@ async fn site_file_applies_exports_and_prunes_one_item() {
     let exported = get(&gateway, SITE).await;
     let output = json!({
         "uri": uri, "format": "raw", "paused": true, "apis": ["measurements"], "device": "inside", "ttlSeconds": 900,
-        "filters": [{"plugin": "above", "settings": {"limit": 1}}],
+        "filters": [{"plugin": "above", "settings": {"limit": 1}}], "includeStates": true,
     });
     assert_eq!(exported, json!({"plugins": exported["plugins"], "outputs": {"hook": output}}));
     fs::write(gateway.path("empty.toml"), "[mqtt.permissions]").unwrap();

@@ -35,7 +35,8 @@ async fn changes_reach_only_the_outputs_that_ask_for_them() {
     let (mut gateway, mut endpoint) = start("").await;
     let mut released = MockEndpoint::start().await;
     let push = json!({"uri": released.url("/"), "format": "raw"});
-    create(&gateway, &json!({"subscriber": "released", "apis": ["measurements", "events"], "push": push})).await;
+    let apis = ["measurements", "events"];
+    create(&gateway, &json!({"subscriber": "released", "apis": apis, "includeStates": false, "push": push})).await;
     gateway.subscribe(&tenant_subscription("All", &["*"])).await;
     let named = gateway.post("/notification2/subscriptions", &tenant_subscription("Named", &["states"])).await;
     named.expect_error(422, "'states' is not a known API");
@@ -45,7 +46,7 @@ async fn changes_reach_only_the_outputs_that_ask_for_them() {
 
     // A new output gets each value once, even if it has not changed.
     let uri = endpoint.url("/{api}");
-    expect_plain(&gateway, &format!("output create hook --uri {uri} --format values --include-states true"), 0, &[]);
+    expect_plain(&gateway, &format!("output create hook --uri {uri} --format values"), 0, &[]);
     expect_plain(&gateway, "output list", 0, &["measurements,states"]);
     expect(&gateway, "export", 0, &["includeStates = true", "format = \"values\""]);
     publish(&mut client, "sensors/inside", r#"{"temperature":21.50,"mode":"eco"}"#).await;
@@ -279,4 +280,39 @@ async fn loop_of_states_ends() {
     let output = format!("{OUTPUTS}/{id}");
     eventually("the output skips the press", async || (get(&gateway, &output).await["skipped"] == 1).then_some(()))
         .await;
+}
+
+#[tokio::test]
+async fn new_items_have_states_and_existing_ones_keep_their_choice() {
+    const SITE: &str = "/tidegate/v1/site";
+    let (gateway, endpoint) = start("").await;
+    let uri = endpoint.url("/");
+    // Cumulocity's API stores a subscription as earlier versions did.
+    gateway.subscribe(&tenant_subscription("old", &["measurements"])).await;
+    for line in [
+        "subscription create new".to_owned(),
+        "subscription create typed --type-filter power".to_owned(),
+        format!("output create old --uri {uri} --format values --include-states false"),
+        format!("output create new --uri {uri} --format values"),
+        format!("output create phone --uri {uri} --apis alarms"),
+    ] {
+        let (succeeded, _, error) = gateway.run(&line.split(' ').collect::<Vec<_>>(), "");
+        assert!(succeeded, "{line}: {error}");
+    }
+    let site = json!({
+        "subscriptions": {"old": {"apis": ["measurements", "events"]}, "file": {"apis": ["measurements"]}},
+        "outputs": {"old": {"uri": uri, "format": "raw"}, "file": {"uri": uri}},
+    });
+    gateway.put(SITE, &site).await.expect(200);
+
+    let exported = get(&gateway, SITE).await;
+    let choice = |section: &str, name: &str| exported[section][name]["includeStates"].as_bool();
+    let expected = [Some(false), Some(true), Some(true), None];
+    assert_eq!(["old", "new", "file", "typed"].map(|name| choice("subscriptions", name)), expected, "{exported}");
+    assert_eq!(["old", "new", "file", "phone"].map(|name| choice("outputs", name)), expected, "{exported}");
+
+    for noun in ["subscription", "output"] {
+        assert!(gateway.run(&[noun, "update", "old", "--reset", "includeStates"], "").0);
+        assert_eq!(get(&gateway, SITE).await[format!("{noun}s")]["old"]["includeStates"], true);
+    }
 }

@@ -69,7 +69,7 @@ async fn message_that_always_fails_over_http_is_set_aside() {
 async fn message_that_a_broker_always_fails_is_set_aside_without_repeating_the_others() {
     let (gateway, device) = start_gateway("").await;
     let mut outputs = Vec::new();
-    for (reason, qos, has_dead_letters) in [(0x80, 1, true), (0x83, 2, true), (0x83, 1, false)] {
+    for (reason, qos) in [(0x80, 1), (0x83, 2)] {
         let broker = MockBroker::start().await;
         let is_bad = |message: &Value| value_of(message) == 2;
         broker.respond_with(
@@ -77,24 +77,17 @@ async fn message_that_a_broker_always_fails_is_set_aside_without_repeating_the_o
         );
         let mut push = raw_output(&broker, "mqtt5.0");
         push["qos"] = qos.into();
-        push["deadLetters"] = has_dead_letters.into();
         let subscriber = format!("sub{}", outputs.len());
-        outputs.push((create_output(&gateway, &subscriber, push).await, subscriber, broker, has_dead_letters));
+        outputs.push((create_output(&gateway, &subscriber, push).await, subscriber, broker));
     }
     measure_in_bulk(&gateway, &device, 1..=8).await;
-    for (path, subscriber, broker, has_dead_letters) in &mut outputs {
-        if *has_dead_letters {
-            gateway.wait_for_backlog("Sub1", subscriber, 0).await;
-            assert_eq!(dead_values(&gateway, path).await, [2]);
-        } else {
-            wait_for_attempts(&gateway, path, 7).await;
-        }
+    for (path, subscriber, broker) in &mut outputs {
+        gateway.wait_for_backlog("Sub1", subscriber, 0).await;
+        assert_eq!(dead_values(&gateway, path).await, [2]);
         let seen: Vec<_> = broker.drain().iter().map(|published| value_of(&published.message)).collect();
         let copies = |value| seen.iter().filter(|other| **other == value).count();
         assert!((3..=8).all(|value| (1..=2).contains(&copies(value))), "{subscriber}: {seen:?}");
     }
-    let (_, status, _) = gateway.run(&["status"], "");
-    assert_eq!(status.matches("deadLetters").count(), 1, "{status}");
 }
 
 // Azure IoT Hub does this once its daily quota is used up.

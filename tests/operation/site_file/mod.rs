@@ -313,7 +313,7 @@ async fn roles_tenants_and_limits_apply() {
 
     // Another tenant has a site of its own.
     let (before, keeper) = (get(&gateway, SITE).await, gateway.tenant("plant").await);
-    let site = json!({"subscriptions": {"cloud": {}}, "outputs": {"uplink": output}});
+    let site = json!({"subscriptions": {"cloud": {"includeStates": true}}, "outputs": {"uplink": output}});
     assert_eq!(changes(gateway.put(&format!("{SITE}?prune=true"), &site).user(&keeper, PASSWORD).await), rest);
     assert_eq!(gateway.get(SITE).user(&keeper, PASSWORD).await.expect(200).json(), site);
     let topic = get(&gateway, "/tidegate/v1/topics/persistent/cloud?tenant=plant").await;
@@ -472,7 +472,11 @@ async fn serve_applies_the_site_before_it_is_ready() {
     .await;
     send_reading(&gateway, "5").await;
     assert_eq!(endpoint.next().await.json()["power"]["P"]["value"], 5);
-    assert_eq!(get(&gateway, SITE).await["subscriptions"]["other"], json!({}), "nothing is pruned");
+    assert_eq!(
+        get(&gateway, SITE).await["subscriptions"]["other"],
+        json!({"includeStates": false}),
+        "nothing is pruned"
+    );
     assert!(!process.stderr().contains("Bearer one") && !process.stderr().contains(WEBHOOK_SECRET));
 }
 

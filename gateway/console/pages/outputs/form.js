@@ -97,7 +97,7 @@ async function ownQueueEditor(current, kindName, signal) {
  */
 function pushEditor(kindName, current) {
   const kind = KINDS[kindName];
-  const initial = structuredClone(current ?? { deadLetters: true, ...kind.defaults });
+  const initial = structuredClone(current ?? { ...kind.defaults });
   if (kindName === "http" && initial.batch) initial.batch.encoding ??= "array";
   const main = (!current && kind.setup) || kind.main;
   const compose = current ? undefined : kind.compose;
@@ -151,7 +151,8 @@ export async function renderNew(page) {
   const { title, description, hasNoQueue, apis = ["measurements"] } = KINDS[kind];
   const header = pageHeader(`New output: ${title}`, { parent: PARENT, description });
   const requested = { subscription: query.get("subscription"), nonPersistent: query.has("nonPersistent") };
-  const queue = requested.subscription || hasNoQueue ? undefined : await ownQueueEditor({ apis }, kind, signal);
+  const selection = { apis, includeStates: apis.includes("measurements") };
+  const queue = requested.subscription || hasNoQueue ? undefined : await ownQueueEditor(selection, kind, signal);
   const editor = pushEditor(kind, undefined);
   const nameHint = h("span");
   const element = form({

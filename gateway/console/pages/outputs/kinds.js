@@ -153,10 +153,9 @@ export const FIELDS = [
   { name: "maxPerSecond", label: "Limit per second", type: "number" },
   { name: "maxInFlight", label: "Messages in flight", type: "number", example: "256" },
   { name: "maxMessageBytes", label: "Largest message in bytes", type: "number" },
-  { name: "deadLetters", label: "Set refused messages aside", type: YES_OR_NO, hint: "Otherwise they block delivery." },
 ];
 
-const LIMITS = ["deadLetters", "maxPerSecond", "maxMessageBytes"];
+const LIMITS = ["maxPerSecond", "maxMessageBytes"];
 const CONNECTION = ["proxy.url", "proxy.user", "proxy.password", "tls.ca", "tls.certificate", "tls.key"];
 const BATCH = ["batch.maxMessages", "batch.maxBytes", "batch.maxDelayMs"];
 const HTTP = ["user", "password", ...BATCH, ...LIMITS, ...CONNECTION, "headers"];
@@ -217,7 +216,7 @@ export const KINDS = {
       },
       gatewayId: { example: "Random", hint: "Part of each topic, unique per gateway." },
     },
-    defaults: { format: "homeassistant", deadLetters: undefined },
+    defaults: { format: "homeassistant" },
     main: ["uri", "user", "password", "devices", "setValues"],
     more: ["gatewayId", "discoveryPrefix", ...MQTT_CONNECTION.filter((name) => !name.startsWith("will."))],
   },

@@ -73,7 +73,7 @@ async function confirmSharedQueue(name, isInMemory) {
  */
 export async function renderForm({ root, signal }, id) {
   const load = () => requestExactly("GET", SUBSCRIPTIONS + path`/${id ?? ""}`, { signal });
-  const blank = { subscriptionFilter: { apis: ["measurements"] } };
+  const blank = { subscriptionFilter: { apis: ["measurements"] }, tidegate: { includeStates: true } };
   const [current, plugins] = await Promise.all([id ? load() : blank, getAll(PLUGINS, signal)]);
   const { subscriptionFilter = {}, tidegate = {} } = current;
   /** @type {string[]} */
@@ -130,7 +130,7 @@ export async function renderForm({ root, signal }, id) {
         ...tidegate,
         onlyDevice: onlyDevice.hidden ? undefined : values.onlyDevice,
         onlyDeviceIdType: (!onlyDevice.hidden && values.onlyDeviceIdType) || undefined,
-        includeStates: (!includeStates.hidden && values.includeStates) || undefined,
+        includeStates: includeStates.hidden ? undefined : Boolean(values.includeStates),
         filters: filters.read(),
         transforms: transforms.read(),
         onFault: onFault.hidden ? values.onFaultInMemory : values.onFault,

@@ -228,8 +228,7 @@ impl OutputCommands {
         &self,
         CreateArgs { name, paused, non_persistent, take_over, options, queue }: &CreateArgs,
     ) -> anyhow::Result<()> {
-        // Otherwise one refused message would block the output until it expires.
-        let mut push = json!({"deadLetters": true});
+        let mut push = json!({});
         options.apply(&mut push)?;
         let has_destination = push.get("uri").is_some() || push["format"] == formats::HOME_ASSISTANT;
         ensure!(

@@ -46,9 +46,9 @@ pub(super) struct OutputOptions {
     /// Maximum number of publications or requests per second
     #[arg(long, value_name = "N")]
     max_per_second: Option<u64>,
-    /// Whether to set aside the messages that the endpoint refuses for good (default for a new output: true)
-    #[arg(long, value_name = "BOOL")]
-    dead_letters: Option<bool>,
+    /// Has no effect, because outputs always have dead letters
+    #[arg(long = "dead-letters", hide = true, value_parser = ["true"])]
+    _dead_letters: Option<String>,
     /// Any fields of `push` as a JSON object, such as '{"keepAliveSeconds":60}'; null removes a field
     #[arg(long, value_name = "JSON", value_parser = parse_object)]
     options: Option<Map<String, Value>>,
@@ -156,7 +156,6 @@ impl OutputOptions {
             ("gatewayId", json!(self.gateway_id)),
             ("setValues", json!(self.set_values)),
             ("maxPerSecond", json!(self.max_per_second)),
-            ("deadLetters", json!(self.dead_letters)),
             ("user", json!(self.endpoint_user)),
             ("password", json!(password)),
             ("tls.certificate", json!(read(&self.tls_certificate)?)),

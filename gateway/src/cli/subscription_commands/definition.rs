@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_core::api::Api;
-use tidegate_core::subscriptions::subscription::check_extended_name;
+use tidegate_core::subscriptions::subscription::{check_extended_name, includes_states_by_default};
 
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::subscription_path;
@@ -161,6 +161,12 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs, json: bool
     let mut definition: Definition = client.send_unlimited(Method::GET, &subscription_path(name), Bytes::new()).await?;
     for field in reset {
         definition.reset(field);
+    }
+    // The gateway would keep the current value of an absent field.
+    if reset.iter().any(|field| field == "includeStates") {
+        let ApiFilter { apis, type_filter } = &definition.subscription_filter;
+        let default = definition.context == "tenant" && includes_states_by_default(apis, type_filter.as_deref());
+        definition.set("includeStates", Some(default))?;
     }
     let path = format!("{}?discardState={discard_state}", subscription_path(&definition.id));
     let updated = definition.save(client, Method::PUT, &path, selection).await.map_err(explain_discard_state)?;

@@ -32,7 +32,7 @@ fn describe_create() -> Operation {
 }
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let new = NewSubscription::read(&app, request, check_extended_name).await?;
+    let new = NewSubscription::read(&app, request, check_extended_name).await?.with_default_states();
     let tenant = &caller.principal.tenant;
     let Subscription { subscription: name, non_persistent, .. } = &new.subscription;
     let key =

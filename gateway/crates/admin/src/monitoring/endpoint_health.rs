@@ -42,8 +42,6 @@ pub(crate) struct OutputHealth {
     /// Why an uplink cannot exchange operations.
     pub(crate) operations_error: Option<String>,
     pub(crate) feedback_loop: Option<FeedbackLoop>,
-    /// Whether one message may be blocking an output that has no dead letters.
-    pub(crate) needs_dead_letters: bool,
 }
 
 impl OutputHealth {
@@ -60,7 +58,6 @@ impl OutputHealth {
             unexpected_skips: output.skips().into_iter().filter_map(with_age).collect(),
             operations_error: output.operations_error().filter(|_| !paused),
             feedback_loop: output.feedback_loop(),
-            needs_dead_letters: !paused && output.status.failures().needs_dead_letters,
         }
     }
 }

@@ -46,8 +46,10 @@ impl PlannedQueue {
         current: Option<&Output>,
     ) -> Result<Option<Self>, ApiError> {
         let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields);
+        let existing_choice = current.and_then(|output| OutputQueueSpec::of(planner.app, output)?.include_states);
         let spec = planner.errors.parse(path, fields, |fields| {
-            let spec = OutputQueueSpec::parse(&to_text(fields))?;
+            let mut spec = OutputQueueSpec::parse(&to_text(fields))?;
+            spec.include_states = spec.include_states.or(existing_choice);
             target.map_or(Ok(spec.clone()), |target| spec.for_target(target))
         });
         let active = current.and_then(|output| planner.app.routes.get(planner.tenant, output.id));
@@ -106,11 +108,16 @@ pub(super) fn active_fields(app: &AdminState, output: &Output, render_plugin: im
     fields
 }
 
-/// Omits the limits that equal their defaults.
+/// Omits the limits that equal their defaults, and `includeStates` if it is off by default too.
 pub(super) fn export(app: &AdminState, output: &Output, labels: &PluginLabels) -> Fields {
     let defaults = render_with_limits(app, &output.topic, OutputQueueSpec::default(), TopicSettings::default());
     let mut fields = active_fields(app, output, |named| labels.render(named));
     fields.retain(|name, value| defaults.get(name) != Some(value));
+    if OutputQueueSpec::of(app, output)
+        .is_some_and(|spec| !spec.includes_states() && !spec.includes_states_by_default())
+    {
+        fields.remove("includeStates");
+    }
     fields
 }
 

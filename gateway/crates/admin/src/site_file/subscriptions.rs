@@ -61,6 +61,7 @@ pub(super) async fn plan(
         let parsed = parse(planner, &path, fields, &source, non_persistent);
         check_plugins(planner, catalog, &mut lists, current.map(|(_, route)| &**route), non_persistent).await?;
         let Some((mut subscription, mut extension)) = parsed.filter(|_| is_complete) else { continue };
+        subscription.complete_include_states(&mut extension, current.map(|(existing, _)| &**existing));
         let mut desired = render(&subscription, &extension);
         add_plugin_lists(&mut desired, lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
         let current_fields = current.map(|(subscription, route)| {
@@ -309,12 +310,14 @@ fn label(topic: &str, source: &SubscriptionSource, non_persistent: bool) -> Stri
 /// The fields that are set, except for the source and the plugins.
 fn render(subscription: &Subscription, extension: &SubscriptionExtension) -> Fields {
     let options = SubscriptionExtension { filters: Vec::new(), transforms: Vec::new(), ..extension.clone() };
+    let shows_states = subscription.include_states || subscription.includes_states_by_default();
     let mut fields = into_fields(json!(options.to_json()));
     fields.extend(into_fields(json!({
         "apis": subscription.apis,
         "typeFilter": subscription.type_filter,
         "fragmentsToCopy": subscription.fragments_to_copy,
         "nonPersistent": subscription.non_persistent.then_some(true),
+        "includeStates": shows_states.then_some(subscription.include_states),
     })));
     fields.retain(|_, value| !value.is_null() && *value != json!([]));
     fields

@@ -64,6 +64,16 @@ pub struct Subscription {
     pub include_states: bool,
 }
 
+/// Whether a new subscription or output with this selection gets on/off and text values, if it does not say.
+///
+/// They belong to the readings, so a receiver of only alarms or events gets none. Nor does one that asks for certain
+/// types, because the type filter would not apply to them.
+#[must_use]
+pub fn includes_states_by_default(apis: &[String], type_filter: Option<&str>) -> bool {
+    let has_readings = apis.is_empty() || apis.iter().any(|api| api == "*" || api == Api::Measurements.as_str());
+    has_readings && type_filter.is_none()
+}
+
 /// Checks the name in the field with the given name.
 pub type NameCheck = fn(&str, &str) -> Result<(), InvalidInput>;
 
@@ -98,7 +108,8 @@ impl Subscription {
         } else if object.get("source").is_some_and(|source| source["id"] == tenant) {
             object.remove("source");
         }
-        let (subscription, extension) = Self::from_fields(object, body, check_extended_name)?;
+        let (mut subscription, mut extension) = Self::from_fields(object, body, check_extended_name)?;
+        subscription.complete_include_states(&mut extension, Some(self));
         Ok((Self { id: self.id, ..subscription }, extension))
     }
 
@@ -165,6 +176,23 @@ impl Subscription {
             return Err(InvalidInput::new("tidegate.inventoryUpdates", "needs 'managedobjects' among the apis"));
         }
         Ok((subscription, extension))
+    }
+
+    /// See [`includes_states_by_default`]. Only subscriptions of the whole tenant can have states.
+    #[must_use]
+    pub fn includes_states_by_default(&self) -> bool {
+        self.context == SubscriptionContext::Tenant
+            && includes_states_by_default(self.apis.as_deref().unwrap_or_default(), self.type_filter.as_deref())
+    }
+
+    /// Sets `includeStates` if the request has left it out. A change keeps the value of the `existing` subscription, so
+    /// that its consumers get no new kind of message unasked.
+    pub fn complete_include_states(&mut self, extension: &mut SubscriptionExtension, existing: Option<&Self>) {
+        if extension.include_states.is_none() {
+            self.include_states =
+                existing.map_or_else(|| self.includes_states_by_default(), |existing| existing.include_states);
+            extension.include_states = self.include_states.then_some(true);
+        }
     }
 
     /// Serializes the subscription and its plugin settings for the database.

@@ -33,7 +33,7 @@ use crate::request::PathId;
 
 const PATH: &str = "/notification2/subscriptions";
 
-/// An absent filter, `fragmentsToCopy` or `tidegate` gets its default.
+/// An absent filter, `fragmentsToCopy` or `tidegate` gets its default. An absent `includeStates` keeps its value.
 // Only describes the request: `Subscription::parse_update` reads it, with Cumulocity's error messages.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -141,6 +141,13 @@ impl NewSubscription {
         reject_duplicate_fields(&body, &json_limits(&app.config))?;
         let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
         Ok(Self { subscription, extension, headers })
+    }
+
+    /// Gives `includeStates` its default. Cumulocity's API does not, because its clients do not know states.
+    #[must_use]
+    pub fn with_default_states(mut self) -> Self {
+        self.subscription.complete_include_states(&mut self.extension, None);
+        self
     }
 
     /// Creates the subscription, and returns the response.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tidegate_client::failure::Suspicion;
 
 /// How often a message must fail before the first probe.
-pub(super) const FAILURES_BEFORE_PROBE: u32 = 5;
+const FAILURES_BEFORE_PROBE: u32 = 5;
 /// The same after a failure that usually concerns all messages.
 const WEAK_FAILURES_BEFORE_PROBE: u32 = 20;
 /// How often the suspect must fail after an accepted probe.

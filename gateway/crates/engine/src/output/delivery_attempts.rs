@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt_size::AttemptSize;
-use super::blame::{BlameTracker, FAILURES_BEFORE_PROBE, Verdict};
+use super::blame::{BlameTracker, Verdict};
 use super::status::OutputStatus;
 use super::transport::{
     BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, OutputNotifier, OutputTransport, RefusalPolicy,
@@ -310,7 +310,7 @@ impl OutputSender<'_> {
             self.acknowledge(vec![id]).await;
             return options.cooldown;
         }
-        let delay = self.record_failure(&failure, options, suspects).max(options.cooldown);
+        let delay = self.record_failure(&failure, options).max(options.cooldown);
         if let Some(statement) = self.notifier.status_statement() {
             // If this fails, the next attempt stores the status.
             let _ = self.writer.commit_bookkeeping(vec![statement]).await;
@@ -409,7 +409,7 @@ impl OutputSender<'_> {
     ) -> bool {
         dead_letters.record_delivery(blame.last_accepted().unwrap_or_default());
         if let Err(failed) = self.settle(options, suspect, 1, Err(failure)).await {
-            self.record_failure(&failed.failure, options, 1);
+            self.record_failure(&failed.failure, options);
             return false;
         }
         self.record_success(options);
@@ -603,12 +603,8 @@ impl OutputSender<'_> {
     }
 
     /// Records a failure, and returns the backoff.
-    fn record_failure(&self, failure: &ClientFailure, options: &DeliveryOptions, suspects: usize) -> Duration {
+    fn record_failure(&self, failure: &ClientFailure, options: &DeliveryOptions) -> Duration {
         let attempts = self.status.record_failure(&failure.reason, self.clock.now_ms());
-        let is_suspect = failure.suspicion == Suspicion::Strong && attempts >= FAILURES_BEFORE_PROBE;
-        let has_dead_letters = matches!(options.on_refusal, RefusalPolicy::SetAside(_));
-        self.status
-            .set_needs_dead_letters(!has_dead_letters && suspects == 1 && (is_suspect || failure.is_message_specific));
         if attempts == 1 {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let reason = without_response_body(&failure.reason);

@@ -367,11 +367,7 @@ impl OutputManager {
     fn activate(&self, output: &Output, settings: Arc<OutputSettings>) {
         let target = &settings.target;
         let options = DeliveryOptions {
-            on_refusal: if target.has_dead_letters() {
-                RefusalPolicy::SetAside(output.dead_letters.clone())
-            } else {
-                RefusalPolicy::Retry
-            },
+            on_refusal: RefusalPolicy::SetAside(output.dead_letters.clone()),
             max_in_flight: target.destination.max_in_flight().unwrap_or(usize::MAX),
             pacer: target.destination.shared().max_per_second.map(|rate| Arc::new(Pacer::new(rate))),
             ..DeliveryOptions::new(self.transport_for(output, target), target.endpoint())

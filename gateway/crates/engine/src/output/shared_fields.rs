@@ -16,16 +16,11 @@ pub(super) struct SharedFields {
     #[serde(default)]
     #[schemars(extend("maxProperties" = MAX_HEADERS, "additionalProperties" = {"type": "string", "writeOnly": true}))]
     pub(crate) headers: BTreeMap<String, String>,
-    /// Whether a message that the destination refuses permanently is set aside as a dead letter, so that later messages
-    /// continue. Default: `true` if `format` or `batch` is given, otherwise `false`. The console and
-    /// `tidegate output create` set it to `true`.
-    pub(crate) dead_letters: Option<bool>,
     /// The limit on requests or published messages per second. They are spaced evenly, without bursts. Default: no
     /// limit.
     #[schemars(range(min = 1, max = 1_000_000))]
     pub(crate) max_per_second: Option<u32>,
-    /// A message with a larger body or MQTT payload is not sent, and counts as refused. Without dead letters, it blocks
-    /// the output. Default: no limit.
+    /// A message with a larger body or MQTT payload is not sent, and becomes a dead letter. Default: no limit.
     #[schemars(range(min = 1, max = 268_435_456))]
     pub(crate) max_message_bytes: Option<usize>,
 }

@@ -15,8 +15,6 @@ pub struct FailureStreak {
     pub since_ms: Option<i64>,
     /// The reason for the latest failure. Contains no secrets.
     pub last_error: Option<String>,
-    /// Whether one message may be the cause, and would not block the others if the output had dead letters.
-    pub needs_dead_letters: bool,
 }
 
 impl OutputStatus {
@@ -33,10 +31,6 @@ impl OutputStatus {
         streak.last_error = Some(reason.to_owned());
         streak.since_ms.get_or_insert(now_ms);
         streak.attempts
-    }
-
-    pub(super) fn set_needs_dead_letters(&self, needs_dead_letters: bool) {
-        self.0.lock().needs_dead_letters = needs_dead_letters;
     }
 
     /// Ends the streak, and returns its number of failures.

@@ -20,6 +20,9 @@ use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
 use crate::audit::View;
 
+/// A former option, which stored outputs, site files and revisions may have. Refusing it would fail the gateway's start.
+const IGNORED_FIELD: &str = "deadLetters";
+
 /// Where an output sends its messages, and in which form.
 #[derive(Clone)]
 pub struct OutputTarget {
@@ -124,7 +127,7 @@ impl OutputTarget {
     /// # Errors
     /// The error names the invalid field.
     pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?)?;
+        let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?.without(&[IGNORED_FIELD]))?;
         if kind.has_formats() != self.kind.has_formats() {
             return Err(InvalidInput::new(
                 "format",
@@ -150,13 +153,16 @@ impl OutputTarget {
         limits: &JsonLimits,
     ) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(object, limits)?;
+        let mut stored = to_value(object)?;
+        if stored.as_object_mut().and_then(|fields| fields.remove(IGNORED_FIELD)).is_some() {
+            return Self::parse_stored(&stored.to_string(), expands_placeholders, limits);
+        }
         let kind = OutputKind::select(&fields)?;
         let format =
             if kind.has_formats() { formats::parse(object, &fields, kind.is_http)? } else { formats::unused() };
         let destination = (kind.parse)(object, &format)?;
         let headers = parse_headers(&destination.shared().headers)?;
         let template = destination.template(expands_placeholders)?;
-        let mut stored = to_value(object)?;
         stored["headers"] = json!(destination.shared().headers);
         destination.normalize(&mut stored);
         Ok(Self { kind, destination, format, template, expands_placeholders, headers, stored })
@@ -181,13 +187,6 @@ impl OutputTarget {
     /// The endpoint that the target connects to.
     pub fn endpoint(&self) -> RemoteEndpoint {
         self.destination.endpoint()
-    }
-
-    /// Whether refused messages are set aside.
-    pub(super) fn has_dead_letters(&self) -> bool {
-        // A consumer without a format or batches may have been written for a release without dead letters.
-        let has_format_or_batches = self.stored["format"].is_string() || self.destination.is_batched();
-        self.destination.shared().dead_letters.unwrap_or(has_format_or_batches)
     }
 
     pub(super) fn secret_filter(&self) -> SecretFilter {

@@ -79,7 +79,6 @@ fn invalid_options_are_named_without_their_secrets() {
         (http, json!({"maxMessageBytes": 0}), "maxMessageBytes"),
         (http, json!({"maxInFlight": 2}), "maxInFlight"),
         (mqtt, json!({"maxInFlight": 0}), "maxInFlight"),
-        (http, json!({"deadLetters": "yes"}), "deadLetters"),
         (http, json!({"password": SECRET}), "user: is required with a password"),
         (http, json!({"retained": true}), "retained"),
         (http, json!({"clientId": "box"}), "clientId"),

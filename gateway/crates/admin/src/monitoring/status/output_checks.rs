@@ -90,11 +90,6 @@ fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
             format!("cannot exchange operations with its endpoint, and keeps trying{cause}"),
         ));
     }
-    if output.needs_dead_letters {
-        let text = "its oldest message keeps failing, and blocks the others until it expires; if that message is the \
-                    cause, set the output's deadLetters to true";
-        problems.push((Condition::Failing, text.to_owned()));
-    }
     if let Some(feedback_loop) = &output.feedback_loop {
         problems.push((Condition::Dropped, describe_loop(feedback_loop, sees_errors)));
     }

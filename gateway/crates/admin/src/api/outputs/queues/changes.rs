@@ -86,7 +86,7 @@ pub(crate) async fn create(
     let created = create_parts.await;
     if created.is_err() {
         audit::suspended(remove_unfinished(app, &topic)).await;
-    } else if own_queue.is_some_and(|queue| queue.spec.include_states) {
+    } else if own_queue.is_some_and(|queue| queue.spec.includes_states()) {
         app.subscription_index.resend_states(tenant);
     }
     created
@@ -123,7 +123,7 @@ pub(crate) async fn update(
         let active = OutputQueueSpec::of(app, output).unwrap_or_default();
         if active.to_subscription(*id, topic) != spec.to_subscription(*id, topic) {
             store_subscription(app, *id, topic, &spec, orphaned_state).await?;
-            if spec.include_states {
+            if spec.includes_states() {
                 app.subscription_index.resend_states(&topic.tenant);
             }
         }

@@ -11,7 +11,9 @@ use tidegate_base::spec;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::subscriptions::device_selector::DeviceSelector;
-use tidegate_core::subscriptions::subscription::{Subscription, SubscriptionContext, check_quotes};
+use tidegate_core::subscriptions::subscription::{
+    Subscription, SubscriptionContext, check_quotes, includes_states_by_default,
+};
 use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::Output;
@@ -45,9 +47,10 @@ pub struct OutputQueueSpec {
     #[schemars(extend("items" = {"type": "string", "enum": ([&Api::ALL.map(Api::as_str)[..], &[AUDIT]].concat())}))]
     pub(crate) apis: Vec<String>,
     /// Whether to also send on/off values, texts and availability when they change. `typeFilter` and the built-in
-    /// filters let them pass. Default: `false`. Always `true` for the format `tidegate`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) include_states: bool,
+    /// filters let them pass. Default: `true` for a new item that sends measurements and has no `typeFilter`. An
+    /// existing item keeps its value. Always `true` for the format `tidegate`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) include_states: Option<bool>,
     /// Follows from the format; see [`OutputTarget::joins_states`].
     #[serde(skip)]
     pub(crate) joins_states: bool,
@@ -135,11 +138,12 @@ impl OutputQueueSpec {
             return Some(limits);
         };
         let device = subscription.device.as_ref();
-        let (states, apis): (Vec<_>, _) =
+        let (states, apis): (Vec<_>, Vec<_>) =
             subscription.apis.iter().flatten().cloned().partition(|api| api == Api::States.as_str());
         Some(Self {
+            // An output to Home Assistant selects nothing.
+            include_states: (!apis.is_empty()).then_some(!states.is_empty()),
             apis,
-            include_states: !states.is_empty(),
             joins_states: route.extension.joins_states,
             type_filter: subscription.type_filter.clone(),
             device: device.map(|device| device.address.clone()),
@@ -154,15 +158,18 @@ impl OutputQueueSpec {
     /// Fills in what depends on the target, such as the default of `apis`.
     pub(crate) fn for_target(mut self, target: &OutputTarget) -> Result<Self, InvalidInput> {
         if target.home_assistant().is_some() {
+            self.include_states.take_if(|includes_states| !*includes_states);
             let selection = serde_json::json!(Self { quota_bytes: None, ttl_seconds: None, ..self.clone() });
             let field = selection.as_object().and_then(|fields| fields.keys().next());
             return field.map_or(Ok(self), |field| Err(InvalidInput::new(field, NOT_FOR_HOME_ASSISTANT)));
         }
-        self.include_states |= target.is_site_link();
+        let includes_states =
+            target.is_site_link() || self.include_states.unwrap_or_else(|| self.includes_states_by_default());
+        self.include_states = Some(includes_states);
         if self.sends_audit_log() && (target.is_uplink() || self.device.is_some()) {
             return Err(InvalidInput::new("apis", "cannot have 'audit' in an uplink or with 'device'; add an output"));
         }
-        self.joins_states = self.include_states && target.joins_states();
+        self.joins_states = includes_states && target.joins_states();
         if self.apis.is_empty() {
             self.apis.push(Api::Measurements.as_str().to_owned());
             if target.is_site_link() {
@@ -174,6 +181,14 @@ impl OutputQueueSpec {
         Ok(self)
     }
 
+    pub(crate) fn includes_states_by_default(&self) -> bool {
+        includes_states_by_default(&self.apis, self.type_filter.as_deref())
+    }
+
+    pub(crate) fn includes_states(&self) -> bool {
+        self.include_states == Some(true)
+    }
+
     pub(crate) fn sends_audit_log(&self) -> bool {
         self.apis.iter().any(|api| api == AUDIT)
     }
@@ -182,7 +197,7 @@ impl OutputQueueSpec {
     pub(crate) fn to_subscription(&self, id: u64, queue: &TopicKey) -> (Subscription, SubscriptionExtension) {
         let inventory_updates = self.apis.iter().any(|api| api == Api::ManagedObjects.as_str());
         let mut apis = self.apis.clone();
-        if self.include_states {
+        if self.includes_states() {
             apis.push(Api::States.as_str().to_owned());
         }
         let subscription = Subscription {
