@@ -28,6 +28,9 @@ const MAX_BODY_BYTES: usize = 256 << 10;
 const MAX_READINGS: usize = 1000;
 /// A window stays open for at most this many times its length and grace period, even if the device's clock stops.
 const MAX_OPEN_PERIODS: i64 = 3;
+/// The gateway runs a timer that is due before the next message. So a message that finds a deadline overdue by more
+/// than this shows that the clock was set forward.
+const MIN_CLOCK_JUMP_MS: i64 = 5_000;
 const HOUR_MS: i64 = 3_600_000;
 /// A device that loses its connection in the middle of a window sends the rest when it is back. Unless that counts as
 /// late, its aggregate replaces the first one at the destination.
@@ -114,6 +117,7 @@ impl Window {
         let readings = document.as_ref().and_then(|document| readings(document.root()));
         let time = message.time.and_then(time::parse);
         let mut call = Call::new(self, source, state, now)?;
+        call.follow_clock_jump(time);
         match (message.kind, time, readings) {
             (Some(kind), Some(time), Some(readings)) if time::RANGE.contains(&time) => call.add(kind, time, readings),
             _ => call.outcome.passes = true,
@@ -175,6 +179,19 @@ struct Call<'a> {
 impl<'a> Call<'a> {
     fn new(settings: Window, source: &'a str, state: &'a [u8], now: i64) -> Result<Self, String> {
         Ok(Self { settings, source, now, state: State::decode(state)?, outcome: Outcome::default() })
+    }
+
+    /// Sets the deadlines again that were set by another clock, so that a jump of the clock splits no window.
+    fn follow_clock_jump(&mut self, message_time: Option<i64>) {
+        let Window { length_ms, grace_ms, .. } = self.settings;
+        let remaining_ms = length_ms - message_time.map_or(0, |time| time.rem_euclid(length_ms));
+        for window in &mut self.state.windows {
+            let max_delay = window.end - window.start + grace_ms;
+            if !(-MIN_CLOCK_JUMP_MS..=2 * max_delay).contains(&(window.deadline - self.now)) {
+                window.deadline = self.now + remaining_ms + grace_ms;
+                window.last_deadline = self.now + MAX_OPEN_PERIODS * (length_ms + grace_ms);
+            }
+        }
     }
 
     fn add(&mut self, kind: &'a str, time: i64, readings: Vec<Series<'a>>) {

@@ -177,6 +177,23 @@ fn wrong_clocks_do_not_keep_a_window_open() {
 }
 
 #[test]
+fn a_jump_of_the_clock_splits_no_window() {
+    for jump in [3_600_000, YEAR, -YEAR] {
+        let mut source = Source::new("{}");
+        let other = json!({"f": {"s": {"value": 1}}});
+        for offset in [0, 10_000, 20_000] {
+            source.send(offset, 1.0);
+            source.measure("other", offset, &other);
+            source.now += if offset == 0 { jump } else { 10_000 };
+        }
+        assert_eq!(source.take(), [], "{jump}");
+        source.now -= 10_000;
+        source.wake();
+        assert_eq!(source.take(), [(3, false), (3, false)], "{jump}");
+    }
+}
+
+#[test]
 fn mean_does_not_overflow_or_leave_the_range() {
     for (values, mean) in [(&[f64::MAX; 3][..], f64::MAX), (&[1e308, 1e308, -1e308, -1e308], 0.0), (&[0.1; 3], 0.1)] {
         let mut source = Source::new("{}");
