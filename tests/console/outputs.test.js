@@ -28,15 +28,15 @@ test("an output with its own queue", async (t) => {
     assert.deepEqual(endpoint.bodies.splice(0).map((body) => JSON.parse(body).t.t.value), values);
   }
 
-  async function discardHeldMessages(address) {
+  async function discardHeldMessages(address, isSetAside = false) {
     for (const value of [-1, 5]) await measure(inside, value);
     await visit(page, address);
     const held = page.locator(".card", { hasText: "Held messages" });
     await see("below zero", held);
-    await see("Waits behind an earlier message", held);
+    await see(isSetAside ? "These messages were set aside" : "Waits behind an earlier message", held);
     await checkPage(page, `${address.split("/")[1]}-held`);
     await click("Retry all");
-    await seeToast("0 messages went through; 2 left.");
+    await seeToast(`0 messages went through; ${isSetAside ? 1 : 2} left.`);
     await click("Discard failing");
     await confirm("Discard");
     await held.waitFor({ state: "hidden" });
@@ -131,7 +131,7 @@ test("an output with its own queue", async (t) => {
     await see("Deployed hook-filter v1.");
     await visit(page, "#/plugins/hook-filter");
     await page.locator(`a[href="#/outputs/${id}"]`).waitFor();
-    await discardHeldMessages(`#/outputs/${id}`);
+    await discardHeldMessages(`#/outputs/${id}`, true);
   });
 
   await t.test("is linked from the overview when it fails, and deleted with its queue", async () => {

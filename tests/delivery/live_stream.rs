@@ -391,3 +391,22 @@ async fn bad_requests_are_explained() {
         gateway.get(&path).await.expect_error(422, expected);
     }
 }
+
+#[tokio::test]
+async fn watching_a_queue_without_consumers_uses_up_no_crossing() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    let mut subscription = measurement_subscription("Sub1", &device);
+    let settings = json!({"value": "c8y_Reading.R", "above": 80, "pass": "crossings"});
+    subscription["tidegate"] = json!({"filters": [{"plugin": "threshold", "settings": settings}]});
+    gateway.subscribe(&subscription).await;
+    let mut stream = LiveStream::open(&gateway, USER, "topic=Sub1").await;
+    gateway.measure(&device, "t", 90).await;
+    assert_eq!(value_of(&stream.next().await["body"]), 90);
+
+    let mut consumer = gateway.consumer("Sub1", "subA").await;
+    for value in [91, 20] {
+        gateway.measure(&device, "t", value).await;
+    }
+    assert_eq!(value_of(&consumer.receive().await.json()), 91);
+}

@@ -8,7 +8,7 @@ mod home_assistant;
 mod keeping_queues;
 pub(crate) mod live_stream;
 pub(crate) mod losses;
-mod named_subscriptions;
+pub(crate) mod named_subscriptions;
 mod non_persistent_topics;
 mod notifications;
 mod outputs;

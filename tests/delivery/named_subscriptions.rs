@@ -9,7 +9,7 @@ use crate::devices::inputs::create_input;
 use crate::harness::{Gateway, Mqtt5Login, measurement_subscription, tenant_subscription};
 
 #[track_caller]
-pub(super) fn succeed(gateway: &Gateway, command: &str) -> String {
+pub(crate) fn succeed(gateway: &Gateway, command: &str) -> String {
     let (succeeded, out, err) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
     assert!(succeeded, "{command}: {out}{err}");
     out + &err

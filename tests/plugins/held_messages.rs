@@ -210,6 +210,8 @@ async fn on_fault_drop_forwards_nothing_and_counts_it() {
     let metrics = fixture.gateway.get("/metrics").await.expect(200).text();
     let expected_line = r#"tidegate_messages_dropped_total{reason="plugin_fault"} 6"#;
     assert!(metrics.lines().any(|line| line == expected_line), "once for each consumer:\n{metrics}");
+    let (is_healthy, status, _) = fixture.gateway.run(&["status"], "");
+    assert!(!is_healthy && status.contains("lost 3 messages") && status.contains("a plugin failed"), "{status}");
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ mod quarantine;
 pub(crate) mod registry;
 mod rollout;
 mod script_trials;
+mod set_aside;
 mod state_and_logs;
 mod tables;
 pub(crate) mod trials;

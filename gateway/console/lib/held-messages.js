@@ -137,7 +137,12 @@ export function heldMessageButtons(url, onChange) {
  * @param {() => unknown} onChange
  */
 export function heldCard(url, signal, onChange) {
-  const read = async () => (await get(`${url}/held`, { limit: MAX_LISTED_HELD }, signal)).messages;
+  let areAllSetAside = false;
+  async function read() {
+    const { messages } = await get(`${url}/held`, { limit: MAX_LISTED_HELD }, signal);
+    areAllSetAside = messages.every((/** @type {any} */ message) => message.setAside);
+    return messages;
+  }
   const list = messageTable(true, read, () => null);
   const summary = h("p", { class: "muted" });
   let actionCount = 0;
@@ -155,7 +160,7 @@ export function heldCard(url, signal, onChange) {
     async update(total, version, isSetAside = false) {
       if (total > 0) await list.update([total, version, actionCount].join());
       element.hidden = total === 0;
-      const text = isSetAside
+      const text = isSetAside || areAllSetAside
         ? "These messages were set aside, and later ones continue. Discard those that are damaged."
         : "Once the fault is fixed or its message discarded, these messages follow in order. Other sources continue.";
       fill(summary, text, total > MAX_LISTED_HELD && ` These are the oldest of ${number(total)}.`);

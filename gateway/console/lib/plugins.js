@@ -7,7 +7,8 @@ import { PLUGINS } from "./resources.js";
 /** @typedef {{plugin: string, version?: number, settings?: any}} PluginUse As in an input or a subscription. */
 
 export const ON_FAULT = /** @type {Record<string, string>} */ ({
-  hold: "Hold the message until the plugin works",
+  "set-aside": "Set the message aside, and continue",
+  hold: "Hold the device's messages until the plugin works",
   drop: "Drop the message",
   pass: "Skip the plugin",
 });
@@ -15,10 +16,13 @@ export const ON_FAULT = /** @type {Record<string, string>} */ ({
 /** A queue in memory cannot keep a message on which a plugin has failed. */
 export const ON_FAULT_IN_MEMORY = /** @type {Record<string, string>} */ ({ drop: ON_FAULT.drop, pass: ON_FAULT.pass });
 
-/** @param {any} subscription */
-export function onFaultText({ nonPersistent, tidegate }) {
+/**
+ * @param {any} subscription
+ * @param {string} [queueOrigin] Decides the default.
+ */
+export function onFaultText({ nonPersistent, tidegate }, queueOrigin) {
   if (nonPersistent) return ON_FAULT_IN_MEMORY[tidegate?.onFault] ?? ON_FAULT.drop;
-  return ON_FAULT[tidegate?.onFault] ?? Object.values(ON_FAULT)[0];
+  return ON_FAULT[tidegate?.onFault ?? (queueOrigin === "tidegate" ? "set-aside" : "hold")];
 }
 
 export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({

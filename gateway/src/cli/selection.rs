@@ -41,8 +41,8 @@ pub(super) struct SelectionOptions {
     /// A plugin that changes messages, such as 'window={"seconds":60}'; can be repeated
     #[arg(long = "transform", value_name = "PLUGIN", value_parser = parse_plugin)]
     transforms: Vec<PluginOption>,
-    /// What happens to a message on which a plugin fails (default: hold)
-    #[arg(long, value_name = "ACTION", value_parser = ["hold", "drop", "pass"])]
+    /// What happens to a message on which a plugin fails (default: set-aside)
+    #[arg(long, value_name = "ACTION", value_parser = ["set-aside", "hold", "drop", "pass"])]
     on_fault: Option<String>,
 }
 

@@ -21,7 +21,8 @@ async fn failing_filters(gateway: &Gateway) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn discarding_deletes_only_the_messages_that_fail() {
     let (gateway, mut endpoint) = start("").await;
-    let id = create(&gateway, &request(&endpoint, &json!({"filters": failing_filters(&gateway).await}))).await;
+    let fields = json!({"filters": failing_filters(&gateway).await, "onFault": "hold"});
+    let id = create(&gateway, &request(&endpoint, &fields)).await;
     let device = gateway.device("pump").await;
     expect_plain(&gateway, "output held hook", 0, &["there are no held messages"]);
     for value in 1..=4 {

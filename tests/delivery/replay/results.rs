@@ -229,7 +229,7 @@ async fn states_are_replayed_only_for_a_subscription_that_has_chosen_them() {
 }
 
 #[tokio::test]
-async fn a_fault_stops_the_replay_and_quarantines_nothing() {
+async fn a_fault_stops_the_replay_only_under_hold_and_quarantines_nothing() {
     let gateway = Gateway::start().await;
     let pump = named_device(&gateway, "pump").await;
     store_levels(&gateway, &pump, 300).await;
@@ -237,6 +237,10 @@ async fn a_fault_stops_the_replay_and_quarantines_nothing() {
         &gateway,
         "(message) => { if (message.values.level > 3) throw new Error('too high'); return true; }",
     );
+    let (messages, status) = stream(&gateway, "from=7d").await;
+    assert_eq!((messages.len(), &status["state"], &status["ignoredFaults"]), (3, &json!("finished"), &json!(297)));
+
+    succeed(&gateway, "subscription update hot --on-fault hold");
     let (messages, status) = stream(&gateway, "from=7d").await;
     assert_eq!((levels(&messages), &status["state"]), (vec![1.0, 2.0, 3.0], &json!("failed")));
     let cause = format!("failed for the device pump at {}", time_text(days_ago(3) + 4000));

@@ -183,14 +183,17 @@ function subscriptionActions({ id, subscription: name }) {
   ];
 }
 
-/** @param {any} subscription */
-function selectionCard(subscription) {
+/**
+ * @param {any} subscription
+ * @param {any} [topic]
+ */
+function selectionCard(subscription, topic) {
   return card({ title: "Selection" }, facts([
     ["Devices", devicesOf(subscription)],
     ["Data", dataOf(subscription)],
     ["Types", subscription.subscriptionFilter?.typeFilter],
     ["Fragments", subscription.fragmentsToCopy?.join(", ")],
-    ["If a plugin fails", onFaultText(subscription)],
+    ["If a plugin fails", onFaultText(subscription, topic?.settings.origin)],
   ]));
 }
 
@@ -285,7 +288,8 @@ export async function renderDetail(page, key, chosen) {
     summary,
     plugins?.held,
     h("div", { class: "columns" },
-      subscription && selectionCard(subscription), topic?.persistence === "persistent" && settingsCard(topic, page)),
+      subscription && selectionCard(subscription, topic),
+      topic?.persistence === "persistent" && settingsCard(topic, page)),
     plugins?.usage,
     siblings.length > 0 && await siblingsCard(siblings),
     card({ title: "Consumers and outputs", actions: add, class: "queue-consumers" }, consumers.element),

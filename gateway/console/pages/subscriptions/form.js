@@ -95,7 +95,9 @@ export async function renderForm({ root, signal }, id) {
   const policies = Object.entries(ON_FULL).map(([policy, text], index) =>
     /** @type {[string, string]} */ ([index === 0 ? "" : policy, text]));
   const onFull = field("When a new queue is full", select("onFull", policies), "An existing queue keeps its settings.");
-  const onFault = field("If a plugin fails", select("onFault", Object.entries(ON_FAULT), tidegate.onFault));
+  const onFault = field("If a plugin fails",
+    select("onFault", [["", "Default"], ...Object.entries(ON_FAULT)], tidegate.onFault),
+    "By default, the message is set aside. A subscription from Cumulocity's API holds the device's messages.");
   const onFaultInMemory = field("If a plugin fails on a message in memory",
     select("onFaultInMemory", Object.entries(ON_FAULT_IN_MEMORY), tidegate.onFault === "pass" ? "pass" : "drop"),
     "Only a queue on disk can keep the message.");
@@ -133,7 +135,7 @@ export async function renderForm({ root, signal }, id) {
         includeStates: includeStates.hidden ? undefined : Boolean(values.includeStates),
         filters: filters.read(),
         transforms: transforms.read(),
-        onFault: onFault.hidden ? values.onFaultInMemory : values.onFault,
+        onFault: onFault.hidden ? values.onFaultInMemory : values.onFault || undefined,
         inventoryUpdates: (!inventoryUpdates.hidden && values.inventoryUpdates) || undefined,
       },
     };

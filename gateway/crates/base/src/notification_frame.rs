@@ -26,6 +26,9 @@ pub const CONTENT_TYPE_HEADER: &str = "content-type:";
 /// The header line of a message that comes from history.
 pub const REPLAYED_HEADER: &str = "replayed:true";
 
+/// The header line of a message that was set aside, and follows later messages of its source.
+pub const LATE_HEADER: &str = "late:true";
+
 /// Encodes `message` as a stored frame; see [`encode_frame`].
 ///
 /// A body that is not valid UTF-8 is encoded as Base64 and marked by a header line.
@@ -45,6 +48,12 @@ pub fn encode_typed_message(message: &Message, kind: &str, body: &[u8], content_
 #[must_use]
 pub fn encode_replayed_message(message: &Message, kind: &str, content_type: Option<&str>) -> Bytes {
     encode_with_headers(message, kind, &message.body, content_type, [REPLAYED_HEADER, "\n"].concat())
+}
+
+/// Like [`encode_typed_message`] with the message's own body, and with [`LATE_HEADER`].
+#[must_use]
+pub fn encode_late_message(message: &Message, kind: &str, content_type: Option<&str>) -> Bytes {
+    encode_with_headers(message, kind, &message.body, content_type, [LATE_HEADER, "\n"].concat())
 }
 
 fn encode_with_headers(
@@ -136,6 +145,8 @@ pub struct ParsedNotification {
     pub is_base64: bool,
     /// Whether the message comes from history.
     pub is_replayed: bool,
+    /// Whether the frame has [`LATE_HEADER`].
+    pub is_late: bool,
 }
 
 impl ParsedNotification {
@@ -148,10 +159,12 @@ impl ParsedNotification {
         let mut body = stored.slice(blank_line.end..);
         let mut is_base64 = false;
         let mut is_replayed = false;
+        let mut is_late = false;
         let mut declared = None;
         for line in lines {
             is_base64 |= line == BASE64_HEADER;
             is_replayed |= line == REPLAYED_HEADER;
+            is_late |= line == LATE_HEADER;
             if let Some(text) = line.strip_prefix(CONTENT_TYPE_HEADER.as_bytes()) {
                 // A line that was corrupted on disk must not become a header of an output.
                 declared = str::from_utf8(text).ok().filter(|text| media_type::is_valid(text)).map(str::to_owned);
@@ -167,7 +180,7 @@ impl ParsedNotification {
             None if media_type::looks_like_json(&body) => "application/json".into(),
             None => "text/plain;charset=utf-8".into(),
         };
-        Self { description, action, body, media_type, is_base64, is_replayed }
+        Self { description, action, body, media_type, is_base64, is_replayed, is_late }
     }
 }
 

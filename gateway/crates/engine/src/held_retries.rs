@@ -1,5 +1,7 @@
 //! Retries held messages with exponential backoff, and deletes those of deleted subscriptions.
 //!
+//! Messages that are set aside are only retried once their subscription has other plugins, and their number is limited.
+//!
 //! The queues of held messages are scanned once a second.
 
 use std::collections::{BTreeMap, HashMap};
@@ -26,6 +28,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Messages deleted per transaction, and the delay after each transaction.
 const DELETE_BATCH_SIZE: usize = 1000;
 const DELETE_INTERVAL: Duration = Duration::from_millis(20);
+/// Limit on the messages that a topic has set aside, each of which takes about 100 bytes of memory.
+const MAX_SET_ASIDE: u64 = 100_000;
 /// The subscription of held messages whose metadata was unreadable at startup.
 const UNREADABLE_SUBSCRIPTION: u64 = 0;
 
@@ -52,17 +56,21 @@ impl HeldRetrier {
         }
     }
 
-    /// `retry_tasks` has a task for each subscription whose message is at the head of a queue, by subscription id.
+    /// `retry_tasks` has a task for each subscription whose message is at the head of a queue or is due for a retry, by
+    /// subscription id.
     async fn scan(&self, retry_tasks: &mut HashMap<u64, AbortOnDropHandle<()>>) {
         let mut queue_leaders = BTreeMap::new();
         for (topic, subscriptions) in self.topics.with_held_messages() {
             let tenant = &topic.key().tenant;
             let (existing, deleted): (Vec<_>, Vec<_>) =
                 subscriptions.into_iter().partition(|holder| self.routes.get(tenant, holder.subscription).is_some());
+            let has_retry = |id| {
+                self.routes.get(tenant, id).is_some_and(|route| topic.has_retry_for(id, route.plugins_fingerprint()))
+            };
             queue_leaders.extend(
                 existing
                     .iter()
-                    .filter(|holder| holder.leads_a_queue)
+                    .filter(|holder| holder.leads_a_queue || has_retry(holder.subscription))
                     .map(|holder| (holder.subscription, tenant.clone())),
             );
             let (corrupt, deleted): (Vec<_>, Vec<_>) =
@@ -72,6 +80,7 @@ impl HeldRetrier {
                 self.drop_orphaned(&topic, corrupt, CORRUPT_REASON).await;
             }
             self.drop_orphaned(&topic, deleted, "subscription_deleted").await;
+            self.drop_excess(&topic).await;
         }
         // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
         retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
@@ -81,6 +90,14 @@ impl HeldRetrier {
                 AbortOnDropHandle::new(tokio::spawn(supervised("held messages", task)))
             });
         }
+    }
+
+    /// Deletes the oldest messages that are set aside beyond [`MAX_SET_ASIDE`].
+    async fn drop_excess(&self, topic: &Arc<Topic>) {
+        let select = || topic.set_aside_beyond(MAX_SET_ASIDE, DELETE_BATCH_SIZE);
+        let record = |count| self.topics.record_plugin_loss(topic.key(), count);
+        // The writer has logged the error. The next scan tries again.
+        let _ = drop_selected(&self.writer, topic, select, "plugin_fault", record).await;
     }
 
     /// Deletes the held messages of subscriptions that do not exist, and counts them under `reason`.
@@ -97,18 +114,27 @@ pub async fn drop_held(
     subscriptions: &[u64],
     reason: &'static str,
 ) -> Result<u64, WriteError> {
+    let oldest = |id: &u64| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX);
+    let select = || subscriptions.iter().flat_map(oldest).take(DELETE_BATCH_SIZE).collect();
+    drop_selected(writer, topic, select, reason, |_| ()).await
+}
+
+/// Deletes the held messages that `select` returns, until it returns less than a full batch.
+async fn drop_selected(
+    writer: &Writer,
+    topic: &Arc<Topic>,
+    select: impl Fn() -> Vec<u64>,
+    reason: &'static str,
+    on_deleted: impl Fn(u64),
+) -> Result<u64, WriteError> {
     let mut total = 0;
     loop {
-        let releases: Vec<_> = subscriptions
-            .iter()
-            .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX))
-            .take(DELETE_BATCH_SIZE)
-            .map(|id| HeldRelease { id, body: None })
-            .collect();
+        let releases: Vec<_> = select().into_iter().map(HeldRelease::without_result).collect();
         let count = releases.len();
         if count > 0 {
             writer.release(topic.clone(), releases).await?;
             messages_dropped(reason).increment((count * topic.active_consumer_count()) as u64);
+            on_deleted(count as u64);
             total += count as u64;
         }
         // Waiting for an empty batch might never end while new messages are being held.
@@ -125,9 +151,9 @@ async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, max_backof
         // Add jitter, so that the subscriptions of one plugin do not all retry at once.
         tokio::time::sleep(equal_jitter(backoff.delay(), random_fraction())).await;
         fault_points::async_point("held-retry").await;
-        let released = pipeline.release(&tenant, [subscription]).await;
+        let released = pipeline.release_due(&tenant, subscription).await;
         tracing::debug!(%tenant, subscription, ?released, "retried held messages");
-        if released.passed + released.dropped == 0 {
+        if released.passed + released.dropped + released.set_aside == 0 {
             backoff.grow();
         } else {
             backoff.reset();

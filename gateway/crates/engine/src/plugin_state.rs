@@ -94,6 +94,11 @@ impl StateLimits {
         }
         Ok(())
     }
+
+    /// Whether a table, and the tables of all subscriptions, use less than half of their bytes.
+    pub(crate) fn has_spare_capacity(self, table_bytes: isize, all_bytes: isize) -> bool {
+        table_bytes < self.bytes.cast_signed() / 2 && all_bytes < self.all_subscriptions_bytes.cast_signed() / 2
+    }
 }
 
 impl From<&Config> for StateLimits {
@@ -183,6 +188,8 @@ pub struct StateTable {
     /// Each state with the number of the segment that has its current record.
     states: HashMap<StateKey, (SourceState, i64)>,
     timers: BTreeSet<(i64, StateKey)>,
+    /// The times in `timers` that are later than those of their states.
+    postponed: HashMap<StateKey, i64>,
     segments: VecDeque<Segment>,
     /// The sources that count towards the limit on sources.
     limited_sources: isize,
@@ -204,6 +211,7 @@ impl StateTable {
             owner,
             states,
             timers,
+            postponed: HashMap::new(),
             segments,
             limited_sources: 0,
             current_bytes: 0,
@@ -331,11 +339,19 @@ impl StateTable {
         timers
     }
 
-    /// Moves a timer in memory. After a restart it is due at its stored time again.
+    /// Keeps [`StateTable::take_due`] from seeing a timer or an expiry before `until_ms`. The state keeps its own time.
     pub(crate) fn postpone(&mut self, key: &StateKey, until_ms: i64) {
-        if let Some((state, segment)) = self.states.get(key).cloned() {
-            self.set(key, SourceState { wake_ms: Some(until_ms), ..state }, segment);
-        }
+        let Some(wake_ms) = self.states.get(key).and_then(|(state, _)| state.wake_ms) else { return };
+        let before_ms = self.postponed.insert(key.clone(), until_ms).unwrap_or(wake_ms);
+        self.timers.remove(&(before_ms, key.clone()));
+        self.timers.insert((until_ms, key.clone()));
+    }
+
+    /// Postpones the dropping of the keys that have expired by `now_ms`.
+    pub(crate) fn keep_expired_keys(&mut self, now_ms: i64, until_ms: i64) {
+        let due = self.timers.iter().take_while(|(due_ms, _)| *due_ms <= now_ms).map(|(_, key)| key);
+        let expired: Vec<StateKey> = due.filter(|key| key.0 & KEY_SCOPE_FLAG != 0).cloned().collect();
+        expired.iter().for_each(|key| self.postpone(key, until_ms));
     }
 
     /// Changes a state in memory only: for a table that is never stored, or to drop a record that has expired.
@@ -525,7 +541,7 @@ impl StateTable {
             self.limited_sources -= before.usage(key).sources;
             self.current_bytes -= before.record_bytes(key);
             if let Some(wake_ms) = before.wake_ms {
-                self.timers.remove(&(wake_ms, key.clone()));
+                self.timers.remove(&(self.postponed.remove(key).unwrap_or(wake_ms), key.clone()));
             }
         }
         self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, key.clone())));

@@ -9,10 +9,10 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{SourceId, Tenant};
-use tidegate_plugin::{PluginFault, PluginId, PluginInstance, World};
+use tidegate_plugin::{PluginId, PluginInstance, World};
 use tidegate_store::StoreError;
 
-use super::backlog::TopicKey;
+use super::backlog::{QueueOrigin, TopicKey, TopicRegistry};
 use super::canary::ActiveCanary;
 use super::consumer::slot_of;
 use super::plugin_state::StateTable;
@@ -75,24 +75,34 @@ impl SubscriptionRoute {
         self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (World::Transform, step))
     }
 
-    /// What to do with a message on which a plugin of this route fails with `fault`.
-    #[must_use]
-    pub fn on_fault(&self, fault: &PluginFault) -> OnFault {
-        let policy = match fault {
-            // The plugin is still loading, which is not its fault.
-            PluginFault::Loading => OnFault::Hold,
-            _ => self.extension.on_fault.unwrap_or_default(),
-        };
-        match policy {
-            // Non-persistent topics cannot hold messages.
-            OnFault::Hold if self.topic.non_persistent => OnFault::Drop,
-            policy => policy,
-        }
+    /// The number of processors before the transform at `step`.
+    pub(super) fn processors_before(&self, step: usize) -> usize {
+        (0..step).filter(|step| self.has_processor_at(*step)).count()
     }
 
-    /// Whether a message on which a plugin fails is held.
-    pub(super) fn holds_failed_messages(&self) -> bool {
-        self.extension.on_fault.unwrap_or_default() == OnFault::Hold && !self.topic.non_persistent
+    /// The step that follows the first `count` processors, or all of them if there are fewer.
+    pub(super) fn step_after_processors(&self, count: usize) -> usize {
+        let processors = (0..self.transforms.len()).filter(|step| self.has_processor_at(*step));
+        processors.take(count).last().map_or(0, |step| step + 1)
+    }
+
+    /// The subscription's `onFault`, or else the default of its topic.
+    #[must_use]
+    pub fn on_fault(&self, topics: &TopicRegistry) -> OnFault {
+        let default = || match topics.origin(&self.topic) {
+            QueueOrigin::Tidegate => OnFault::SetAside,
+            // Its clients rely on the order of each device's messages.
+            QueueOrigin::Cumulocity => OnFault::Hold,
+        };
+        self.extension.on_fault.unwrap_or_else(default).in_topic(self.topic.non_persistent)
+    }
+
+    /// Changes with the filters and transforms, their versions and their settings. It also changes with the version of
+    /// the gateway, which contains the built-in plugins.
+    pub(crate) fn plugins_fingerprint(&self) -> u32 {
+        let plugins = self.filters.iter().chain(&self.transforms).map(PluginInstance::fingerprint);
+        let parts = env!("CARGO_PKG_VERSION").bytes().map(u32::from).chain(plugins);
+        parts.fold(0, |hash, part| hash.wrapping_mul(31).wrapping_add(part))
     }
 
     /// Whether one of the plugins must not be called for a message that is then refused, because that cannot be undone.

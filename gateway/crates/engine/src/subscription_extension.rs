@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element};
 use tidegate_base::{json, spec};
-use tidegate_plugin::World;
+use tidegate_plugin::{PluginFault, World};
 
 /// Limit on a subscription's filters, and separately on its transforms.
 pub const MAX_PLUGINS_PER_LIST: usize = 8;
@@ -56,15 +56,40 @@ pub struct SubscriptionExtension {
 
 /// What happens to a message on which a plugin fails.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum OnFault {
-    /// Keep the message on disk for a retry. Later messages of the same device wait behind it.
+    /// Keep the message with its error, and go on with the later ones. A new version of the plugin retries it.
     #[default]
+    SetAside,
+    /// Keep the message on disk for a retry. Later messages of the same device wait behind it.
     Hold,
     /// Discard the message.
     Drop,
     /// Forward the message as if the plugin were not there.
     Pass,
+}
+
+impl OnFault {
+    /// What this policy does with a message that has got `fault`.
+    #[must_use]
+    pub fn for_fault(self, fault: &PluginFault) -> Self {
+        match (self, fault) {
+            // The plugin is still loading, which is not its fault.
+            (_, PluginFault::Loading) => Self::Hold,
+            // The message may be valid, so it waits with the later ones until the plugin is called again.
+            (Self::SetAside, _) if !fault.is_from_call() => Self::Hold,
+            (policy, _) => policy,
+        }
+    }
+
+    /// What this policy becomes in a topic, which cannot keep messages if it is non-persistent.
+    #[must_use]
+    pub fn in_topic(self, is_non_persistent: bool) -> Self {
+        match self {
+            Self::SetAside | Self::Hold if is_non_persistent => Self::Drop,
+            policy => policy,
+        }
+    }
 }
 
 /// A plugin with its version and settings.

@@ -31,6 +31,7 @@ pub struct PluginInstance(
 pub(super) struct CallOptions {
     pub(super) store: Option<Arc<dyn StateStore>>,
     pub(super) stops_failed_sources: bool,
+    pub(super) sets_failures_aside: bool,
 }
 
 pub(super) struct InstanceKey {
@@ -96,6 +97,22 @@ impl PluginInstance {
     pub fn stopping_failed_sources(mut self) -> Self {
         self.2.stops_failed_sources = true;
         self
+    }
+
+    /// Returns a handle for a batch whose failed messages are set aside. The good messages of a source then must not
+    /// wait because of its bad ones, so returned errors lead to no quarantine, and crashes are limited by their time.
+    #[must_use]
+    pub fn setting_failures_aside(mut self) -> Self {
+        self.2.sets_failures_aside = true;
+        self
+    }
+
+    /// Whether `other` is this plugin with the same settings, in any version.
+    #[must_use]
+    pub fn is_version_of(&self, other: &Self) -> bool {
+        let id = self.plugin().id();
+        let other_id = other.plugin().id();
+        id.tenant == other_id.tenant && id.name == other_id.name && self.settings() == other.settings()
     }
 
     /// Whether the gateway keeps the state of each source, or keys, for this filter or transform. For a processor,

@@ -47,6 +47,7 @@ pub struct HeldMessages {
 
 /// A message on which a plugin has failed, or that waits behind such a message.
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct HeldMessage {
     /// The message.
     #[serde(flatten)]
@@ -55,9 +56,15 @@ pub struct HeldMessage {
     pub time: String,
     /// The device's external id, or else its number.
     pub source: String,
-    /// Why the last retry failed. Absent if the message only waits behind another one, or has not been retried yet.
+    /// Why a plugin last failed on the message. Absent if the message only waits behind another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Whether later messages of the device continue without this one.
+    #[serde(default)]
+    pub set_aside: bool,
+    /// Whether a later message of the device has been processed, so that the result of a retry is marked as late.
+    #[serde(default)]
+    pub late: bool,
 }
 
 /// The outcome of retrying held messages.
@@ -123,13 +130,16 @@ async fn list(
         let ids = topic.oldest_held_by_subscription(route.id, limit as usize, MAX_LISTED_BYTES);
         for (id, stored, metadata) in app.bodies.read_held(&ids).await? {
             // The next retry drops and counts a corrupt message.
-            let Some((message, _)) = metadata.and_then(|held| decode_held(tenant, &stored, &held)) else { continue };
+            let Some(metadata) = metadata else { continue };
+            let Some((message, _)) = decode_held(tenant, &stored, &metadata) else { continue };
             let source = message.source.as_str();
             messages.push(HeldMessage {
                 message: StoredMessage::new(id, &stored),
                 time: message.time.to_string(),
                 source: app.inventory.external_id(tenant, source).unwrap_or_else(|| source.to_owned()),
-                error: topic.held_error(id),
+                error: metadata.error,
+                set_aside: metadata.set_aside.is_some(),
+                late: metadata.set_aside.is_some_and(|set_aside| set_aside.is_overtaken),
             });
         }
     }

@@ -196,9 +196,23 @@ async fn upload(
     let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
     let upload = TableUpload { name: name.clone(), key, author: principal.user.to_string(), file };
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
+    let is_new = app.tables.loaded().get(&principal.tenant, &name).is_none();
     commit(&app, &principal.tenant, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
+    if is_new {
+        retry_set_aside(&app, &principal.tenant);
+    }
     let table = app.tables.loaded().get(&principal.tenant, &name).ok_or_else(not_found)?;
     Ok(ok(&TableSummary::new(&table)))
+}
+
+/// Plugins may have failed because the table was missing.
+fn retry_set_aside(app: &AdminState, tenant: &Tenant) {
+    let routes = app.routes.list(tenant);
+    let failing = routes.iter().filter(|route| app.topics.held_statistics(&route.topic, route.id).set_aside > 0);
+    let ids: Vec<u64> = failing.map(|route| route.id).collect();
+    let pipeline = app.pipeline.clone();
+    let tenant = tenant.clone();
+    tokio::spawn(async move { pipeline.release(&tenant, ids).await });
 }
 
 async fn commit(app: &AdminState, tenant: &Tenant, edit: TableEdit) -> Result<(), ApiError> {

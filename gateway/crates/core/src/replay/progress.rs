@@ -66,7 +66,7 @@ pub struct ReplayStatus {
     pub read: u64,
     /// The number of messages that the receiver has got, or that have become dead letters.
     pub sent: u64,
-    /// The number of messages that were dropped or passed on after a plugin's fault, because of `onFault`.
+    /// The number of messages that were skipped or passed on after a plugin's fault, because of `onFault`.
     pub ignored_faults: u64,
     /// The number of the receiver's dead letters, which includes those of live messages.
     pub dead_letters: u64,

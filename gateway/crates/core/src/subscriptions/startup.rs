@@ -70,7 +70,7 @@ async fn load_tenant_plugins(app: &App, tenant: Tenant, subscriptions: Vec<u64>)
     let load = async |id| match attach_plugins(app, &tenant, id).await {
         Ok(()) => {
             let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
-            tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
+            tokio::spawn(async move { pipeline.release_due(&tenant, id).await });
         }
         Err(error) => tracing::error!(%tenant, subscription = id, %error, "failed to load the subscription's plugins"),
     };

@@ -137,7 +137,8 @@ impl Subscription {
         let fragments_to_copy =
             take_strings(&mut object, "fragmentsToCopy", "fragmentsToCopy")?.filter(|names| !names.is_empty());
         object.remove("tidegate");
-        let extension = SubscriptionExtension::from_request(body)?;
+        let mut extension = SubscriptionExtension::from_request(body)?;
+        extension.on_fault = extension.on_fault.map(|policy| policy.in_topic(non_persistent));
         if extension.metadata.is_some() {
             return Err(InvalidInput::new("tidegate.metadata", "is for NGSI-LD subscriptions"));
         }
@@ -207,7 +208,10 @@ impl Subscription {
     /// # Errors
     /// If the row is corrupt.
     pub(crate) fn from_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
-        Ok((serde_json::from_str(text)?, serde_json::from_str(text)?))
+        let subscription: Self = serde_json::from_str(text)?;
+        let mut extension: SubscriptionExtension = serde_json::from_str(text)?;
+        extension.on_fault = extension.on_fault.map(|policy| policy.in_topic(subscription.non_persistent));
+        Ok((subscription, extension))
     }
 
     /// Returns the types (line 2 of a frame) under which this subscription forwards a message. There are up to two,
@@ -560,7 +564,7 @@ mod tests {
             (r#"{"filters":[{"plugin":1}]}"#, "tidegate.filters[0].plugin: must be a string"),
             (r#"{"filters":[{"plugin":"a","plugin":"b"}]}"#, "tidegate.filters[0].plugin: occurs twice"),
             (r#"{"onFault":"drop","onFault":"pass"}"#, "tidegate.onFault: occurs twice"),
-            (r#"{"onFault":"retry"}"#, "tidegate.onFault: must be 'hold', 'drop' or 'pass'"),
+            (r#"{"onFault":"retry"}"#, "tidegate.onFault: must be 'set-aside', 'hold', 'drop' or 'pass'"),
         ] {
             let text = extension(text);
             assert!(text.starts_with(expected), "{text}");

@@ -5,59 +5,52 @@
 //! they match, which keeps each source in order. Consumers never see held messages. Released messages are appended like
 //! new ones, in queue order. They get new ids, so ids always increase and the delivery rules need no special case. The
 //! cost is that their time to live restarts, and that they go to the consumers that exist at the time of the release.
+//!
+//! A message that is *set aside* is in no queue, so its source continues. A retry puts it back into its slot's queue,
+//! ahead of the newer messages. If a later message has *overtaken* it, the order cannot be restored, and it goes into
+//! a queue of late messages that blocks nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use serde::{Deserialize, Serialize};
-use tidegate_base::message::ApiName;
-use tidegate_base::text::shorten;
-
+use super::held_metadata::{HeldStatus, HoldState};
 use super::missed_messages::{MissReason, MissedMessages};
 use crate::consumer::Slot;
-
-/// A topic keeps the errors of this many messages, which is the default length of a list of held messages.
-const MAX_ERRORS: usize = 100;
-const MAX_ERROR_CHARS: usize = 500;
-
-/// Stored with a held message. Together with the body, it is all that is needed to evaluate the message again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldMetadata {
-    /// The subscription that matched the message.
-    pub(crate) subscription: u64,
-    /// How many of the subscription's filters the message has already passed.
-    pub(crate) step: u8,
-    /// The API of the original message.
-    pub(crate) api: ApiName,
-    /// The type of the original message.
-    #[serde(rename = "type")]
-    pub(crate) kind: Option<Box<str>>,
-    /// The time of the original message.
-    pub(crate) time: Box<str>,
-    /// The results of transforms that must not be called for the message again.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) results: Vec<HeldResult>,
-}
-
-/// What a transform has returned for a message that was then held.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HeldResult {
-    /// See [`tidegate_plugin::PluginInstance::fingerprint`].
-    pub(crate) plugin: u32,
-    /// The digest of the body that it was called for.
-    pub(crate) input: String,
-    /// The new body in Base64, or `None` if it is unchanged.
-    pub(crate) body: Option<String>,
-    pub(crate) content_type: Option<String>,
-}
 
 /// The in-memory record of a held message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeldEntry {
     pub(super) id: u64,
-    pub(super) subscription: u64,
     pub(super) len: u32,
     pub(super) slot: Slot,
+    pub(super) state: HoldState,
+}
+
+/// Identifies a queue of held messages in a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct HeldQueueKey {
+    pub(crate) is_late: bool,
+    pub(crate) slot: Slot,
+}
+
+impl HeldQueueKey {
+    const FIRST: Self = Self::of_slot(Slot::MIN);
+    const LAST: Self = Self { is_late: true, slot: Slot::MAX };
+
+    /// The queue that the slot's new messages wait behind.
+    pub(crate) const fn of_slot(slot: Slot) -> Self {
+        Self { is_late: false, slot }
+    }
+}
+
+/// How a slot's held messages affect a new message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SlotStatus {
+    Clear,
+    /// The new message must be held too.
+    Blocked,
+    /// The new message may overtake messages that are set aside.
+    HasSetAside,
 }
 
 /// The held messages of a topic, indexed so that a lookup by queue or subscription does not scan the others.
@@ -66,13 +59,15 @@ pub(super) struct HeldQueues {
     /// By message id, and therefore oldest first.
     entries: BTreeMap<u64, HeldEntry>,
     /// The message ids of each queue, and of each subscription.
-    by_queue: BTreeSet<(Slot, u64)>,
+    by_queue: BTreeSet<(HeldQueueKey, u64)>,
     by_subscription: BTreeSet<(u64, u64)>,
     /// For each queue, the subscription of its oldest message.
-    queue_heads: BTreeSet<(u64, Slot)>,
+    queue_heads: BTreeSet<(u64, HeldQueueKey)>,
     totals_by_subscription: BTreeMap<u64, HeldTotals>,
-    /// Why the oldest failing messages failed at their last retry, by message id. Only in memory.
-    errors: BTreeMap<u64, String>,
+    /// The number of messages that are set aside, by subscription and by the plugins that have failed on them.
+    set_aside_counts: BTreeMap<(u64, u32), u64>,
+    /// The messages that are set aside and not overtaken, as (slot, position of the failed plugin, id).
+    not_overtaken: BTreeSet<(Slot, u8, u64)>,
 }
 
 /// A subscription with held messages.
@@ -98,48 +93,157 @@ pub(super) struct HeldTotals {
 pub struct HeldStatistics {
     /// Number of held messages.
     pub messages: u64,
+    /// How many of them are set aside.
+    pub set_aside: u64,
     /// Their total size.
     pub bytes: u64,
     /// Age of the oldest one.
     pub oldest_age_ms: Option<u64>,
 }
 
-impl HeldQueues {
-    /// Adds a message, which must be newer than all others.
-    pub(super) fn push(&mut self, entry: HeldEntry) {
-        let HeldEntry { id, subscription, len, slot } = entry;
-        if !self.has_queue(slot) {
-            self.queue_heads.insert((subscription, slot));
+impl HeldEntry {
+    fn queue(&self) -> Option<HeldQueueKey> {
+        match self.state.status {
+            HeldStatus::Queued { is_late } => Some(HeldQueueKey { is_late, slot: self.slot }),
+            HeldStatus::SetAside(_) => None,
         }
-        self.by_queue.insert((slot, id));
+    }
+}
+
+impl HeldQueues {
+    pub(super) fn insert(&mut self, entry: HeldEntry) {
+        let HeldEntry { id, len, slot, state: HoldState { subscription, status, .. } } = entry;
+        self.entries.insert(id, entry);
         self.by_subscription.insert((subscription, id));
         let totals =
             self.totals_by_subscription.entry(subscription).or_insert(HeldTotals { messages: 0, bytes: 0, oldest: id });
         totals.messages += 1;
         totals.bytes += u64::from(len);
-        self.entries.insert(id, entry);
+        totals.oldest = totals.oldest.min(id);
+        if let Some(queue) = entry.queue() {
+            self.change_queue(queue, |by_queue| by_queue.insert((queue, id)));
+        }
+        if let HeldStatus::SetAside(set_aside) = status {
+            *self.set_aside_counts.entry((subscription, set_aside.plugins)).or_default() += 1;
+            if !set_aside.is_overtaken {
+                self.not_overtaken.insert((slot, set_aside.position, id));
+            }
+        }
+    }
+
+    fn take(&mut self, id: u64) -> Option<HeldEntry> {
+        let entry = *self.get(id)?;
+        let HeldEntry { len, slot, state: HoldState { subscription, status, .. }, .. } = entry;
+        if let Some(queue) = entry.queue() {
+            self.change_queue(queue, |by_queue| by_queue.remove(&(queue, id)));
+        }
+        if let HeldStatus::SetAside(set_aside) = status {
+            self.not_overtaken.remove(&(slot, set_aside.position, id));
+            let key = (subscription, set_aside.plugins);
+            if let Some(count) = self.set_aside_counts.remove(&key).filter(|count| *count > 1) {
+                self.set_aside_counts.insert(key, count - 1);
+            }
+        }
+        self.entries.remove(&id);
+        self.by_subscription.remove(&(subscription, id));
+        let oldest = self.ids_by_subscription(subscription).next();
+        match (self.totals_by_subscription.get_mut(&subscription), oldest) {
+            (Some(HeldTotals { messages, bytes, oldest }), Some(first)) => {
+                *messages -= 1;
+                *bytes -= u64::from(len);
+                *oldest = first;
+            }
+            _ => drop(self.totals_by_subscription.remove(&subscription)),
+        }
+        Some(entry)
+    }
+
+    /// Keeps `queue_heads` in step with a change of one queue.
+    fn change_queue(&mut self, queue: HeldQueueKey, change: impl FnOnce(&mut BTreeSet<(HeldQueueKey, u64)>) -> bool) {
+        let head = |queues: &Self| Some((queues.get(queues.first_in(queue, 0)?)?.state.subscription, queue));
+        if let Some(old_head) = head(self) {
+            self.queue_heads.remove(&old_head);
+        }
+        change(&mut self.by_queue);
+        let new_head = head(self);
+        self.queue_heads.extend(new_head);
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&HeldEntry> {
         self.entries.get(&id)
     }
 
-    pub(super) fn set_error(&mut self, id: u64, error: &str) {
-        if self.entries.contains_key(&id) {
-            self.errors.insert(id, shorten(error, MAX_ERROR_CHARS).into_owned());
-        }
-        if self.errors.len() > MAX_ERRORS {
-            self.errors.pop_last();
+    /// Does nothing if the message has been deleted.
+    pub(super) fn set_status(&mut self, id: u64, status: HeldStatus) {
+        if let Some(mut entry) = self.take(id) {
+            entry.state.status = status;
+            self.insert(entry);
         }
     }
 
-    pub(super) fn error(&self, id: u64) -> Option<&str> {
-        self.errors.get(&id).map(String::as_str)
+    pub(super) fn has_queue(&self, queue: HeldQueueKey) -> bool {
+        self.first_in(queue, 0).is_some()
     }
 
-    /// Whether `slot` has held messages, so that new ones must queue behind them.
-    pub(super) fn has_queue(&self, slot: Slot) -> bool {
-        self.first_in(slot, 0).is_some()
+    /// Whether any message waits in the queue of its slot.
+    pub(super) fn has_blocked_slots(&self) -> bool {
+        self.by_queue.first().is_some_and(|(queue, _)| !queue.is_late)
+    }
+
+    /// The status of a slot for a message of `subscription`. `plugins` identifies its current plugins.
+    pub(super) fn slot_status(&self, slot: Slot, subscription: u64, plugins: impl FnOnce() -> u32) -> SlotStatus {
+        if self.has_queue(HeldQueueKey::of_slot(slot)) {
+            return SlotStatus::Blocked;
+        }
+        let Some(first) = self.overtaken_by(slot, u8::MAX).next().and_then(|id| self.get(id)) else {
+            return SlotStatus::Clear;
+        };
+        // A new version is about to retry the message, which must not be overtaken in the meantime.
+        let is_due = first.state.subscription == subscription
+            && matches!(first.state.status, HeldStatus::SetAside(set_aside) if set_aside.plugins != plugins());
+        if is_due { SlotStatus::Blocked } else { SlotStatus::HasSetAside }
+    }
+
+    /// The messages that a later message of the slot overtakes if it gets past this many plugins.
+    pub(super) fn overtaken_by(&self, slot: Slot, position: u8) -> impl Iterator<Item = u64> {
+        self.not_overtaken.range((slot, 0, 0)..(slot, position, 0)).map(|(.., id)| *id)
+    }
+
+    pub(super) fn mark_overtaken(&mut self, id: u64) {
+        if let Some(HeldEntry { slot, state: HoldState { status: HeldStatus::SetAside(set_aside), .. }, .. }) =
+            self.entries.get_mut(&id)
+        {
+            set_aside.is_overtaken = true;
+            self.not_overtaken.remove(&(*slot, set_aside.position, id));
+        }
+    }
+
+    /// The number of the subscription's messages that are set aside, except for those that `except_plugins` have
+    /// failed on.
+    pub(super) fn set_aside_count(&self, subscription: u64, except_plugins: Option<u32>) -> u64 {
+        let counts = self.set_aside_counts.range((subscription, 0)..=(subscription, u32::MAX));
+        counts.filter(|((_, plugins), _)| Some(*plugins) != except_plugins).map(|(_, count)| count).sum()
+    }
+
+    /// Puts the messages that [`HeldQueues::set_aside_count`] counts back into queues.
+    pub(super) fn requeue(&mut self, subscription: u64, except_plugins: Option<u32>) {
+        if self.set_aside_count(subscription, except_plugins) == 0 {
+            return;
+        }
+        let ids: Vec<u64> = self.ids_by_subscription(subscription).collect();
+        for id in ids {
+            if let Some(HeldStatus::SetAside(set_aside)) = self.get(id).map(|entry| entry.state.status)
+                && Some(set_aside.plugins) != except_plugins
+            {
+                self.set_status(id, HeldStatus::Queued { is_late: set_aside.is_overtaken });
+            }
+        }
+    }
+
+    /// The oldest of the messages that are set aside, so that `limit` of them remain.
+    pub(super) fn set_aside_beyond(&self, limit: u64) -> impl Iterator<Item = u64> {
+        let excess = self.set_aside_counts.values().sum::<u64>().saturating_sub(limit);
+        self.iter().filter(|entry| entry.queue().is_none()).map(|entry| entry.id).take(excess as usize)
     }
 
     /// Oldest first.
@@ -154,40 +258,22 @@ impl HeldQueues {
     /// Removes those of `ids` that are present. Returns their number and total size.
     pub(super) fn remove(&mut self, ids: impl IntoIterator<Item = u64>) -> (u64, u64) {
         let removed = ids.into_iter().filter_map(|id| self.take(id));
-        removed.fold((0, 0), |(messages, bytes), len| (messages + 1, bytes + u64::from(len)))
+        removed.fold((0, 0), |(messages, bytes), entry| (messages + 1, bytes + u64::from(entry.len)))
     }
 
-    /// Removes a message and returns its length.
-    fn take(&mut self, id: u64) -> Option<u32> {
-        let HeldEntry { subscription, len, slot, .. } = self.entries.remove(&id)?;
-        self.errors.remove(&id);
-        self.by_queue.remove(&(slot, id));
-        self.by_subscription.remove(&(subscription, id));
-        let next = self.first_in(slot, 0);
-        if next.is_none_or(|next| next > id) {
-            self.queue_heads.remove(&(subscription, slot));
-            self.queue_heads.extend(next.and_then(|next| self.get(next)).map(|next| (next.subscription, slot)));
-        }
-        let oldest = self.ids_by_subscription(subscription).next();
-        match (self.totals_by_subscription.get_mut(&subscription), oldest) {
-            (Some(HeldTotals { messages, bytes, oldest }), Some(first)) => {
-                *messages -= 1;
-                *bytes -= u64::from(len);
-                *oldest = first;
-            }
-            _ => drop(self.totals_by_subscription.remove(&subscription)),
-        }
-        Some(len)
+    /// The messages of a queue whose id is at least `id`, oldest first.
+    pub(super) fn ids_in(&self, queue: HeldQueueKey, id: u64) -> impl Iterator<Item = u64> {
+        self.by_queue.range((queue, id)..=(queue, u64::MAX)).map(|(_, id)| *id)
     }
 
-    /// The oldest message in a queue whose id is at least `id`.
-    fn first_in(&self, slot: Slot, id: u64) -> Option<u64> {
-        self.by_queue.range((slot, id)..=(slot, u64::MAX)).next().map(|(_, id)| *id)
+    fn first_in(&self, queue: HeldQueueKey, id: u64) -> Option<u64> {
+        self.ids_in(queue, id).next()
     }
 
     /// The queues whose oldest message belongs to `subscription`.
-    pub(super) fn queues_led_by(&self, subscription: u64) -> impl Iterator<Item = Slot> {
-        self.queue_heads.range((subscription, Slot::MIN)..=(subscription, Slot::MAX)).map(|(_, slot)| *slot)
+    pub(super) fn queues_led_by(&self, subscription: u64) -> impl Iterator<Item = HeldQueueKey> {
+        let heads = self.queue_heads.range((subscription, HeldQueueKey::FIRST)..=(subscription, HeldQueueKey::LAST));
+        heads.map(|(_, queue)| *queue)
     }
 
     /// The subscriptions that have held messages.
@@ -199,27 +285,27 @@ impl HeldQueues {
             .collect()
     }
 
-    /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
+    /// The oldest messages of these queues, in ascending order, each with its queue. The first message may exceed
     /// `max_bytes`.
     pub(super) fn oldest_in_queues(
         &self,
-        queues: impl Iterator<Item = Slot>,
+        queues: impl Iterator<Item = HeldQueueKey>,
         max_messages: usize,
         max_bytes: usize,
-    ) -> Vec<(u64, Slot)> {
-        let next = |slot, id| self.first_in(slot, id).map(|id| Reverse((id, slot)));
-        let mut heads: BinaryHeap<_> = queues.filter_map(|slot| next(slot, 0)).collect();
+    ) -> Vec<(u64, HeldQueueKey)> {
+        let next = |queue, id| self.first_in(queue, id).map(|id| Reverse((id, queue)));
+        let mut heads: BinaryHeap<_> = queues.filter_map(|queue| next(queue, 0)).collect();
         let (mut found, mut budget) = (Vec::new(), max_bytes);
         while found.len() < max_messages
-            && let Some(Reverse((id, slot))) = heads.pop()
+            && let Some(Reverse((id, queue))) = heads.pop()
         {
             let len = self.get(id).map_or(0, |entry| entry.len as usize);
             if !found.is_empty() && budget < len {
                 break;
             }
             budget = budget.saturating_sub(len);
-            found.push((id, slot));
-            heads.extend(next(slot, id + 1));
+            found.push((id, queue));
+            heads.extend(next(queue, id + 1));
         }
         found
     }
@@ -253,40 +339,67 @@ mod tests {
     use tidegate_base::process::cpu_clock::thread_cpu_time;
 
     use super::*;
+    use crate::backlog::SetAside;
+
+    fn entry(id: u64, subscription: u64, len: u32, slot: Slot) -> HeldEntry {
+        let state = HoldState { subscription, is_alarm: false, status: HeldStatus::Queued { is_late: false } };
+        HeldEntry { id, len, slot, state }
+    }
+
+    fn key(slot: Slot) -> HeldQueueKey {
+        HeldQueueKey::of_slot(slot)
+    }
 
     fn queues(entries: &[(u64, Slot)]) -> HeldQueues {
         let mut queues = HeldQueues::default();
-        for (index, (subscription, slot)) in entries.iter().enumerate() {
-            queues.push(HeldEntry { id: index as u64 + 1, subscription: *subscription, len: 10, slot: *slot });
+        for (id, (subscription, slot)) in (1..).zip(entries) {
+            queues.insert(entry(id, *subscription, 10, *slot));
         }
         queues
     }
 
+    fn set_aside(plugins: u32, position: u8) -> HeldStatus {
+        HeldStatus::SetAside(SetAside { plugins, position, is_overtaken: false })
+    }
+
     #[test]
-    fn only_the_oldest_errors_are_kept_and_go_with_their_messages() {
-        let mut queues = HeldQueues::default();
-        for id in 0..=MAX_ERRORS as u64 {
-            queues.push(HeldEntry { id, subscription: 1, len: 1, slot: 0 });
-            queues.set_error(id, &"x".repeat(2 * MAX_ERROR_CHARS));
+    fn messages_that_are_set_aside_block_their_slot_only_for_a_retry_in_order() {
+        let mut queues = queues(&[(1, 7); 3]);
+        for (id, position) in [(1, 0), (2, 1), (3, 1)] {
+            queues.set_status(id, set_aside(50, position));
         }
-        assert_eq!(queues.error(0).map(|error| error.chars().count()), Some(MAX_ERROR_CHARS + 1));
-        assert_eq!(queues.error(MAX_ERRORS as u64), None);
-        queues.remove([0]);
-        queues.set_error(0, "too late");
-        assert_eq!(queues.error(0), None);
+        assert_eq!(queues.slot_status(7, 1, || 50), SlotStatus::HasSetAside);
+        assert_eq!(queues.slot_status(7, 1, || 51), SlotStatus::Blocked, "a new version retries first");
+        assert_eq!(queues.slot_status(8, 1, || 51), SlotStatus::Clear);
+        assert_eq!(queues.overtaken_by(7, 1).collect::<Vec<_>>(), [1]);
+        assert_eq!(queues.set_aside_beyond(1).collect::<Vec<_>>(), [1, 2]);
+
+        queues.mark_overtaken(1);
+        queues.requeue(1, Some(50));
+        assert_eq!(queues.set_aside_count(1, None), 3, "the same plugins would fail again");
+        queues.requeue(1, Some(51));
+        assert_eq!(queues.set_aside_count(1, None), 0);
+        let late = HeldQueueKey { is_late: true, slot: 7 };
+        assert_eq!(queues.oldest_in_queues(queues.queues_led_by(1), 9, 1000), [(1, late), (2, key(7)), (3, key(7))]);
+        queues.remove([2, 3]);
+        assert_eq!(queues.slot_status(7, 1, || 51), SlotStatus::Clear, "a late message blocks nothing");
     }
 
     #[test]
     fn queues_keep_order_and_end_when_empty() {
         let mut queues = queues(&[(1, 7), (2, 7), (1, 8), (1, 7), (3, 9)]);
-        let queues_led_by = |queues: &HeldQueues, subscription| queues.queues_led_by(subscription).collect::<Vec<_>>();
+        let queues_led_by = |queues: &HeldQueues, subscription| {
+            queues.queues_led_by(subscription).map(|queue| queue.slot).collect::<Vec<_>>()
+        };
         assert_eq!(queues_led_by(&queues, 1), [7, 8]);
         assert!(queues_led_by(&queues, 2).is_empty(), "its message is not at the head of a queue");
         let holders = [(1, true), (2, false), (3, true)]
             .map(|(subscription, leads_a_queue)| HoldingSubscription { subscription, leads_a_queue });
         assert_eq!(queues.subscriptions(), holders);
-        let oldest_in_queues =
-            |slots: &[Slot], max_messages, bytes| queues.oldest_in_queues(slots.iter().copied(), max_messages, bytes);
+        let oldest_in_queues = |slots: &[Slot], max_messages, bytes| {
+            let oldest = queues.oldest_in_queues(slots.iter().copied().map(key), max_messages, bytes);
+            oldest.into_iter().map(|(id, queue)| (id, queue.slot)).collect::<Vec<_>>()
+        };
         assert_eq!(oldest_in_queues(&[8, 7], 9, 1000), [(1, 7), (2, 7), (3, 8), (4, 7)]);
         assert_eq!(oldest_in_queues(&[7], 2, 1000), [(1, 7), (2, 7)]);
         assert_eq!(oldest_in_queues(&[7], 9, 29), [(1, 7), (2, 7)]);
@@ -294,7 +407,7 @@ mod tests {
         assert_eq!(queues.remove([1, 2, 6]), (2, 20));
         assert_eq!((queues_led_by(&queues, 1), queues_led_by(&queues, 2)), (vec![7, 8], vec![]));
         assert_eq!(queues.remove([4]), (1, 10));
-        assert!(!queues.has_queue(7) && queues.has_queue(8));
+        assert!(!queues.has_queue(key(7)) && queues.has_queue(key(8)));
         let totals = |oldest| HeldTotals { messages: 1, bytes: 10, oldest };
         assert_eq!(queues.totals_by_subscription(), &BTreeMap::from([(1, totals(3)), (3, totals(5))]));
     }
@@ -308,10 +421,10 @@ mod tests {
         let mut queues = HeldQueues::default();
         for id in 0..SUBSCRIPTIONS * MESSAGES_PER_SUBSCRIPTION {
             let subscription = id / MESSAGES_PER_SUBSCRIPTION;
-            queues.push(HeldEntry { id, subscription, len: 10, slot: subscription as Slot });
+            queues.insert(entry(id, subscription, 10, subscription as Slot));
         }
         for leader in 0..SUBSCRIPTIONS {
-            let slots: Vec<Slot> = queues.queues_led_by(leader).collect();
+            let slots: Vec<HeldQueueKey> = queues.queues_led_by(leader).collect();
             while let ids @ [_, ..] = &*queues.oldest_in_queues(slots.iter().copied(), 2, 1000) {
                 queues.remove(ids.iter().map(|(id, _)| *id).collect::<Vec<_>>());
             }
@@ -333,13 +446,18 @@ mod tests {
             };
             prop_assert_eq!(queues.iter().map(|entry| entry.id).collect::<Vec<_>>(), ids(&|_| true));
             let heads: Vec<&HeldEntry> =
-                (0..QUEUES).filter_map(|slot| entries.iter().find(|entry| entry.slot == slot)).collect();
-            prop_assert!((0..QUEUES).all(|slot| queues.has_queue(slot) == heads.iter().any(|head| head.slot == slot)));
+                (0..QUEUES).filter_map(|slot| entries.iter().find(|entry| entry.queue() == Some(key(slot)))).collect();
+            prop_assert!(
+                (0..QUEUES).all(|slot| queues.has_queue(key(slot)) == heads.iter().any(|head| head.slot == slot))
+            );
             let (mut totals_by_subscription, mut subscriptions) = (BTreeMap::new(), Vec::new());
             for subscription in 0..SUBSCRIPTIONS {
-                let subscription_ids = ids(&|entry| entry.subscription == subscription);
-                let led_slots = heads.iter().filter(|head| head.subscription == subscription).map(|head| head.slot);
-                let led_slots: Vec<Slot> = led_slots.collect();
+                let subscription_ids = ids(&|entry| entry.state.subscription == subscription);
+                let led_slots =
+                    heads.iter().filter(|head| head.state.subscription == subscription).map(|head| key(head.slot));
+                let led_slots: Vec<HeldQueueKey> = led_slots.collect();
+                let set_aside = ids(&|entry| entry.state.subscription == subscription && entry.queue().is_none());
+                prop_assert_eq!(queues.set_aside_count(subscription, None), set_aside.len() as u64);
                 prop_assert_eq!(queues.ids_by_subscription(subscription).collect::<Vec<_>>(), &subscription_ids[..]);
                 prop_assert_eq!(queues.queues_led_by(subscription).collect::<Vec<_>>(), &led_slots[..]);
                 let Some(oldest) = subscription_ids.first() else { continue };
@@ -359,9 +477,9 @@ mod tests {
                 budget = budget.saturating_sub(entry.len as usize);
                 fits
             };
-            let even = entries.iter().filter(|entry| entry.slot % 2 == 0).take(max_messages);
-            let first: Vec<_> = even.take_while(|entry| fits(entry)).map(|entry| (entry.id, entry.slot)).collect();
-            prop_assert_eq!(queues.oldest_in_queues((0..QUEUES).step_by(2), max_messages, bytes), first);
+            let even = entries.iter().filter(|entry| entry.slot % 2 == 0 && entry.queue().is_some()).take(max_messages);
+            let first: Vec<_> = even.take_while(|entry| fits(entry)).map(|entry| (entry.id, key(entry.slot))).collect();
+            prop_assert_eq!(queues.oldest_in_queues((0..QUEUES).step_by(2).map(key), max_messages, bytes), first);
             Ok(())
         }
     }
@@ -376,6 +494,8 @@ mod tests {
         Remove(Vec<u64>),
         /// Removes the oldest messages, as expiry does.
         RemoveOldest(u8),
+        SetAside(u64),
+        Requeue(u64),
     }
 
     fn step() -> impl Strategy<Value = QueueStep> {
@@ -383,6 +503,8 @@ mod tests {
             4 => (0..SUBSCRIPTIONS, 0..QUEUES, 1..50u32).prop_map(|(subscription, slot, len)| QueueStep::Push(subscription, slot, len)),
             1 => proptest::collection::vec(0..80u64, 0..8).prop_map(QueueStep::Remove),
             1 => (0..4u8).prop_map(QueueStep::RemoveOldest),
+            2 => (0..40u64).prop_map(QueueStep::SetAside),
+            1 => (0..SUBSCRIPTIONS).prop_map(QueueStep::Requeue),
         ]
     }
 
@@ -397,9 +519,23 @@ mod tests {
             for (id, step) in (1..).zip(steps) {
                 let removed_ids = match step {
                     QueueStep::Push(subscription, slot, len) => {
-                        let entry = HeldEntry { id, subscription, len, slot };
-                        queues.push(entry);
+                        let entry = entry(id, subscription, len, slot);
+                        queues.insert(entry);
                         model.0.push(entry);
+                        Vec::new()
+                    }
+                    QueueStep::SetAside(id) => {
+                        queues.set_status(id, set_aside(0, 0));
+                        for entry in model.0.iter_mut().filter(|entry| entry.id == id) {
+                            entry.state.status = set_aside(0, 0);
+                        }
+                        Vec::new()
+                    }
+                    QueueStep::Requeue(subscription) => {
+                        queues.requeue(subscription, None);
+                        for entry in model.0.iter_mut().filter(|entry| entry.state.subscription == subscription) {
+                            entry.state.status = HeldStatus::Queued { is_late: false };
+                        }
                         Vec::new()
                     }
                     QueueStep::Remove(ids) => ids,

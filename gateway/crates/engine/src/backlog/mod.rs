@@ -40,7 +40,9 @@ mod consumer_state;
 mod dropped_deliveries;
 mod first_consumer;
 mod gap_messages;
+mod held_access;
 mod held_messages;
+mod held_metadata;
 mod idle_topics;
 mod interventions;
 mod ledger;
@@ -77,7 +79,8 @@ pub use first_consumer::{FIRST_CONSUMER, TEMPORARY_MARKER};
 pub use gap_messages::message_id;
 pub(crate) use gap_messages::{gap_id, is_gap};
 pub use held_messages::HeldStatistics;
-pub(crate) use held_messages::{HeldMetadata, HeldResult};
+pub(crate) use held_messages::{HeldQueueKey, SlotStatus};
+pub(crate) use held_metadata::{HeldMetadata, HeldResult, SetAside};
 pub use ledger::{BacklogLimits, Ledger};
 pub use missed_period::MissedPeriod;
 pub(crate) use quota_enforcement::StageError;
@@ -122,4 +125,13 @@ pub(crate) struct HeldRelease {
     pub(crate) id: u64,
     /// The transformed message to append, in its stored form. `None` drops the message.
     pub(crate) body: Option<Bytes>,
+    /// Set if `body` is a processor's result on which a later plugin has failed.
+    pub(crate) held: Option<HeldMetadata>,
+}
+
+impl HeldRelease {
+    /// Deletes the message.
+    pub(crate) fn without_result(id: u64) -> Self {
+        Self { id, body: None, held: None }
+    }
 }

@@ -12,6 +12,7 @@ use tidegate_store::{CursorRow, Statement, Transaction, Value};
 use super::backlog_clock::BacklogTimeCheckpoint;
 use super::consumer_state::ConsumerState;
 use super::gap_messages::{Gap, Gaps};
+use super::held_metadata::HoldState;
 use super::missed_messages::{MissReason, MissedMessages};
 use super::missed_period::MissedPeriod;
 use super::paged_list::PagedList;
@@ -70,8 +71,7 @@ pub(super) struct AppendedMessage {
     pub(super) id: u64,
     pub(super) slot: Slot,
     pub(super) body: Bytes,
-    /// For a held message, the subscription that has to evaluate it.
-    pub(super) held: Option<u64>,
+    pub(super) held: Option<HoldState>,
     /// When the message may have begun to wait for a deferred commit.
     pub(super) deferred_since: Option<Instant>,
 }
@@ -314,9 +314,11 @@ impl StagedBatch {
     fn stage_deletions(&mut self, update: &TopicUpdate) {
         let (topic, deleted_below) = (&update.topic, update.deleted_below());
         let log = topic.log();
-        let held_expired = log.held.missed_between(0, update.expired_below, MissReason::Expired);
-        let held_evicted = log.held.missed_between(update.expired_below, deleted_below, MissReason::Evicted);
-        self.transaction.freed.extend(log.stored_messages().map(|(id, _)| id).take_while(|id| *id < deleted_below));
+        let held_expired = log.held.missed_between(0, update.held_expired_below, MissReason::Expired);
+        let held_evicted =
+            log.held.missed_between(update.held_expired_below, update.evicted_below, MissReason::Evicted);
+        self.transaction.freed.extend(log.deliverable_ids().take_while(|id| *id < deleted_below));
+        self.transaction.freed.extend(log.held.ids_below(update.held_deleted_below()));
         for (name, consumer) in log.consumers.iter().filter(|(_, consumer)| !consumer.parked) {
             let cursor = self
                 .consumer_updates
@@ -395,6 +397,8 @@ pub(crate) struct TopicUpdate {
     pub(super) expired_below: u64,
     pub(super) evicted_below: u64,
     pub(super) freed_bytes: u64,
+    /// Replaces `expired_below` for held messages.
+    pub(super) held_expired_below: u64,
     /// Number of disconnected consumers that the batch parks.
     pub(super) parked: usize,
     /// Whether the batch drops unacknowledged messages.
@@ -411,6 +415,7 @@ impl TopicUpdate {
             messages: 0,
             bytes: 0,
             expired_below: 0,
+            held_expired_below: 0,
             evicted_below: 0,
             freed_bytes: 0,
             parked: 0,
@@ -422,6 +427,11 @@ impl TopicUpdate {
     /// The batch deletes all messages below this id.
     pub(super) fn deleted_below(&self) -> u64 {
         self.expired_below.max(self.evicted_below)
+    }
+
+    /// Like [`TopicUpdate::deleted_below`], for held messages.
+    pub(super) fn held_deleted_below(&self) -> u64 {
+        self.held_expired_below.max(self.evicted_below)
     }
 }
 

@@ -117,15 +117,18 @@ impl TopicRegistry {
     /// Returns statistics of a subscription's held messages.
     #[must_use]
     pub fn held_statistics(&self, topic: &TopicKey, subscription: u64) -> HeldStatistics {
-        let totals =
-            self.get(topic).and_then(|topic| topic.log().held.totals_by_subscription().get(&subscription).copied());
-        totals.map(|totals| self.totals_to_statistics(totals, self.now_ms())).unwrap_or_default()
+        let Some(topic) = self.get(topic) else { return HeldStatistics::default() };
+        let now_ms = self.now_ms();
+        self.collect_held_statistics(&topic.log(), subscription, now_ms)
     }
 
-    fn totals_to_statistics(&self, HeldTotals { messages, bytes, oldest }: HeldTotals, now_ms: i64) -> HeldStatistics {
+    fn collect_held_statistics(&self, log: &TopicLog, subscription: u64, now_ms: i64) -> HeldStatistics {
+        let Some(&HeldTotals { messages, bytes, oldest }) = log.held.totals_by_subscription().get(&subscription) else {
+            return HeldStatistics::default();
+        };
         let created_ms = self.times().time_of(oldest);
         let oldest_age_ms = created_ms.map(|ms| u64::try_from(now_ms - ms).unwrap_or_default());
-        HeldStatistics { messages, bytes, oldest_age_ms }
+        HeldStatistics { messages, set_aside: log.held.set_aside_count(subscription, None), bytes, oldest_age_ms }
     }
 
     fn collect_statistics(&self, topic: &Topic) -> TopicStatistics {
@@ -171,12 +174,16 @@ impl TopicRegistry {
             messages: log.messages,
             bytes: log.bytes,
             oldest_age_ms,
-            expires_in_ms: expires_in_ms(oldest_age_ms),
+            expires_in_ms: expires_in_ms(if policy.expires_held {
+                oldest_age_ms
+            } else {
+                age_ms(log.deliverable_ids().next())
+            }),
             held: log
                 .held
                 .totals_by_subscription()
-                .iter()
-                .map(|(id, totals)| (*id, self.totals_to_statistics(*totals, now_ms)))
+                .keys()
+                .map(|id| (*id, self.collect_held_statistics(&log, *id, now_ms)))
                 .collect(),
             appended: log.appended.total,
             delivered: log.delivered.total,

@@ -1,6 +1,6 @@
 //! A topic in memory: its message ids, its consumers' cursors, and their connections.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -96,8 +96,8 @@ impl Topic {
         log.drops.record(MissReason::Expired, expired);
     }
 
-    /// Removes all messages below `below` from memory, including held ones and those in flight.
-    pub(super) fn delete_below(&self, below: u64) {
+    /// Removes all messages below `below` from memory, including those in flight, and the held ones below `held_below`.
+    pub(super) fn delete_below(&self, below: u64, held_below: u64) {
         if below == 0 {
             return;
         }
@@ -109,34 +109,9 @@ impl Topic {
             log.bytes -= u64::from(entry.len);
         }
         log.trim();
-        let expired = log.held.ids_below(below);
+        let expired = log.held.ids_below(held_below);
         log.remove_held(expired);
         log.consumers.values_mut().for_each(|consumer| consumer.skip_below(below));
-    }
-
-    /// Whether new messages of `slot` must queue behind held ones.
-    #[must_use]
-    pub fn has_held_messages(&self, slot: Slot) -> bool {
-        self.log().held.has_queue(slot)
-    }
-
-    /// The queues of held messages whose oldest message belongs to `subscription`.
-    #[must_use]
-    pub(crate) fn queues_led_by(&self, subscription: u64) -> Vec<Slot> {
-        self.log().held.queues_led_by(subscription).collect()
-    }
-
-    /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
-    /// `max_bytes`. Empty queues are removed from `queues`.
-    pub(crate) fn oldest_held_in_queues<T>(
-        &self,
-        queues: &mut HashMap<Slot, T>,
-        max_messages: usize,
-        max_bytes: usize,
-    ) -> Vec<(u64, Slot)> {
-        let log = self.log();
-        queues.retain(|slot, _| log.held.has_queue(*slot));
-        log.held.oldest_in_queues(queues.keys().copied(), max_messages, max_bytes)
     }
 
     /// Whether the topic would now fail a request that adds this many bytes.
@@ -153,32 +128,6 @@ impl Topic {
             || self.key.is_subscription_owned()
             || log.policy.yields_space()
             || log.awaits_first_consumer())
-    }
-
-    /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.
-    #[must_use]
-    pub fn oldest_held_by_subscription(&self, subscription: u64, max_messages: usize, max_bytes: usize) -> Vec<u64> {
-        let log = self.log();
-        let mut ids = Vec::new();
-        let mut bytes = 0;
-        for id in log.held.ids_by_subscription(subscription).take(max_messages) {
-            ids.push(id);
-            bytes += log.held.get(id).map_or(0, |entry| entry.len as usize);
-            if bytes >= max_bytes {
-                break;
-            }
-        }
-        ids
-    }
-
-    /// Records why a retry of a held message failed.
-    pub(crate) fn set_held_error(&self, id: u64, error: &str) {
-        self.log().held.set_error(id, error);
-    }
-
-    /// Why the held message `id` last failed, if that is known.
-    pub fn held_error(&self, id: u64) -> Option<String> {
-        self.log().held.error(id).map(str::to_owned)
     }
 
     /// Number of consumers that are not parked.

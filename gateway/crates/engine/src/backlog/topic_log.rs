@@ -135,7 +135,7 @@ impl TopicLog {
     /// Appends a held message.
     pub(super) fn push_held(&mut self, entry: HeldEntry) {
         self.count_message(entry.len);
-        self.held.push(entry);
+        self.held.insert(entry);
     }
 
     pub(super) fn remove_held(&mut self, ids: impl IntoIterator<Item = u64>) {
@@ -154,6 +154,20 @@ impl TopicLog {
             (Some(_), _) => deliverable.next(),
             (None, _) => held.next(),
         })
+    }
+
+    /// The messages in the backlog that are not held, oldest first.
+    pub(super) fn deliverable_ids(&self) -> impl Iterator<Item = u64> {
+        self.entries.iter().filter(|entry| entry.refs > 0).map(|entry| entry.id)
+    }
+
+    /// The messages to which the time to live applies, oldest first.
+    pub(super) fn expiring_ids(&self) -> Box<dyn Iterator<Item = u64> + '_> {
+        if self.policy.expires_held {
+            Box::new(self.stored_messages().map(|(id, _)| id))
+        } else {
+            Box::new(self.deliverable_ids())
+        }
     }
 
     /// The oldest message in the backlog, held or not.

@@ -18,7 +18,7 @@ use super::missed_messages::MissedMessages;
 use super::paged_list::{PageFile, PagedList};
 use super::topic::Topic;
 use super::topic_log::non_persistent_id_to_ms;
-use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
+use super::topic_settings::{QueueOrigin, SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
 use super::watchers::TopicWatchers;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::Cursor;
@@ -165,6 +165,17 @@ impl TopicRegistry {
     pub fn policy(&self, key: &TopicKey) -> TopicPolicy {
         let policy = self.configured_policy(key);
         TopicPolicy { gap_messages: policy.gap_messages || self.subscription_requests_gaps(key), ..policy }
+    }
+
+    /// Records that a topic's consumers lack messages on which a plugin has failed.
+    pub(crate) fn record_plugin_loss(&self, key: &TopicKey, count: u64) {
+        let now_ms = self.wall_ms();
+        self.losses().record(Loss::of_queue(key, LossReason::PluginFault, count, now_ms..=now_ms));
+    }
+
+    /// Whose defaults a topic has. The topic need not exist.
+    pub(crate) fn origin(&self, key: &TopicKey) -> QueueOrigin {
+        self.configured_policy(key).origin
     }
 
     /// The effective settings, ignoring subscriptions that request gap messages.

@@ -124,6 +124,8 @@ pub struct TopicPolicy {
     pub quota_bytes: Option<u64>,
     /// `None` if messages do not expire.
     pub ttl_seconds: Option<u64>,
+    /// Whether the time to live also applies to held messages.
+    pub expires_held: bool,
     /// See [`TopicSettings::on_full`].
     pub on_full: OnFull,
     /// See [`TopicSettings::gap_messages`].
@@ -145,6 +147,7 @@ impl TopicPolicy {
         origin: QueueOrigin::Tidegate,
         quota_bytes: None,
         ttl_seconds: None,
+        expires_held: false,
         on_full: OnFull::Refill,
         gap_messages: true,
     };
@@ -156,6 +159,7 @@ impl TopicPolicy {
             origin: QueueOrigin::Cumulocity,
             quota_bytes: Some(quota_bytes),
             ttl_seconds: Some(ttl_seconds),
+            expires_held: true,
             on_full: OnFull::Reject,
             gap_messages: false,
         }
@@ -192,6 +196,7 @@ impl TopicSettings {
             origin: policy.origin,
             quota_bytes: self.quota_bytes.or(policy.quota_bytes),
             ttl_seconds: self.ttl_seconds.or(policy.ttl_seconds),
+            expires_held: policy.expires_held,
             on_full: self.on_full.unwrap_or(policy.on_full),
             gap_messages: self.gap_messages.unwrap_or(policy.gap_messages),
         }
@@ -279,6 +284,7 @@ impl SettingsRegistry {
         let mut policy = self.resolve(key, self.topic(key));
         if self.removed_tenants.contains(&key.tenant) || self.command_topics.contains(key) {
             policy.ttl_seconds = policy.ttl_seconds.or(self.cumulocity.ttl_seconds);
+            policy.expires_held = true;
         }
         policy
     }

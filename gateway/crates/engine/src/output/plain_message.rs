@@ -64,7 +64,7 @@ impl PlainMessage {
 
     /// The message as one JSON object. The numbers of its body keep their digits.
     pub fn to_json(&self) -> String {
-        let ParsedNotification { action, body, media_type, is_base64, is_replayed, .. } = &self.notification;
+        let ParsedNotification { action, body, media_type, is_base64, is_replayed, is_late, .. } = &self.notification;
         let body_fields = self.body_fields();
         let mut fields = Vec::with_capacity(2 * body.len() + 256);
         write_string_field("id", &self.id, &mut fields);
@@ -83,6 +83,9 @@ impl PlainMessage {
         write_field("deliveryCount", itoa::Buffer::new().format(self.delivery_count), &mut fields);
         if *is_replayed {
             write_field("replayed", "true", &mut fields);
+        }
+        if *is_late {
+            write_field("late", "true", &mut fields);
         }
         fields.insert(0, b'{');
         fields.push(b'}');
@@ -113,6 +116,9 @@ impl PlainMessage {
         ]);
         if self.notification.is_replayed {
             properties.push(("replayed", true.to_string()));
+        }
+        if self.notification.is_late {
+            properties.push(("late", true.to_string()));
         }
         properties
     }

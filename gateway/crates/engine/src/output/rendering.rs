@@ -17,7 +17,8 @@ use super::placeholders::DeviceLookup;
 use super::skips::SkipReason;
 use super::target_options::OutputTarget;
 use super::transport::{
-    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, REPLAYED_HEADER, TEST_API, text_headers,
+    ACTION_HEADER, LATE_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, REPLAYED_HEADER, TEST_API,
+    text_headers,
 };
 use crate::backlog::TopicKey;
 
@@ -88,7 +89,7 @@ impl MessageRenderer<'_> {
     }
 
     fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {
-        let ParsedNotification { description, action, body, media_type, is_replayed, .. } =
+        let ParsedNotification { description, action, body, media_type, is_replayed, is_late, .. } =
             ParsedNotification::parse(stored);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let mut headers = vec![
@@ -100,6 +101,9 @@ impl MessageRenderer<'_> {
         ];
         if is_replayed {
             headers.push((REPLAYED_HEADER.into(), true.to_string()));
+        }
+        if is_late {
+            headers.push((LATE_HEADER.into(), true.to_string()));
         }
         OutgoingMessage { headers, media_type, body, ..OutgoingMessage::default() }
     }

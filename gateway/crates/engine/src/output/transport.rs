@@ -27,6 +27,8 @@ pub(super) const MESSAGE_ID_HEADER: &str = "Tidegate-Message-Id";
 pub(super) const ACTION_HEADER: &str = "Tidegate-Action";
 /// Only a message from history has this header.
 pub(super) const REPLAYED_HEADER: &str = "Tidegate-Replayed";
+/// Only a message that was set aside, and follows later messages of its device, has this header.
+pub(super) const LATE_HEADER: &str = "Tidegate-Late";
 /// The API in the notification path of a test message.
 pub(super) const TEST_API: &str = "test";
 
@@ -80,6 +82,11 @@ impl OutgoingMessage {
     /// Whether the message comes from history.
     pub fn is_replayed(&self) -> bool {
         !self.header(REPLAYED_HEADER).is_empty()
+    }
+
+    /// Whether the message was set aside, and follows later messages of its device. It must replace no retained value.
+    pub fn is_late(&self) -> bool {
+        !self.header(LATE_HEADER).is_empty()
     }
 
     fn header(&self, name: &str) -> &str {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::evaluation::{Evaluation, NewlyHeld, Transactions};
 use super::release_held::{PendingReleases, ReleaseRequest};
-use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest, SubscriptionChange};
+use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest, RoutedMessage, SubscriptionChange};
 use crate::subscription_state::TransactionKind;
 use crate::writer::{Change, CommitReply, WriteError};
 
@@ -118,10 +118,14 @@ impl PipelineState {
             fault_points::point("judged");
             let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();
+            let overtaken = self.find_overtaken(&mut evaluation.routed);
+            let has_set_aside = evaluation.routed.iter().any(RoutedMessage::is_set_aside);
             let changes = self.build_changes(part, evaluation, &mut newly_held);
-            let changes = add_late_rows(changes).await;
+            let mut changes = add_late_rows(changes).await;
+            let overtaking = overtaken.prepend_to(&mut changes);
             self.writer.submit(changes, permit).await;
-            if !newly_held.0.is_empty() {
+            overtaking.await;
+            if has_set_aside || !newly_held.0.is_empty() {
                 // Wait for the commit, so that later messages of these sources see the held ones.
                 self.writer.wait_until_written().await;
             }

@@ -8,20 +8,25 @@
 //!   commit as their state.
 //! - Transforms and processors are repeated from the original, so their state changes are undone if the message is
 //!   held. Keys are shared between sources, so a message that may have read undone keys is held too.
+//! - Nothing is undone for a message that is set aside, because the later ones build on its changes. A retry starts
+//!   after the last processor, and reuses the results of the transforms that have state.
 //! - What a transform keeps in its instance cannot be undone. Its result is stored instead (`remembered_results.rs`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use tidegate_plugin::{PluginInstance, World};
+use tidegate_base::text::shorten;
+use tidegate_plugin::{PluginFault, PluginInstance, World};
 
 use super::remembered_results::RememberedResults;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
-use crate::backlog::{HeldMetadata, TopicKey};
+use crate::backlog::{HeldMetadata, SetAside, TopicKey};
 use crate::consumer::{self, Slot};
 use crate::subscription_state::{
     CallContext, CallStore, StateScope, StateTransaction, SubscriptionState, TransactionKind, WriteOrigin,
 };
+
+const MAX_ERROR_CHARS: usize = 500;
 
 pub(super) struct Evaluation {
     pub(super) routed: Vec<RoutedMessage>,
@@ -90,12 +95,14 @@ impl Transactions {
 pub(super) struct NewlyHeld(pub(super) HashSet<(Arc<TopicKey>, Slot)>);
 
 impl NewlyHeld {
-    /// Records the slot of a held message, and holds a passed message if its slot is already recorded.
+    /// Records the slot of a held message, and holds a message that is not dropped if its slot is already recorded.
     pub(super) fn track(&mut self, routed: &mut RoutedMessage) {
         match routed.outcome {
             RouteOutcome::Held => self.insert(routed),
-            RouteOutcome::Passed if self.contains(routed) => routed.outcome = RouteOutcome::Held,
-            RouteOutcome::Passed | RouteOutcome::Dropped | RouteOutcome::Discarded => {}
+            RouteOutcome::Passed | RouteOutcome::SetAside(_) if self.contains(routed) => {
+                routed.outcome = RouteOutcome::Held
+            }
+            RouteOutcome::Passed | RouteOutcome::SetAside(_) | RouteOutcome::Dropped | RouteOutcome::Discarded => {}
         }
     }
 
@@ -107,7 +114,7 @@ impl NewlyHeld {
         !self.0.is_empty() && self.0.contains(&Self::queue_of(routed))
     }
 
-    fn queue_of(routed: &RoutedMessage) -> (Arc<TopicKey>, Slot) {
+    pub(super) fn queue_of(routed: &RoutedMessage) -> (Arc<TopicKey>, Slot) {
         (routed.route.topic.clone(), consumer::slot_of(&routed.original.source))
     }
 }
@@ -140,7 +147,8 @@ impl PipelineState {
         let to_call = |routed: &RoutedMessage| CallContext {
             transaction: Arc::clone(transactions.of(routed).handle()),
             origin: WriteOrigin { message: routed.number, world, step },
-            now_ms: transactions.replay_time_ms(routed).unwrap_or(now_ms),
+            now_ms: transactions.replay_time_ms(routed).or(routed.arrived_ms).unwrap_or(now_ms),
+            is_read_only: routed.is_late || routed.is_only_watched,
         };
         let calls = messages.map(to_call).collect();
         Some(CallStore { state, scope, instance: instance.clone(), limits: self.limits.state, calls })
@@ -202,17 +210,41 @@ impl Evaluation {
     }
 }
 
-impl RoutedMessage {
-    /// What is stored with the original if this message is held.
-    pub(super) fn held_metadata(&self, remembered: &RememberedResults) -> HeldMetadata {
-        let original = &self.original;
+impl PipelineState {
+    /// What is stored with a message that is held or set aside.
+    pub(super) fn held_metadata(&self, routed: &RoutedMessage, remembered: &RememberedResults) -> HeldMetadata {
+        let (message, first_transform) = routed.retry_start();
+        let set_aside =
+            |position| SetAside { plugins: routed.route.plugins_fingerprint(), position, is_overtaken: routed.is_late };
         HeldMetadata {
-            subscription: self.route.id,
-            step: u8::try_from(self.step).expect("invariant: a subscription has few filters"),
-            api: original.api.clone(),
-            kind: original.kind.clone(),
-            time: original.time.clone(),
-            results: remembered.to_store(self),
+            subscription: routed.route.id,
+            step: plugin_index(routed.step),
+            processors: plugin_index(routed.route.processors_before(first_transform)),
+            api: message.api.clone(),
+            kind: message.kind.clone(),
+            time: message.time.clone(),
+            arrived_ms: Some(routed.arrived_ms.unwrap_or_else(|| self.topics.now_ms())),
+            results: remembered.to_store(routed),
+            error: routed.error(),
+            set_aside: if let RouteOutcome::SetAside(position) = routed.outcome {
+                Some(set_aside(position))
+            } else {
+                None
+            },
         }
     }
+}
+
+impl RoutedMessage {
+    /// Why a plugin has failed on this message, unless it has only not been evaluated yet.
+    pub(super) fn error(&self) -> Option<String> {
+        let fault =
+            self.fault.as_deref().filter(|fault| !matches!(fault, PluginFault::Stopped | PluginFault::Loading))?;
+        Some(shorten(&fault.to_string(), MAX_ERROR_CHARS).into_owned())
+    }
+}
+
+/// An index or a count of a route's plugins in its stored size.
+pub(super) fn plugin_index(index: usize) -> u8 {
+    u8::try_from(index).expect("invariant: a subscription has few plugins")
 }

@@ -8,7 +8,7 @@ use tidegate_base::message::Message;
 use tidegate_base::telemetry::messages_dropped;
 use tidegate_plugin::{NewBody, PluginFault, World};
 
-use super::evaluation::Evaluation;
+use super::evaluation::{Evaluation, plugin_index};
 use super::plugin_calls::PluginCalls;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::subscription_extension::OnFault;
@@ -39,14 +39,14 @@ impl PipelineState {
                 match verdict {
                     Ok(true) => {}
                     Ok(false) => routed.outcome = RouteOutcome::Dropped,
-                    Err(fault) => self.apply_fault(routed, fault),
+                    Err(fault) => self.apply_fault(routed, step, fault),
                 }
                 match routed.outcome {
                     RouteOutcome::Passed => routed.step += 1,
                     RouteOutcome::Held => {
                         failed_sources.insert((routed.route.id, routed.original.source.clone()));
                     }
-                    RouteOutcome::Dropped | RouteOutcome::Discarded => {}
+                    RouteOutcome::Dropped | RouteOutcome::Discarded | RouteOutcome::SetAside(_) => {}
                 }
             }
             if !failed_sources.is_empty() {
@@ -81,7 +81,7 @@ impl PipelineState {
                 && routed.route.canary_for(World::Transform, step, &routed.message.source).is_none()
                 && let Some(body) = remembered.take_stored(routed, transform)
             {
-                remembered.record(routed, transform, &body);
+                remembered.record(routed, transform, &body, false);
                 routed.replace_body(body, &mut None);
                 reused.insert(Arc::as_ptr(&routed.message).addr());
             }
@@ -101,13 +101,14 @@ impl PipelineState {
             match body {
                 Ok(body) => {
                     let transform = &routed.route.transforms[step];
-                    if transform.may_remember_messages() {
-                        remembered.record(routed, transform, &body);
+                    let may_remember = transform.may_remember_messages();
+                    if may_remember || transform.uses_store() {
+                        remembered.record(routed, transform, &body, !may_remember);
                     }
                     routed.replace_body(body, &mut last);
                 }
                 Err(fault) => {
-                    self.apply_fault(routed, fault);
+                    self.apply_fault(routed, routed.route.filters.len() + step, fault);
                     has_faults = true;
                 }
             }
@@ -115,18 +116,31 @@ impl PipelineState {
         has_faults
     }
 
-    /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.
-    pub(super) fn apply_fault(&self, routed: &mut RoutedMessage, fault: PluginFault) {
-        use PluginFault::{Loading, Quarantined, Stopped, Unavailable};
-        // If the plugin was not called, the fault says nothing about the message.
-        let was_called = !matches!(fault, Stopped | Loading | Quarantined(_) | Unavailable(_));
-        routed.outcome = match routed.route.on_fault(&fault) {
+    /// What happens to this message if a plugin fails on it.
+    fn on_fault(&self, routed: &RoutedMessage) -> OnFault {
+        match routed.route.on_fault(&self.topics) {
+            // The later messages have not waited, so it is too late to hold them.
+            OnFault::Hold if routed.is_late => OnFault::SetAside,
+            policy => policy,
+        }
+    }
+
+    /// Applies `onFault` for the plugin at `position` among the filters and transforms. The sandbox has already logged
+    /// and counted the fault.
+    pub(super) fn apply_fault(&self, routed: &mut RoutedMessage, position: usize, fault: PluginFault) {
+        routed.outcome = match self.on_fault(routed).for_fault(&fault).in_topic(routed.route.topic.non_persistent) {
             OnFault::Pass => RouteOutcome::Passed,
-            OnFault::Hold if routed.is_discarded_on_fault && was_called => RouteOutcome::Discarded,
+            OnFault::SetAside | OnFault::Hold if routed.is_discarded_on_fault && fault.is_from_call() => {
+                RouteOutcome::Discarded
+            }
+            OnFault::SetAside => RouteOutcome::SetAside(plugin_index(position)),
             OnFault::Hold => RouteOutcome::Held,
             OnFault::Drop => {
                 let consumers = self.topics.get(&routed.route.topic).map_or(0, |topic| topic.active_consumer_count());
                 messages_dropped("plugin_fault").increment(consumers as u64);
+                if consumers > 0 {
+                    self.topics.record_plugin_loss(&routed.route.topic, 1);
+                }
                 RouteOutcome::Dropped
             }
         };

@@ -6,15 +6,16 @@
 //!
 //! A tenant's requests are processed in queue order. A batch takes the requests that are queued, without waiting on a
 //! timer. Under load, the next batch is filtered while the writer commits the previous one. Each plugin instance gets
-//! its messages of a batch together. A message on which a plugin fails is held, and released later by batches that
-//! alternate with those of new requests. A message for a processor is always held first, and released right after its
-//! commit.
+//! its messages of a batch together. A message on which a plugin fails is set aside or held, and released later by
+//! batches that alternate with those of new requests. A message for a processor is always held first, and released
+//! right after its commit.
 //!
 //! A message gets the result that it would get alone, whatever else is in its batch; `evaluation.rs` says how.
 
 mod batching;
 mod evaluation;
 mod filter_and_transform;
+mod overtaking;
 mod plugin_calls;
 mod processors;
 mod release_batch;
@@ -42,7 +43,7 @@ pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 use state_reset::QueuedReset;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{Message, Tenant};
-use tidegate_base::notification_frame::encode_typed_message;
+use tidegate_base::notification_frame::{encode_late_message, encode_typed_message};
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::requests_refused;
 use tidegate_plugin::{PluginFault, Plugins};
@@ -199,6 +200,16 @@ struct RoutedMessage {
     has_read_undone_keys: bool,
     /// Set if this stands for the timer of the processor at that step, and not for a message.
     wake_step: Option<usize>,
+    /// The transform at which the original starts. Only a processor's result that was set aside skips any.
+    first_transform: usize,
+    /// The latest result of a processor that this message has come from, and the step after that processor.
+    emitted: Option<(Arc<Message>, usize)>,
+    /// For a held message, the backlog time of its arrival.
+    arrived_ms: Option<i64>,
+    /// Whether the message is or was set aside, and a later message of its source has overtaken it.
+    is_late: bool,
+    /// Whether earlier batches may have set aside messages that this one overtakes.
+    may_overtake: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -211,6 +222,8 @@ enum RouteOutcome {
     Discarded,
     /// A plugin failed on the message, or on an earlier one of its source.
     Held,
+    /// The plugin at this index among the filters and transforms failed on the message, and the source continues.
+    SetAside(u8),
 }
 
 impl Pipeline {
@@ -366,12 +379,17 @@ impl RoutedMessage {
             is_notification: false,
             is_only_watched: false,
             wake_step: None,
+            first_transform: 0,
+            emitted: None,
+            arrived_ms: None,
+            is_late: false,
+            may_overtake: false,
         }
     }
 
     /// Whether the transform at this step applies. A timer skips those before its processor.
     fn reaches(&self, step: usize) -> bool {
-        self.wake_step.is_none_or(|wake_step| wake_step == step)
+        step >= self.first_transform && self.wake_step.is_none_or(|wake_step| wake_step == step)
     }
 
     fn has_passed_filters(&self) -> bool {
@@ -380,11 +398,28 @@ impl RoutedMessage {
 
     /// The stored form of the message after its transforms.
     fn encode(&self) -> Bytes {
-        encode_typed_message(&self.message, &self.kind, &self.message.body, self.content_type.as_deref())
+        let content_type = self.content_type.as_deref();
+        if self.is_late {
+            return encode_late_message(&self.message, &self.kind, content_type);
+        }
+        encode_typed_message(&self.message, &self.kind, &self.message.body, content_type)
     }
 
-    /// A message that a processor has made of this one.
-    fn replaced_by(&self, message: &Arc<Message>) -> Self {
+    fn is_set_aside(&self) -> bool {
+        matches!(self.outcome, RouteOutcome::SetAside(_))
+    }
+
+    /// The message that a retry starts from, and its first transform. Processors have changed their state for a message
+    /// that is set aside, so they are not repeated for it.
+    fn retry_start(&self) -> (&Arc<Message>, usize) {
+        match &self.emitted {
+            Some((message, step)) if self.is_set_aside() => (message, *step),
+            _ => (&self.original, self.first_transform),
+        }
+    }
+
+    /// A message that the processor at `step` has made of this one.
+    fn replaced_by(&self, message: &Arc<Message>, step: usize) -> Self {
         let kind =
             if message.api == self.message.api { self.kind.clone() } else { message.api.as_str().to_owned().into() };
         Self {
@@ -392,6 +427,11 @@ impl RoutedMessage {
             number: self.number,
             step: self.step,
             is_discarded_on_fault: self.is_discarded_on_fault,
+            first_transform: self.first_transform,
+            emitted: Some((message.clone(), step + 1)),
+            arrived_ms: self.arrived_ms,
+            is_late: self.is_late,
+            may_overtake: self.may_overtake,
             ..Self::new(self.request_index, self.original.clone(), self.route.clone(), kind)
         }
     }

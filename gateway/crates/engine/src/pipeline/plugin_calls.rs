@@ -9,6 +9,7 @@ use tidegate_plugin::{BatchResults, PluginFault, PluginInstance, Verdict, World}
 use super::evaluation::{StatefulStep, Transactions};
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::canary::TimedResult;
+use crate::subscription_extension::OnFault;
 use crate::subscription_state::StateScope;
 
 /// The plugin calls for one step of a batch, grouped by instance.
@@ -43,28 +44,57 @@ struct CallKey<'a> {
     to_canary: bool,
     /// The subscription and the scope, if the plugin has state there.
     state: Option<(u64, StateScope)>,
-    stops_failed_sources: bool,
+    after_fault: AfterFault,
+}
+
+/// How a call treats the later messages of a source once the plugin has failed on one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum AfterFault {
+    Continue,
+    /// See [`PluginInstance::stopping_failed_sources`].
+    Stop,
+    /// See [`PluginInstance::setting_failures_aside`].
+    SetAside,
+}
+
+impl AfterFault {
+    fn apply_to(self, instance: &PluginInstance) -> PluginInstance {
+        match self {
+            Self::Continue => instance.clone(),
+            Self::Stop => instance.clone().stopping_failed_sources(),
+            Self::SetAside => instance.clone().setting_failures_aside(),
+        }
+    }
 }
 
 impl<'a> CallKey<'a> {
     /// The calls of the current version and of a canary for a message.
-    fn for_message(routed: &'a RoutedMessage, world: World, step: usize) -> impl Iterator<Item = Self> {
+    fn for_message(
+        routed: &'a RoutedMessage,
+        world: World,
+        step: usize,
+        on_fault: OnFault,
+    ) -> impl Iterator<Item = Self> {
         let route = &*routed.route;
         let canary = route.canary_for(world, step, &routed.message.source);
+        let is_held_on_fault =
+            canary.is_none() && !(routed.is_only_watched || routed.is_discarded_on_fault || routed.is_late);
+        let after_fault = match on_fault {
+            OnFault::Hold if is_held_on_fault => AfterFault::Stop,
+            OnFault::SetAside => AfterFault::SetAside,
+            _ => AfterFault::Continue,
+        };
         let current = route.instances(world).get(step).map(|instance| Self {
             instance,
             to_canary: false,
             state: instance.uses_store().then(|| (route.id, StateScope::of_step(route, world, step))),
-            stops_failed_sources: route.holds_failed_messages()
-                && canary.is_none()
-                && !routed.is_only_watched
-                && !routed.is_discarded_on_fault,
+            after_fault,
         });
         let canary = canary.map(|canary| Self {
             instance: &canary.instance,
             to_canary: true,
             state: StateScope::of_canary(route).filter(|_| canary.instance.uses_store()).map(|scope| (route.id, scope)),
-            stops_failed_sources: false,
+            after_fault: AfterFault::Continue,
         });
         current.into_iter().chain(canary)
     }
@@ -85,15 +115,13 @@ impl PipelineState {
         let mut mappings = Vec::new();
         let due =
             routed.iter().enumerate().filter(|(_, routed)| routed.outcome == RouteOutcome::Passed && is_due(routed));
+        let mut policies = FastHashMap::default();
         for (routed_index, routed) in due {
-            for key in CallKey::for_message(routed, world, step) {
+            let on_fault = *policies.entry(routed.route.id).or_insert_with(|| routed.route.on_fault(&self.topics));
+            for key in CallKey::for_message(routed, world, step, on_fault) {
                 let instance = key.instance;
                 let call = *call_indexes.entry(key).or_insert_with_key(|key| {
-                    let handle = instance.clone();
-                    calls.push((
-                        if key.stops_failed_sources { handle.stopping_failed_sources() } else { handle },
-                        Vec::new(),
-                    ));
+                    calls.push((key.after_fault.apply_to(instance), Vec::new()));
                     mappings.push(CallMapping { targets: Vec::new(), to_canary: key.to_canary });
                     calls.len() - 1
                 });

@@ -3,18 +3,18 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use tidegate_base::notification_frame::encode_message;
 use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
-use tidegate_plugin::PluginFault;
-use tidegate_store::{Statement, StoreError, Value};
+use tidegate_store::{Statement, StoreError};
 
 use super::evaluation::{Evaluation, Transactions};
 use super::release_held::ActiveQueues;
+use super::remembered_results::RememberedResults;
 use super::{
     DISCARDED_REASON, MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, ReleaseSummary, RouteOutcome, RoutedMessage,
 };
-use crate::backlog::{HeldMetadata, HeldRelease, Topic};
-use crate::consumer::Slot;
+use crate::backlog::{HeldMetadata, HeldQueueKey, HeldRelease, SetAside, Topic};
 use crate::delivery::decode_held;
 use crate::subscription_state::StateTransaction;
 use crate::writer::WriteError;
@@ -22,7 +22,7 @@ use crate::writer::WriteError;
 /// A held message as it was read.
 struct LoadedMessage {
     id: u64,
-    slot: Slot,
+    queue: HeldQueueKey,
     metadata: HeldMetadata,
 }
 
@@ -32,17 +32,24 @@ struct ReleasedBatch {
     releases: Vec<HeldRelease>,
     /// They record how far the messages that stay held have come.
     statements: Vec<Statement>,
-    summaries: HashMap<Slot, ReleaseSummary>,
-    /// For each queue with a message that stays held, whether a retry has to wait.
-    has_failed: HashMap<Slot, bool>,
+    /// The messages that leave their queues, and keep their rows.
+    set_aside: Vec<(u64, SetAside)>,
+    summaries: HashMap<HeldQueueKey, ReleaseSummary>,
+    /// For each queue with a message that stays in it, whether a retry has to wait.
+    has_failed: HashMap<HeldQueueKey, bool>,
 }
 
 impl PipelineState {
     /// Evaluates the oldest messages of the queues, and removes the queues that are empty or failed again.
     pub(super) async fn release_batch(&self, topic: &Arc<Topic>, queues: &mut ActiveQueues) -> Result<(), WriteError> {
+        if self.writer.is_degraded() {
+            // The release would only reach memory, so a crash would repeat it under other ids. Only an alarm is worth
+            // that risk.
+            queues.retain(|queue, _| topic.has_held_alarm(*queue));
+        }
         let mut oldest = topic.oldest_held_in_queues(queues, MAX_BATCH_MESSAGES, MAX_BATCH_BYTES);
-        let mut slots = HashSet::new();
-        oldest.retain(|(_, slot)| slots.insert(*slot) || !queues[slot].is_blocked);
+        let mut seen = HashSet::new();
+        oldest.retain(|(_, queue)| seen.insert(*queue) || !queues[queue].is_blocked);
         if oldest.is_empty() {
             return Ok(());
         }
@@ -55,15 +62,12 @@ impl PipelineState {
         self.run_transforms(&mut evaluation).await;
         fault_points::point("release-judged");
 
+        let overtaken = self.find_overtaken(&mut evaluation.routed);
+        outcome.statements.extend(overtaken.statement());
         for results in evaluation.routed.chunk_by(|result, next| result.number == next.number) {
-            let message = &loaded[results[0].number];
-            if results[0].outcome == RouteOutcome::Held {
-                outcome.keep(topic, message, results, &results[0].held_metadata(&evaluation.remembered));
-            } else {
-                outcome.release(message, results);
-            }
+            self.add_outcome(topic, &loaded[results[0].number], results, &evaluation.remembered, &mut outcome);
         }
-        let ReleasedBatch { releases, statements, summaries, has_failed } = outcome;
+        let ReleasedBatch { releases, statements, set_aside, summaries, has_failed } = outcome;
         let states = evaluation.transactions.take(0).filter(StateTransaction::has_writes);
         if !releases.is_empty() || !statements.is_empty() || states.is_some() {
             self.writer.release_with(topic.clone(), releases, statements, states).await?;
@@ -73,16 +77,58 @@ impl PipelineState {
             }
             fault_points::point("release-committed");
         }
-        for (slot, summary) in summaries {
-            let Some(queue) = queues.get_mut(&slot) else { continue };
+        overtaken.mark_in_memory();
+        for (id, set_aside) in set_aside {
+            topic.set_aside(id, set_aside);
+        }
+        for (key, summary) in summaries {
+            let Some(queue) = queues.get_mut(&key) else { continue };
             queue.is_blocked = false;
             for caller in &queue.callers {
                 // The caller may have stopped waiting.
                 let _ = caller.progress.send(summary);
             }
         }
-        queues.retain(|slot, _| has_failed.get(slot) != Some(&true));
+        queues.retain(|key, _| has_failed.get(key) != Some(&true));
         Ok(())
+    }
+
+    /// Adds what the plugins have made of one held message.
+    fn add_outcome(
+        &self,
+        topic: &Topic,
+        message: &LoadedMessage,
+        results: &[RoutedMessage],
+        remembered: &RememberedResults,
+        outcome: &mut ReleasedBatch,
+    ) {
+        let first = &results[0];
+        if first.outcome == RouteOutcome::Held {
+            return outcome.keep(message, results, self.held_metadata(first, remembered));
+        }
+        outcome.count(message, results);
+        if results.len() == 1 && first.is_set_aside() && first.emitted.is_none() {
+            let metadata = self.held_metadata(first, remembered);
+            outcome.set_aside.extend(metadata.set_aside.map(|set_aside| (message.id, set_aside)));
+            return outcome.update(message, &metadata);
+        }
+        for result in results {
+            let mut release = HeldRelease::without_result(message.id);
+            if result.outcome == RouteOutcome::Passed {
+                // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
+                release.body = Some(result.encode());
+            } else if result.is_set_aside() {
+                let (failed, _) = result.retry_start();
+                let mut metadata = self.held_metadata(result, remembered);
+                if let Some(set_aside) = &mut metadata.set_aside {
+                    // The result gets a new id, which puts it behind the later messages of its queue.
+                    set_aside.is_overtaken |= topic.has_held_message_after(message.queue, message.id);
+                }
+                release.body = Some(encode_message(failed, &result.kind, &failed.body));
+                release.held = Some(metadata);
+            }
+            outcome.releases.push(release);
+        }
     }
 
     /// Reads held messages, ready to resume at the filter that each had reached. Those that are unreadable, or whose
@@ -90,12 +136,12 @@ impl PipelineState {
     async fn load_held(
         &self,
         topic: &Topic,
-        oldest: &[(u64, Slot)],
+        oldest: &[(u64, HeldQueueKey)],
         queues: &ActiveQueues,
         outcome: &mut ReleasedBatch,
     ) -> Result<(Vec<LoadedMessage>, Evaluation), StoreError> {
         let ids: Vec<u64> = oldest.iter().map(|(id, _)| *id).collect();
-        let mut unloaded: HashMap<u64, Slot> = oldest.iter().copied().collect();
+        let mut unloaded: HashMap<u64, HeldQueueKey> = oldest.iter().copied().collect();
         let mut loaded = Vec::with_capacity(ids.len());
         let mut routed = Vec::with_capacity(ids.len());
         let consumers = topic.active_consumer_count() as u64;
@@ -111,17 +157,21 @@ impl PipelineState {
                 messages_dropped("subscription_deleted").increment(consumers);
                 continue;
             };
-            let Some(slot) = unloaded.remove(&id) else { continue };
+            let Some(queue) = unloaded.remove(&id) else { continue };
             routed.push(RoutedMessage {
                 step: usize::from(metadata.step),
-                is_discarded_on_fault: queues[&slot].callers.iter().any(|caller| caller.discards == Some(route.id)),
+                first_transform: route.step_after_processors(metadata.processors.into()),
+                arrived_ms: metadata.arrived_ms,
+                is_late: queue.is_late,
+                may_overtake: !queue.is_late && topic.slot_has_set_aside(queue.slot),
+                is_discarded_on_fault: queues[&queue].callers.iter().any(|caller| caller.discards == Some(route.id)),
                 ..RoutedMessage::new(loaded.len(), Arc::new(message), route, kind.into())
             });
-            loaded.push(LoadedMessage { id, slot, metadata });
+            loaded.push(LoadedMessage { id, queue, metadata });
         }
-        for (id, slot) in unloaded {
-            outcome.releases.push(HeldRelease { id, body: None });
-            outcome.summaries.entry(slot).or_default().dropped += 1;
+        for (id, queue) in unloaded {
+            outcome.releases.push(HeldRelease::without_result(id));
+            outcome.summaries.entry(queue).or_default().dropped += 1;
         }
         let mut evaluation = Evaluation::new(routed, Transactions::single());
         for (number, message) in loaded.iter().enumerate() {
@@ -132,37 +182,33 @@ impl PipelineState {
 }
 
 impl ReleasedBatch {
-    fn keep(&mut self, topic: &Topic, message: &LoadedMessage, results: &[RoutedMessage], metadata: &HeldMetadata) {
+    /// Leaves a message in its queue.
+    fn keep(&mut self, message: &LoadedMessage, results: &[RoutedMessage], mut metadata: HeldMetadata) {
         // Only the first message of a queue blocks it.
-        self.has_failed.entry(message.slot).or_insert_with(|| {
-            let mut faults = results.iter().filter_map(|result| result.fault.as_deref());
-            if let Some(fault) = faults.find(|fault| **fault != PluginFault::Stopped) {
-                topic.set_held_error(message.id, &fault.to_string());
-            }
-            !results[0].has_read_undone_keys
-        });
+        self.has_failed.entry(message.queue).or_insert(!results[0].has_read_undone_keys);
+        metadata.error = results.iter().find_map(RoutedMessage::error).or_else(|| message.metadata.error.clone());
+        metadata.set_aside = message.metadata.set_aside.filter(|_| message.queue.is_late);
+        self.update(message, &metadata);
+    }
+
+    fn update(&mut self, message: &LoadedMessage, metadata: &HeldMetadata) {
         if *metadata != message.metadata {
-            let json = serde_json::to_string(metadata).expect("invariant: strings always serialize");
-            let values = vec![Value::Text(json), Value::Int(message.id.cast_signed())];
-            self.statements
-                .push(Statement { sql: "UPDATE msg SET held = ? WHERE id = ? AND held IS NOT NULL", values });
+            self.statements.push(metadata.update_statement(message.id));
         }
     }
 
-    fn release(&mut self, message: &LoadedMessage, results: &[RoutedMessage]) {
+    /// Counts a message that leaves its queue.
+    fn count(&mut self, message: &LoadedMessage, results: &[RoutedMessage]) {
         let has_outcome = |outcome| results.iter().any(|result| result.outcome == outcome);
-        let summary = self.summaries.entry(message.slot).or_default();
+        let summary = self.summaries.entry(message.queue).or_default();
         if has_outcome(RouteOutcome::Discarded) {
             summary.discarded += 1;
         } else if has_outcome(RouteOutcome::Passed) {
             summary.passed += 1;
+        } else if results.iter().any(RoutedMessage::is_set_aside) {
+            summary.set_aside += 1;
         } else {
             summary.dropped += 1;
         }
-        // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
-        self.releases.extend(results.iter().map(|result| HeldRelease {
-            id: message.id,
-            body: (result.outcome == RouteOutcome::Passed).then(|| result.encode()),
-        }));
     }
 }

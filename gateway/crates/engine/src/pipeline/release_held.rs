@@ -19,9 +19,8 @@ use tokio::sync::mpsc;
 use super::evaluation::{Evaluation, NewlyHeld};
 use super::routing::MAX_HEADER_BYTES;
 use super::{Pipeline, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::backlog::{Topic, TopicKey};
+use crate::backlog::{HeldQueueKey, Topic, TopicKey};
 use crate::consumer;
-use crate::consumer::Slot;
 use crate::routing_table::SubscriptionRoute;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
@@ -39,15 +38,27 @@ pub struct ReleaseSummary {
     pub dropped: u64,
     /// Messages that failed again and were deleted on request.
     pub discarded: u64,
-    /// Messages that the subscriptions still hold.
+    /// Messages that failed again and were set aside.
+    pub set_aside: u64,
+    /// Messages that the subscriptions still hold, including those that are set aside.
     pub held: u64,
 }
 
 /// A request to release the queues of a topic whose oldest message belongs to one of these subscriptions.
 pub(super) struct ReleaseRequest {
     topic: Arc<Topic>,
-    subscriptions: Vec<u64>,
+    /// Each with the plugins whose messages stay set aside, if any do.
+    subscriptions: Vec<(u64, Option<u32>)>,
     caller: ReleaseCaller,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReleaseKind {
+    /// Leaves out the messages that the current plugins have set aside, because they would fail again.
+    Due,
+    All,
+    /// Also deletes this subscription's messages that fail again.
+    Discard(u64),
 }
 
 /// A caller that waits for a release.
@@ -60,7 +71,7 @@ pub(super) struct ReleaseCaller {
 }
 
 /// The queues of a topic that are being released.
-pub(super) type ActiveQueues = HashMap<Slot, ActiveQueue>;
+pub(super) type ActiveQueues = HashMap<HeldQueueKey, ActiveQueue>;
 
 #[derive(Default)]
 pub(super) struct ActiveQueue {
@@ -86,27 +97,34 @@ impl Pipeline {
     /// Other subscriptions' messages in the same queues are released too. A queue that starts with another
     /// subscription's message is left to that subscription's release.
     pub async fn release(&self, tenant: &Tenant, subscriptions: impl IntoIterator<Item = u64>) -> ReleaseSummary {
-        self.run_release(tenant, subscriptions, None).await
+        self.run_release(tenant, subscriptions, ReleaseKind::All).await
+    }
+
+    /// Like [`Pipeline::release`], without the messages that the subscription's current plugins have set aside.
+    pub async fn release_due(&self, tenant: &Tenant, subscription: u64) -> ReleaseSummary {
+        self.run_release(tenant, [subscription], ReleaseKind::Due).await
     }
 
     /// Like [`Pipeline::release`], but deletes the subscription's messages on which a plugin fails again. They stay if
     /// the plugin cannot be called, because that says nothing about the messages.
     pub async fn discard_failing(&self, tenant: &Tenant, subscription: u64) -> ReleaseSummary {
-        self.run_release(tenant, [subscription], Some(subscription)).await
+        self.run_release(tenant, [subscription], ReleaseKind::Discard(subscription)).await
     }
 
     async fn run_release(
         &self,
         tenant: &Tenant,
         subscriptions: impl IntoIterator<Item = u64>,
-        discards: Option<u64>,
+        kind: ReleaseKind,
     ) -> ReleaseSummary {
         let routes = subscriptions.into_iter().filter_map(|subscription| self.0.routes.get(tenant, subscription));
         let routes: Vec<Arc<SubscriptionRoute>> = routes.collect();
-        let mut by_topic: BTreeMap<&TopicKey, Vec<u64>> = BTreeMap::new();
+        let mut by_topic: BTreeMap<&TopicKey, Vec<_>> = BTreeMap::new();
         for route in &routes {
-            by_topic.entry(&route.topic).or_default().push(route.id);
+            let except_plugins = (kind == ReleaseKind::Due).then(|| route.plugins_fingerprint());
+            by_topic.entry(&route.topic).or_default().push((route.id, except_plugins));
         }
+        let discards = if let ReleaseKind::Discard(subscription) = kind { Some(subscription) } else { None };
         let (progress, mut progress_receiver) = mpsc::unbounded_channel();
         let requests = self.queue(tenant).release_requests.clone();
         for (topic, subscriptions) in by_topic {
@@ -117,10 +135,11 @@ impl Pipeline {
         }
         drop(progress);
         let mut released = ReleaseSummary::default();
-        while let Some(ReleaseSummary { passed, dropped, discarded, .. }) = progress_receiver.recv().await {
+        while let Some(ReleaseSummary { passed, dropped, discarded, set_aside, .. }) = progress_receiver.recv().await {
             released.passed += passed;
             released.dropped += dropped;
             released.discarded += discarded;
+            released.set_aside += set_aside;
         }
         let held = routes.iter().map(|route| self.0.topics.held_statistics(&route.topic, route.id).messages);
         ReleaseSummary { held: held.sum(), ..released }
@@ -144,10 +163,13 @@ impl PendingReleases {
     /// Adds the queues of the requests received since the last batch.
     fn resolve_requests(&mut self) {
         for ReleaseRequest { topic, subscriptions, caller } in self.requests.drain(..) {
-            for slot in subscriptions.iter().flat_map(|leader| topic.queues_led_by(*leader)) {
+            for (subscription, except_plugins) in &subscriptions {
+                topic.requeue_set_aside(*subscription, *except_plugins);
+            }
+            for key in subscriptions.iter().flat_map(|(leader, _)| topic.queues_led_by(*leader)) {
                 let (_, queues) =
                     self.topics.entry(topic.id).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
-                let queue = queues.entry(slot).or_insert(ActiveQueue { callers: Vec::new(), is_blocked: true });
+                let queue = queues.entry(key).or_insert(ActiveQueue { callers: Vec::new(), is_blocked: true });
                 queue.callers.push(caller.clone());
             }
         }
@@ -219,7 +241,7 @@ impl PipelineState {
         routed.outcome = RouteOutcome::Held;
         if let Some(topic) = self.topics.get(&routed.route.topic) {
             let (_, slots) = queues.entry(topic.id).or_insert_with(|| (topic, ActiveQueues::default()));
-            slots.entry(consumer::slot_of(&routed.message.source)).or_default();
+            slots.entry(HeldQueueKey::of_slot(consumer::slot_of(&routed.message.source))).or_default();
         }
     }
 

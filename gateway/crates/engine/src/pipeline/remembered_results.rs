@@ -1,14 +1,17 @@
 //! Keeps the results of transforms that may keep state in their instance.
 //!
 //! A retry of a held message runs the transforms from the original again. Such a transform would then see the message
-//! twice, so its result is stored with the message, and reused while the transform and its input are the same.
+//! twice, so its result is stored with the message, and reused while the transform and its input are the same. For
+//! a message that is set aside, this also applies to transforms with stored state, whose changes then stay.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use tidegate_base::digest::sha256_hex;
+use tidegate_base::message::Message;
 use tidegate_plugin::{NewBody, PluginInstance};
 
 use super::RoutedMessage;
@@ -27,6 +30,10 @@ struct CurrentResult {
     plugin: u32,
     input: Bytes,
     output: NewBody,
+    /// See [`RoutedMessage::emitted`].
+    emitted: Option<Arc<Message>>,
+    /// Whether the transform forgets the call if the message is held.
+    is_undoable: bool,
 }
 
 impl RememberedResults {
@@ -51,15 +58,26 @@ impl RememberedResults {
     }
 
     /// Call this before `output` replaces the message's body.
-    pub(super) fn record(&mut self, routed: &RoutedMessage, transform: &PluginInstance, output: &NewBody) {
-        let input = routed.message.body.clone();
-        let result = CurrentResult { plugin: transform.fingerprint(), input, output: output.clone() };
+    pub(super) fn record(
+        &mut self,
+        routed: &RoutedMessage,
+        transform: &PluginInstance,
+        output: &NewBody,
+        is_undoable: bool,
+    ) {
+        let result = CurrentResult {
+            plugin: transform.fingerprint(),
+            input: routed.message.body.clone(),
+            output: output.clone(),
+            emitted: routed.emitted.as_ref().map(|(message, _)| message.clone()),
+            is_undoable,
+        };
         self.current.entry(routed.number).or_default().push(result);
     }
 
     /// The results to store with a held message.
     pub(super) fn to_store(&self, routed: &RoutedMessage) -> Vec<HeldResult> {
-        let encode = |CurrentResult { plugin, input, output }: &CurrentResult| HeldResult {
+        let encode = |CurrentResult { plugin, input, output, .. }: &CurrentResult| HeldResult {
             plugin: *plugin,
             input: sha256_hex(input),
             body: (output.bytes != *input).then(|| STANDARD.encode(&output.bytes)),
@@ -69,6 +87,14 @@ impl RememberedResults {
             routed.route.transforms.iter().any(|transform| transform.fingerprint() == result.plugin)
         };
         let unused = self.stored.get(&routed.number).into_iter().flatten().filter(is_in_route).cloned();
-        self.current.get(&routed.number).into_iter().flatten().map(encode).chain(unused).collect()
+        let emitted = routed.emitted.as_ref().map(|(message, _)| Arc::as_ptr(message));
+        let is_needed = |result: &&CurrentResult| {
+            if routed.is_set_aside() {
+                result.emitted.as_ref().map(Arc::as_ptr) == emitted
+            } else {
+                !result.is_undoable
+            }
+        };
+        self.current.get(&routed.number).into_iter().flatten().filter(is_needed).map(encode).chain(unused).collect()
     }
 }

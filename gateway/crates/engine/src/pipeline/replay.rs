@@ -21,7 +21,7 @@ use super::evaluation::{Evaluation, ReplayContext, Transactions};
 use super::state_joining::StateJoiner;
 use super::timers::{MIN_TICK, timer_event};
 use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage, SubscriptionSelector};
-use crate::backlog::{HeldResult, TopicKey, TopicMessage};
+use crate::backlog::{HeldResult, TopicKey, TopicMessage, TopicRegistry};
 use crate::routing_table::SubscriptionRoute;
 use crate::subscription_state::{ReplayState, SubscriptionState};
 use crate::writer::WriteError;
@@ -102,8 +102,10 @@ impl ReplayEvaluator {
     ) -> Result<Self, EvaluationError> {
         let pipeline = pipeline.0.clone();
         let mut instances = ReplayInstances::new(pipeline.plugins.clone());
-        let routes: BTreeMap<_, _> =
-            originals.iter().map(|original| (original.id, Arc::new(copy_route(original, &mut instances)))).collect();
+        let routes: BTreeMap<_, _> = originals
+            .iter()
+            .map(|original| (original.id, Arc::new(copy_route(original, &pipeline.topics, &mut instances))))
+            .collect();
         if instances.count() > MAX_INSTANCES {
             return Err(EvaluationError::TooManyInstances);
         }
@@ -157,7 +159,7 @@ impl ReplayEvaluator {
         due.min().map(|due_ms| due_ms.max(self.earliest_tick_ms))
     }
 
-    /// Returns how many faults `onFault` has dropped or passed since the last call.
+    /// Returns how many faults `onFault` has skipped or passed since the last call.
     pub fn take_ignored_faults(&mut self) -> u64 {
         std::mem::take(&mut self.ignored_faults)
     }
@@ -326,16 +328,23 @@ impl ReplayEvaluator {
     }
 }
 
-fn copy_route(original: &SubscriptionRoute, instances: &mut ReplayInstances) -> SubscriptionRoute {
+fn copy_route(
+    original: &SubscriptionRoute,
+    topics: &TopicRegistry,
+    instances: &mut ReplayInstances,
+) -> SubscriptionRoute {
     // No topic has this name, so live consumers do not count the replay's drops as theirs.
     let name = format!("replay of {}", original.topic.name).into();
     let topic = Arc::new(TopicKey { tenant: original.topic.tenant.clone(), name, non_persistent: false });
     let mut copy_all = |originals: &[PluginInstance]| originals.iter().map(|plugin| instances.copy(plugin)).collect();
+    let mut route = original.without_canary(None);
+    // The default depends on the topic.
+    route.extension.on_fault = Some(original.on_fault(topics));
     SubscriptionRoute {
         topic,
         filters: copy_all(&original.filters),
         transforms: copy_all(&original.transforms),
-        ..original.without_canary(None)
+        ..route
     }
 }
 

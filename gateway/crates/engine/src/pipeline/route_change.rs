@@ -1,4 +1,4 @@
-//! Replaces the plugins of a subscription, and carries over its held messages and the state of its processors.
+//! Replaces the plugins of a subscription, and carries over its held messages and the state of its plugins.
 //!
 //! Both refer to plugins by position: a held message has the number of filters that it has passed, and a state has the
 //! index of its processor. The change therefore runs in the tenant's task, between two batches, and renumbers them in
@@ -103,6 +103,7 @@ impl PipelineState {
         let moves = StateTransaction::new(TransactionKind::Internal);
         if let Some(state) = self.routes.existing_state(tenant, route.id) {
             state.move_processors(&moves, |step| positions.get(step).copied().flatten());
+            state.inherit_across_versions(&moves, &old, &route);
         }
         self.writer.commit(Change { states: Some(moves), ..Change::writing_rows(statements) }).await?;
         update_selector();
@@ -157,11 +158,11 @@ fn resume_step(step: usize, (old_implicit, old): FilterChain<'_>, (new_implicit,
     new_implicit + old.iter().zip(new).take(passed).take_while(is_unchanged).count()
 }
 
-/// The step after the last filter with state that a message has passed and that is still there. Such a filter would take
-/// the message for a repeat, so the message skips it, and with it any changed filter before it.
+/// The step after the last filter with state that a message has passed and that is still there, in any version. Such a
+/// filter would take the message for a repeat, so the message skips it, and with it any changed filter before it.
 fn step_after_stateful(passed: &[PluginInstance], new: &[PluginInstance]) -> usize {
     let stateful = passed.iter().filter(|filter| filter.uses_store() || filter.has_instance_state());
-    let positions = stateful.filter_map(|filter| new.iter().position(|other| other == filter));
+    let positions = stateful.filter_map(|filter| new.iter().position(|other| other.is_version_of(filter)));
     positions.max().map_or(0, |position| position + 1)
 }
 

@@ -6,10 +6,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use tidegate_base::message::Message;
-use tidegate_plugin::{CachedVerdicts, World};
+use tidegate_plugin::{CachedVerdicts, PluginInstance, World};
 
 use super::{PipelineLimits, PipelineRequest, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
 use crate::audit::AUDIT;
+use crate::backlog::{SlotStatus, Topic};
 use crate::consumer;
 use crate::routing_table::SubscriptionRoute;
 use crate::state_message::STATES;
@@ -66,14 +67,14 @@ impl PipelineState {
         let PipelineLimits { fan_out_messages, fan_out_bytes, .. } = self.limits;
         let (mut messages, mut bytes) = (0, 0);
         let mut only_watched = Vec::new();
-        let mut add = |message: &Arc<Message>, held: bool, candidate: RoutedMessage| {
+        let mut add = |message: &Arc<Message>, status: SlotStatus, candidate: RoutedMessage| {
             messages += 1;
             bytes += message.body.len();
             if messages > fan_out_messages || bytes > fan_out_bytes {
                 return Err(WriteError::FanOut { messages: fan_out_messages, bytes: fan_out_bytes });
             }
-            let outcome = if held { RouteOutcome::Held } else { RouteOutcome::Passed };
-            routed.push(RoutedMessage { outcome, ..candidate });
+            let outcome = if status == SlotStatus::Blocked { RouteOutcome::Held } else { RouteOutcome::Passed };
+            routed.push(RoutedMessage { outcome, may_overtake: status == SlotStatus::HasSetAside, ..candidate });
             Ok(())
         };
         for message in &request.messages {
@@ -85,9 +86,11 @@ impl PipelineState {
             let catch_all = catch_all.map(|route| (route, message.api.as_str().to_owned().into()));
             for (route, kind) in selected.chain(catch_all) {
                 let Some(topic) = self.topics.get_including_idle(&route.topic) else {
-                    // Processors work on stored messages, and watching must not change their state.
+                    // Watching must not change any state. Processors work on stored messages, and the gateway cannot
+                    // discard the changes to an instance.
                     if self.topics.watchers().is_watched(&route.topic)
                         && !route.has_processors()
+                        && !route.filters.iter().chain(&route.transforms).any(PluginInstance::has_instance_state)
                         && only_watched.len() < MAX_PART_MESSAGES
                     {
                         let candidate = RoutedMessage::new(index, message.clone(), route, kind);
@@ -95,20 +98,20 @@ impl PipelineState {
                     }
                     continue;
                 };
-                let held = topic.has_held_messages(consumer::slot_of(&message.source));
-                if held || !self.is_dropped(message, &route, &cached_verdicts) {
-                    add(message, held, RoutedMessage::new(index, message.clone(), route, kind))?;
+                let status = slot_status(&topic, &route, message);
+                if status != SlotStatus::Clear || !self.is_dropped(message, &route, &cached_verdicts) {
+                    add(message, status, RoutedMessage::new(index, message.clone(), route, kind))?;
                 }
             }
         }
         for (subscription, message) in &request.notifications {
             let Some(route) = self.routes.get(&message.tenant, *subscription) else { continue };
             let Some(topic) = self.topics.get_including_idle(&route.topic) else { continue };
-            let held = topic.has_held_messages(consumer::slot_of(&message.source));
+            let status = slot_status(&topic, &route, message);
             let kind = message.api.as_str().to_owned().into();
             add(
                 message,
-                held,
+                status,
                 RoutedMessage { is_notification: true, ..RoutedMessage::new(index, message.clone(), route, kind) },
             )?;
         }
@@ -156,4 +159,8 @@ impl PipelineState {
         }
         true
     }
+}
+
+fn slot_status(topic: &Topic, route: &SubscriptionRoute, message: &Message) -> SlotStatus {
+    topic.slot_status(consumer::slot_of(&message.source), route.id, || route.plugins_fingerprint())
 }

@@ -9,6 +9,7 @@ use tidegate_base::message::{Action, ApiName, Message, Tenant};
 use tokio::time::Instant;
 
 use super::evaluation::{Evaluation, Transactions};
+use super::overtaking::mark_overtaken_in_batch;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::backlog::{MissedTopics, TopicMessage};
 use crate::consumer::slot_of;
@@ -21,6 +22,8 @@ use crate::writer::Change;
 pub(super) const MIN_TICK: Duration = Duration::from_millis(100);
 /// How long a timer waits after a fault, or while its plugin is loading or its source has held messages.
 const RETRY_DELAY_MS: i64 = 2_000;
+/// How long expired keys are kept at a time, while held messages wait that may have arrived before the expiry.
+const KEY_DELAY_MS: i64 = 60_000;
 
 impl PipelineState {
     /// When the tenant's next timer is due.
@@ -34,7 +37,11 @@ impl PipelineState {
         let per_second = self.limits.wakeups_per_second;
         let per_tick = per_second.div_ceil(Duration::from_secs(1).div_duration_f32(MIN_TICK).round() as u32);
         for (route, state) in self.routes.states(tenant) {
-            let due = state.take_due(self.topics.now_ms(), per_tick as usize);
+            let now_ms = self.topics.now_ms();
+            if self.topics.get(&route.topic).is_some_and(|topic| topic.has_blocked_slots()) {
+                state.keep_expired_keys(now_ms, now_ms + KEY_DELAY_MS, self.limits.state);
+            }
+            let due = state.take_due(now_ms, per_tick as usize);
             if !due.is_empty() {
                 self.wake_sources(&route, &state, due).await;
             }
@@ -68,6 +75,7 @@ impl PipelineState {
         let routed = timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key)).collect();
         let mut evaluation = Evaluation::new(routed, Transactions::single());
         self.run_transforms(&mut evaluation).await;
+        mark_overtaken_in_batch(&mut evaluation.routed);
         let missed = Some(MissedTopics::default());
         let mut failed = HashSet::new();
         let mut messages = Vec::new();

@@ -115,7 +115,9 @@ impl PipelineState {
         let kind = &routed.kind;
         let (message, held) = match routed.outcome {
             RouteOutcome::Passed => (&routed.message, None),
-            RouteOutcome::Held => (&routed.original, Some(routed.held_metadata(remembered))),
+            RouteOutcome::Held | RouteOutcome::SetAside(_) => {
+                (routed.retry_start().0, Some(self.held_metadata(routed, remembered)))
+            }
             RouteOutcome::Dropped | RouteOutcome::Discarded => return Ok(None),
         };
         let body = match last {

@@ -28,11 +28,21 @@ pub(crate) struct CallContext {
     /// The transaction that the call's changes belong to.
     pub(crate) transaction: Arc<SharedTransaction>,
     pub(crate) origin: WriteOrigin,
-    /// The time by which keys expire and timers are due: backlog time, or in a replay that of the message.
+    /// The time by which keys expire and timers are due: the backlog time of the message's arrival, or in a replay the
+    /// message's own time.
     pub(crate) now_ms: i64,
+    /// Whether the call's changes are discarded.
+    pub(crate) is_read_only: bool,
 }
 
 impl CallStore {
+    /// Whether the source's timer was due when the message arrived.
+    pub(crate) fn is_timer_due(&self, index: usize, source: &SourceId) -> bool {
+        let CallContext { transaction, now_ms, .. } = &self.calls[index];
+        let state = self.state.read(transaction, &(self.scope.stored(false), source.clone()));
+        state.wake_ms.is_some_and(|wake_ms| wake_ms <= *now_ms)
+    }
+
     /// Applies the changes of one call, or none of them if they exceed a limit.
     pub(crate) fn apply(
         &self,
@@ -40,7 +50,10 @@ impl CallStore {
         source_state: Option<(&SourceId, SourceState)>,
         keys: Vec<KeyWrite>,
     ) -> Result<(), PluginFault> {
-        let CallContext { transaction, origin, now_ms } = &self.calls[index];
+        let CallContext { transaction, origin, now_ms, is_read_only } = &self.calls[index];
+        if *is_read_only {
+            return Ok(());
+        }
         let source_state = source_state.map(|(source, state)| ((self.scope.stored(false), source.clone()), state));
         let keys = keys.into_iter().map(|write| key_entry(self.scope, write, *now_ms));
         let changes = source_state.into_iter().chain(keys).collect();

@@ -14,6 +14,7 @@
 //! and the cause of the refusal nearly always applies to them as well.
 
 mod call_store;
+mod inheritance;
 mod inspection;
 mod replay;
 mod saving;
@@ -104,7 +105,7 @@ impl SubscriptionState {
         result
     }
 
-    /// Deletes the state of the filters and transforms that are not in this route, or were not in the previous one.
+    /// Deletes the state of the filters and transforms that are not in this route.
     pub(crate) fn follow_route(self: &Arc<Self>, route: &SubscriptionRoute) {
         if self.pool.keeps_replaced.load(Relaxed) {
             self.entries.lock().derived_scopes = None;
@@ -112,15 +113,12 @@ impl SubscriptionState {
         }
         let scopes = StateScope::all_derived(route);
         let previous = self.entries.lock().derived_scopes.replace(scopes.clone());
-        if previous.as_ref() == Some(&scopes) {
-            return;
+        if previous.as_ref() != Some(&scopes) {
+            self.delete(|key| {
+                let (scope, _) = StateScope::from_stored(key.0);
+                scope.is_derived() && !scopes.contains(&scope)
+            });
         }
-        // A batch that was still on the old route may have left entries in a scope that now comes back.
-        let is_kept = |scope| scopes.contains(&scope) && previous.as_ref().is_none_or(|before| before.contains(&scope));
-        self.delete(|key| {
-            let (scope, _) = StateScope::from_stored(key.0);
-            scope.is_derived() && !is_kept(scope)
-        });
     }
 
     /// Deletes a part of a plugin's state with the next commit. No transaction may be open.
@@ -274,6 +272,14 @@ impl SubscriptionState {
     /// See [`StateTable::take_due`].
     pub(crate) fn take_due(&self, now_ms: i64, limit: usize) -> Vec<StateKey> {
         self.update(|entries| entries.table.take_due(now_ms, limit))
+    }
+
+    /// See [`StateTable::keep_expired_keys`]. Does nothing once the keys could take the space of live ones.
+    pub(crate) fn keep_expired_keys(&self, now_ms: i64, until_ms: i64, limits: StateLimits) {
+        let mut entries = self.entries.lock();
+        if limits.has_spare_capacity(entries.usage().bytes, self.pool.bytes.load(Relaxed)) {
+            entries.table.keep_expired_keys(now_ms, until_ms);
+        }
     }
 
     /// See [`StateTable::postpone`].

@@ -8,8 +8,8 @@ use crate::routing_table::SubscriptionRoute;
 /// The entries of one plugin. Scopes are stored, so how they are computed must not change.
 ///
 /// A processor's scope is its index among the transforms, and its state moves when that changes. The scope of a filter
-/// or transform is derived from its name, version and settings. So its state stays while its neighbours change, ends
-/// when it changes itself, and is kept by a canary that is promoted.
+/// or transform is derived from its name, version and settings. So its state stays while its neighbours change, and a
+/// canary has its own. Another version with the same settings starts with a copy (`inheritance.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct StateScope(usize);
 

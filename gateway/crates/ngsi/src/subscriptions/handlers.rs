@@ -12,6 +12,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_base::time::timestamps;
 use tidegate_engine::audit::{self, View};
+use tidegate_engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_engine::subscription_plugin_loader::{
@@ -240,9 +241,20 @@ pub(crate) async fn update(
         let after = audit_view(&settings.fields, route.as_ref().or(active.as_deref()));
         (Some(audit_view(&old.fields, active.as_deref())), Some(after))
     });
-    app.writer.commit_rows(statements).await?;
     if let Some(route) = route {
-        app.routes.replace(Arc::new(route));
+        // These subscriptions have no processors, and the selector does not depend on the route.
+        let change = RouteChange {
+            route: Arc::new(route),
+            statements,
+            orphaned_state: OrphanedState::Discard,
+            update_selector: Box::new(|| ()),
+        };
+        // Without a route, the subscription has been deleted, and there is nothing to update.
+        if let Err(RouteChangeError::Refused(error)) = app.pipeline.change_route(change).await {
+            return Err(error.into());
+        }
+    } else {
+        app.writer.commit_rows(statements).await?;
     }
     app.subscriptions.update(&subscription, settings);
     app.timer_wakeup.notify_one();

@@ -106,7 +106,7 @@ async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>
                     app.routes.replace(Arc::new(route));
                 }
                 drop(guard);
-                app.pipeline.release(tenant, [subscription.row_id]).await;
+                app.pipeline.release_due(tenant, subscription.row_id).await;
             }
             Some(Err(error)) => {
                 tracing::error!(

@@ -55,6 +55,12 @@ pub enum PluginFault {
 }
 
 impl PluginFault {
+    /// Whether the plugin was called for the message. Other faults say nothing about the message.
+    #[must_use]
+    pub fn is_from_call(&self) -> bool {
+        !matches!(self, Self::Stopped | Self::Loading | Self::Quarantined(_) | Self::Unavailable(_))
+    }
+
     /// All values of [`PluginFault::kind`].
     pub const KINDS: [&str; 10] = [
         "trap",

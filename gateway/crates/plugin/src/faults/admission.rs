@@ -13,6 +13,7 @@ fn failure_policy(instance: &PluginInstance) -> FailurePolicy {
     match (instance.plugin().world(), &instance.plugin().id().tenant) {
         (World::Decoder, Some(_)) => FailurePolicy::UploadedDecoder,
         (World::Decoder, None) | (World::Driver, _) => FailurePolicy::NeverQuarantined,
+        _ if instance.2.sets_failures_aside => FailurePolicy::SettingAside,
         _ => FailurePolicy::Subscription,
     }
 }
@@ -85,7 +86,9 @@ pub(crate) fn record_failed_call<M: CallInput>(
     let first = messages[0].source();
     let policy = failure_policy(instance);
     let is_source_known = match policy {
-        FailurePolicy::Subscription => messages.iter().all(|message| message.source() == first),
+        FailurePolicy::Subscription | FailurePolicy::SettingAside => {
+            messages.iter().all(|message| message.source() == first)
+        }
         // An input must learn which message it is before the source is excluded, in order to set it aside.
         FailurePolicy::UploadedDecoder | FailurePolicy::NeverQuarantined => messages.len() == 1,
     };
@@ -109,8 +112,9 @@ pub(crate) fn record_sources<C: PluginCall>(
         return;
     }
     // A decoder's errors usually mean bad payloads, and cost no more than a success. A rule must act again as soon
-    // as its values are usable.
-    let counts_refusals = !matches!(instance.plugin().world(), World::Decoder | World::Driver | World::Rule);
+    // as its values are usable. Good messages may follow those that are set aside.
+    let counts_refusals = !instance.2.sets_failures_aside
+        && !matches!(instance.plugin().world(), World::Decoder | World::Driver | World::Rule);
     let mut has_succeeded = false;
     let mut quarantine_cause = None;
     let mut failures = instance.0.usage.failures();

@@ -5,6 +5,9 @@
 //! crashed. It is quarantined only if it works for no source. Even then it is tried on other sources, and one success
 //! ends the quarantine.
 //!
+//! A subscription that sets failed messages aside must get past them to the good ones. The errors that its plugins
+//! return never count, and a restricted plugin is still called for it until crashes have used up a share of the time.
+//!
 //! The errors that a decoder returns never count, and its input limits the time that crashes take
 //! (`tidegate_input::worker::scheduler`). The built-in decoders bound their work, so that a hostile payload gives an
 //! error instead of a timeout.
@@ -23,6 +26,8 @@ const MAX_SOURCES: usize = 50_000;
 const TRIAL_SHARE: f64 = 0.25;
 /// Replaces [`TRIAL_SHARE`] once a quarantine has outlasted one restriction.
 const RENEWED_TRIAL_SHARE: f64 = 0.02;
+/// The share of a restriction that [`FailurePolicy::SettingAside`] may spend on further crashes of known sources.
+const REPEAT_SHARE: f64 = 0.1;
 /// A window lasts at least this many times as long as its timeouts, or too few long ones would fit into it. The factor
 /// exceeds four, because an input pauses a decoder so that its crashes take a quarter of the time.
 const WINDOW_PER_TIMEOUT: u32 = 5;
@@ -32,10 +37,18 @@ const WINDOW_PER_TIMEOUT: u32 = 5;
 pub(crate) enum FailurePolicy {
     /// The plugin of a subscription or rule, which delays its tenant's other messages while it runs.
     Subscription,
+    /// Like `Subscription`, if the failed messages are set aside.
+    SettingAside,
     /// An uploaded decoder. Its input limits the time that crashes take, so only a quarantine restricts it.
     UploadedDecoder,
     /// A built-in decoder, which unrelated inputs share, or a driver, which must recover without a person.
     NeverQuarantined,
+}
+
+impl FailurePolicy {
+    fn is_decoder(self) -> bool {
+        matches!(self, Self::UploadedDecoder | Self::NeverQuarantined)
+    }
 }
 
 /// The latest result for a source.
@@ -75,6 +88,8 @@ struct Restriction {
     until: Instant,
     /// The time that is left for sources without a result.
     trial_time: Duration,
+    /// The time that is left for the other sources; see [`REPEAT_SHARE`].
+    repeat_time: Duration,
 }
 
 /// The recent results of one plugin in one tenant.
@@ -113,8 +128,9 @@ impl FailureTracker {
         }
         self.last_crash = Some(crash.fault.clone());
         let previous = crash.source.and_then(|source| self.set(source, SourceResult::Crashed));
-        if let (Some(restriction), None) = (&mut self.restriction, previous) {
-            restriction.trial_time = restriction.trial_time.saturating_sub(crash.duration);
+        if let Some(Restriction { trial_time, repeat_time, .. }) = &mut self.restriction {
+            let time_left = if previous.is_some() { repeat_time } else { trial_time };
+            *time_left = time_left.saturating_sub(crash.duration);
         }
         if !self.crashes.record(limits, now) {
             if matches!(crash.fault, PluginFault::Deadline) {
@@ -124,11 +140,11 @@ impl FailureTracker {
         }
         let is_broken = self.working_sources == 0
             && match crash.policy {
-                FailurePolicy::Subscription => true,
+                FailurePolicy::Subscription | FailurePolicy::SettingAside => true,
                 FailurePolicy::UploadedDecoder => self.sources.len() > 1,
                 FailurePolicy::NeverQuarantined => false,
             };
-        if self.restriction.is_none() && (is_broken || crash.policy == FailurePolicy::Subscription) {
+        if self.restriction.is_none() && (is_broken || !crash.policy.is_decoder()) {
             self.restrict(TRIAL_SHARE, limits, now);
         }
         is_broken
@@ -163,10 +179,14 @@ impl FailureTracker {
         is_quarantined: bool,
         limits: &PluginLimits,
     ) -> bool {
-        let is_decoder = policy != FailurePolicy::Subscription;
+        let is_decoder = policy.is_decoder();
+        let sets_aside = policy == FailurePolicy::SettingAside;
         match self.sources.get(&self.key_of(source)) {
             Some(SourceResult::Succeeded) => true,
-            Some(SourceResult::Refused) => !is_quarantined,
+            Some(SourceResult::Refused) => sets_aside || !is_quarantined,
+            Some(SourceResult::Crashed) if sets_aside => {
+                self.restriction.as_ref().is_none_or(|restriction| !restriction.repeat_time.is_zero())
+            }
             // In each period a decoder may crash again, to get past bad messages to the good ones behind them.
             Some(SourceResult::Crashed) => {
                 is_decoder && (!is_quarantined || self.crashes.count < limits.quarantine_faults)
@@ -191,7 +211,11 @@ impl FailureTracker {
 
     fn restrict(&mut self, trial_share: f64, limits: &PluginLimits, now: Instant) {
         let period = period(limits);
-        self.restriction = Some(Restriction { until: now + period, trial_time: period.mul_f64(trial_share) });
+        self.restriction = Some(Restriction {
+            until: now + period,
+            trial_time: period.mul_f64(trial_share),
+            repeat_time: period.mul_f64(trial_share.min(REPEAT_SHARE)),
+        });
     }
 
     fn key_of(&self, source: &SourceId) -> u32 {
@@ -226,7 +250,7 @@ fn period(limits: &PluginLimits) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::FailurePolicy::{NeverQuarantined, Subscription, UploadedDecoder};
+    use super::FailurePolicy::{NeverQuarantined, SettingAside, Subscription, UploadedDecoder};
     use super::*;
 
     fn limits() -> PluginLimits {
@@ -319,6 +343,19 @@ mod tests {
         assert!(!is_quarantined);
         assert_eq!(admitted(&mut tracker, false, start), "cde");
         assert_eq!(admitted(&mut tracker, false, start + Duration::from_secs(10)), "abcde");
+    }
+
+    #[test]
+    fn a_source_whose_messages_are_set_aside_is_excluded_only_by_the_time_of_its_crashes() {
+        let start = Instant::now();
+        let (mut tracker, is_quarantined) = replay("a! a! a!", SettingAside, start);
+        let admits = |tracker: &FailureTracker, source: &str| {
+            tracker.admits(&source.into(), SettingAside, is_quarantined, &limits())
+        };
+        assert!(admits(&tracker, "a"));
+        crash(&mut tracker, "a", SettingAside, start);
+        assert!(!admits(&tracker, "a"), "one second is a tenth of the period");
+        assert!(admits(&tracker, "b"));
     }
 
     #[test]

@@ -21,9 +21,10 @@ use tidegate_core::output_powers::check_subscription_change;
 use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
-use tidegate_core::subscriptions::subscription_changes::{active_view, update_statement};
+use tidegate_core::subscriptions::subscription_changes::{SubscriptionError, active_view, update_statement};
 use tidegate_engine::audit::Actor;
 use tidegate_engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
+use tidegate_engine::pipeline::{OrphanedState, RouteChange};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef, PreviousPlugin};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
@@ -314,10 +315,15 @@ async fn store_and_activate(
     let statement = update_statement(tenant, &subscription, &route.extension);
     subscription.audit_change(active_view(app, tenant, route.id), Some(subscription.audit_view(&route.extension)));
     fault_points::point("canary-changing");
-    app.writer.commit_rows(vec![statement]).await?;
-    fault_points::point("canary-changed");
-    // Deleting the source device also deletes the subscription, which may have happened during the commit.
-    if app.routes.replace(route.clone()) { Ok(route) } else { Err(not_found()) }
+    let change = RouteChange {
+        route: route.clone(),
+        statements: vec![statement],
+        // Only a plugin of the same name can replace a processor.
+        orphaned_state: OrphanedState::Discard,
+        update_selector: Box::new(|| fault_points::point("canary-changed")),
+    };
+    app.pipeline.change_route(change).await.map_err(SubscriptionError::from)?;
+    Ok(route)
 }
 
 fn canary_response(

@@ -213,7 +213,7 @@ async fn explain(
         index,
         steps: dry_run.steps,
         instances: "fresh",
-        on_fault: route.extension.on_fault.unwrap_or_default(),
+        on_fault: route.on_fault(&app.topics),
         outcome: dry_run.outcome.into(),
         body,
         text,
@@ -348,9 +348,16 @@ impl<'a> DryRun<'a> {
                     self.outcome = MessageOutcome::Consumed;
                     results.extend(outcome.messages.iter().map(|message| traced.replaced_by(message.clone())));
                 }
-                Err(fault) => match self.route.on_fault(&fault) {
+                Err(fault) => match self
+                    .route
+                    .on_fault(&self.app.topics)
+                    .for_fault(&fault)
+                    .in_topic(self.route.topic.non_persistent)
+                {
                     OnFault::Pass => results.push(traced),
                     OnFault::Drop => self.outcome = MessageOutcome::Dropped,
+                    // The other results of a processor continue.
+                    OnFault::SetAside => self.outcome = MessageOutcome::Held,
                     OnFault::Hold => {
                         // The original is held, so none of its results is forwarded.
                         self.outcome = MessageOutcome::Held;

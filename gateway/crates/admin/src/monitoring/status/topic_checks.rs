@@ -92,12 +92,18 @@ pub(super) fn check_topics<'a>(
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
-            let mut description =
-                format!("{}: {} because a plugin is failing", names.topic(&topic.key), format_pending(held));
+            let is_all_set_aside = topic.held.values().all(|held| held.set_aside == held.messages);
+            let cause = if is_all_set_aside {
+                format!("{} set aside because a plugin failed", pluralize(held as usize, "message"))
+            } else {
+                format!("{} because a plugin is failing", format_pending(held))
+            };
+            let mut description = format!("{}: {cause}", names.topic(&topic.key));
             if let Some(output) = topic.key.owning_output() {
                 description += &format!("; see `tidegate output held {output}`");
             } else if let Some((id, _)) = topic.held.iter().find(|(_, held)| held.messages > 0) {
-                description += &format!("; see `tidegate plugin usage {id}`");
+                let command = if is_all_set_aside { "subscription held" } else { "plugin usage" };
+                description += &format!("; see `tidegate {command} {id}`");
             }
             problems.push((Reverse(0), Condition::Held, description, &topic.key));
         }

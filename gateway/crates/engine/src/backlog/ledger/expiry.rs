@@ -37,12 +37,15 @@ impl Ledger {
                 continue;
             }
             let end = self.topics.times().first_id_after(end_ms);
-            let expired = log.stored_messages().map(|(id, _)| id).take_while(|id| *id < end).take(budget);
+            let expired = log.expiring_ids().take_while(|id| *id < end).take(budget);
             if let Some((count, last_id)) = (1..).zip(expired).last() {
                 budget -= count;
                 fault_points::point("sweep");
                 let update = staged.topic_update(&topic);
                 (update.expired_below, update.drops_messages) = (last_id + 1, true);
+                if log.policy.expires_held {
+                    update.held_expired_below = update.expired_below;
+                }
             }
         }
         // If the budget ran out, the next commit continues the sweep.

@@ -224,7 +224,7 @@ impl Ledger {
         if has_consumers {
             update.bytes += body.len() as u64;
             let id = self.next_id + staged.appended.len() as u64;
-            let held_json = held.map(|held| serde_json::to_string(held).expect("invariant: strings always serialize"));
+            let held_json = held.map(HeldMetadata::to_json);
             staged.transaction.messages.push(MessageRow {
                 id,
                 topic: topic.id,
@@ -232,7 +232,7 @@ impl Ledger {
                 body: body.clone(),
                 held: held_json,
             });
-            let held = held.map(|held| held.subscription);
+            let held = held.map(HeldMetadata::state);
             staged.appended.push(AppendedMessage { topic, id, slot, body, held, deferred_since: None });
         } else if held.is_none() && self.topics.watchers().is_watched(topic.key()) {
             staged.unconsumed.push((topic.key().clone(), body));
@@ -253,13 +253,13 @@ impl Ledger {
         if let Some(offsets) = TimeOffsets::of_message(wall_ms - delay_ms, wall_ms) {
             staged.add_time_offsets(topic, offsets);
         }
-        for HeldRelease { id, body } in releases {
+        for HeldRelease { id, body, held } in releases {
             let Some(slot) = topic.log().held.get(id).map(|entry| entry.slot) else { continue };
             if released.last() != Some(&id) {
                 released.push(id);
             }
             if let Some(body) = body {
-                self.stage_message(&mut staged, topic.clone(), slot, body, None);
+                self.stage_message(&mut staged, topic.clone(), slot, body, held.as_ref());
             }
         }
         if !released.is_empty() {
@@ -344,7 +344,7 @@ impl Ledger {
             self.garbage.extend(consumer_update.apply(&mut log, below).drain());
         }
         for update in staged.topic_updates.into_values() {
-            update.topic.delete_below(update.deleted_below());
+            update.topic.delete_below(update.deleted_below(), update.held_deleted_below());
             let mut log = update.topic.log();
             let consumers = log.consumers.len() as u64;
             let parked = log.parked_count as u64;
@@ -433,7 +433,7 @@ fn append_to_log(log: &mut TopicLog, messages: &[AppendedMessage], now: Instant)
         let AppendedMessage { id, slot, held, .. } = *message;
         let len = body_len(&message.body);
         match held {
-            Some(subscription) => log.push_held(HeldEntry { id, subscription, len, slot }),
+            Some(state) => log.push_held(HeldEntry { id, len, slot, state }),
             None => log.push(TopicEntry { id, len, refs, slot }),
         }
     }

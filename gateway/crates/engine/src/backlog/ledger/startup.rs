@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::TryStreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use sqlx::Row as _;
 use tidegate_base::clock::Clock;
@@ -12,6 +13,7 @@ use tidegate_store::{MessageSummary, StoreError, WriteConnection};
 use super::{BacklogLimits, Ledger};
 use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::backlog::held_messages::HeldEntry;
+use crate::backlog::held_metadata::{HeldMetadata, HoldState};
 use crate::backlog::missed_period::MissedPeriod;
 use crate::backlog::paged_list::{PageFile, PagedList};
 use crate::backlog::shared_quota::SharedQuota;
@@ -135,8 +137,8 @@ async fn load_messages(
         last_id = id;
         let Some(topic) = topics_by_row_id.get(&topic) else { return garbage.push_back(id) };
         let mut log = topic.log();
-        if let Some(subscription) = held.get(&id) {
-            log.push_held(HeldEntry { id, subscription: *subscription, len, slot });
+        if let Some(state) = held.get(&id) {
+            log.push_held(HeldEntry { id, len, slot, state: *state });
         } else if log.consumers.values().any(|consumer| consumer.needs(id)) {
             let mut refs = 0;
             for consumer in log.consumers.values_mut() {
@@ -155,12 +157,13 @@ async fn load_messages(
     Ok(last_id + 1)
 }
 
-/// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has
+/// Maps the id of each held message to its state. The subscription is 0 if the metadata is corrupt. No subscription has
 /// that id, so the message is dropped instead of blocking the start or its queue.
-async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
-    let sql =
-        "SELECT id, CASE WHEN json_valid(held) THEN CAST(ifnull(held ->> '$.subscription', 0) AS INTEGER) ELSE 0 END
-               FROM msg WHERE held IS NOT NULL";
-    let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
-    Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())
+async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, HoldState>, StoreError> {
+    let query = sqlx::query_as("SELECT id, CAST(held AS BLOB) FROM msg WHERE held IS NOT NULL");
+    let to_state = |(id, json): (i64, Vec<u8>)| {
+        let metadata = serde_json::from_slice::<HeldMetadata>(&json);
+        (id.cast_unsigned(), metadata.map_or(HoldState::new(0, "", None), |metadata| metadata.state()))
+    };
+    Ok(query.fetch(write_connection.connection()).map_ok(to_state).try_collect().await?)
 }

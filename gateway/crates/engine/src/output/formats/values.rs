@@ -51,6 +51,9 @@ impl Format for ValuesFormat {
         if message.is_replayed() {
             body.insert_str(body.len() - "}".len(), r#","replayed":true"#);
         }
+        if message.is_late() {
+            body.insert_str(body.len() - "}".len(), r#","late":true"#);
+        }
         Ok(OutgoingMessage { body: body.into(), is_raw: true, ..message })
     }
 

@@ -103,7 +103,6 @@ impl CommitLoop {
                 }
                 Some(WriterCommand::Release { topic, releases, statements, states, reply }) => {
                     let mut staged = self.ledger.release(&topic, releases);
-                    staged.transaction.may_stay_in_memory &= statements.is_empty();
                     staged.transaction.statements.extend(statements);
                     fault_points::point("release-staged");
                     let released = self.commit_staged(staged, states.as_ref().as_slice(), 1).await;

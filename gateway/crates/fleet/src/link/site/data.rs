@@ -29,12 +29,17 @@ fn api_of(message: &OutgoingMessage) -> Option<Api> {
     [Api::Measurements, Api::States, Api::Events, Api::Alarms].into_iter().find(|api| api.as_str() == name)
 }
 
+/// The centre stores a late message as it stores a replayed one, without running its rules.
+fn is_history(message: &OutgoingMessage) -> bool {
+    message.is_replayed() || message.is_late()
+}
+
 pub(super) fn select_batch(waiting: &[OutgoingMessage]) -> Vec<usize> {
     let mut selected = Vec::new();
     let mut bytes = 0;
     for (index, message) in waiting.iter().enumerate() {
         bytes += message.body.len();
-        if index > 0 && (bytes > SPLIT_BYTES || message.is_replayed() != waiting[0].is_replayed()) {
+        if index > 0 && (bytes > SPLIT_BYTES || is_history(message) != is_history(&waiting[0])) {
             break;
         }
         selected.push(index);
@@ -118,7 +123,7 @@ impl SiteLink {
             let body = RawValue::from_string(body).map_err(|_| invalid())?;
             items.push(DataItem {
                 id,
-                is_replayed: message.is_replayed(),
+                is_replayed: is_history(message),
                 key: if api == Api::Alarms { key_of_message(&message.body) } else { None },
                 waited_seconds: (self.app.topics.message_age_ms(id) / 1000).try_into().unwrap_or(u32::MAX),
                 ..self.new_item(device, address.clone(), api, body)

@@ -74,7 +74,7 @@ pub struct OutputQueueSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_PLUGINS_PER_LIST))]
     pub(crate) transforms: Vec<PluginRef>,
-    /// What happens to a message on which one of these plugins fails. Default: `hold`.
+    /// What happens to a message on which one of these plugins fails. Default: `set-aside`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) on_fault: Option<OnFault>,
     /// The maximum size of the queue. Default: its share of the store.

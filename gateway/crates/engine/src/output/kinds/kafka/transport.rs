@@ -136,7 +136,7 @@ impl OutputTransport for KafkaTransport {
             key: outgoing.notification_path().source.to_owned(),
             value: outgoing.body.clone(),
             headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            retained: self.address.retained == Some(true),
+            retained: self.address.retained == Some(true) && !outgoing.is_late(),
         });
         Box::pin(async move { Ok(receipt.await?) })
     }

@@ -45,7 +45,7 @@ pub(crate) struct MqttConfig {
     #[serde(default = "default_qos")]
     #[schemars(range(max = 2), extend("x-error" = "must be 0, 1 or 2"))]
     qos: u8,
-    /// Whether the broker retains the messages. A test message is never retained. Default: `false`.
+    /// Whether the broker retains the messages. Test messages and late ones are never retained. Default: `false`.
     #[serde(default)]
     retained: bool,
     #[serde(flatten)]

@@ -172,8 +172,8 @@ impl MqttTransport {
         RemoteMessage {
             topic: outgoing.destination.as_deref().unwrap_or(&self.address.topic).into(),
             qos,
-            // A test message must not replace the retained value.
-            retain: self.address.retained && !outgoing.is_test(),
+            // A test message or a late one must not replace the retained value.
+            retain: self.address.retained && !outgoing.is_test() && !outgoing.is_late(),
             properties,
             payload,
             ..RemoteMessage::default()
