@@ -3,16 +3,18 @@
 mod backlog;
 mod consumers;
 mod dashboards;
+mod failing_clients;
 #[cfg(target_os = "linux")]
 mod home_assistant;
 mod keeping_queues;
 pub(crate) mod live_stream;
 pub(crate) mod losses;
+mod mqtt_consumers;
 pub(crate) mod named_subscriptions;
 mod non_persistent_topics;
 mod notifications;
 mod outputs;
-mod plain_consumers;
+pub(crate) mod plain_consumers;
 mod replay;
 mod shared_consumers;
 mod slow_clients;

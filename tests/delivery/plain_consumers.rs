@@ -12,7 +12,7 @@ use crate::harness::{
     Consumer, Gateway, Mqtt5Login, PASSWORD, SeededRng, eventually, measurement, tenant_subscription, value_of,
 };
 
-const CONSUMER: &str = "/tidegate/v1/topics/persistent/Sub1/consumers/me";
+pub(super) const CONSUMER: &str = "/tidegate/v1/topics/persistent/Sub1/consumers/me";
 
 pub(super) async fn named_device(gateway: &Gateway, name: &str) -> String {
     let device = gateway.device(name).await;
@@ -36,20 +36,20 @@ pub(super) async fn reply(client: &mut Consumer, verb: &str, message: &Value) {
 }
 
 /// Subscribes `Sub1` to all measurements, and returns the devices `pump` and `valve`.
-async fn set_up(gateway: &Gateway) -> [String; 2] {
+pub(super) async fn set_up(gateway: &Gateway) -> [String; 2] {
     gateway.subscribe(&tenant_subscription("Sub1", &["measurements"])).await;
     [named_device(gateway, "pump").await, named_device(gateway, "valve").await]
 }
 
 /// Receives a message, and checks its value and its delivery count.
-async fn expect(client: &mut Consumer, value: u64, delivery_count: u64) -> Value {
+pub(super) async fn expect(client: &mut Consumer, value: u64, delivery_count: u64) -> Value {
     let message = client.next_json().await.unwrap();
     assert_eq!((value_of(&message["body"]), &message["deliveryCount"]), (value, &json!(delivery_count)), "{message}");
     message
 }
 
 /// The error of each dead letter, by its value.
-async fn dead_letters(gateway: &Gateway, consumer_path: &str) -> BTreeMap<u64, String> {
+pub(crate) async fn dead_letters(gateway: &Gateway, consumer_path: &str) -> BTreeMap<u64, String> {
     let page = gateway.get(&format!("{consumer_path}/dead-letters?pageSize=2000")).await.expect(200).json();
     let to_entry = |letter: &Value| {
         let body: Value = serde_json::from_str(letter["body"].as_str().unwrap()).unwrap();
@@ -86,6 +86,64 @@ async fn a_retry_holds_back_only_its_own_device() {
     gateway.call("POST", &format!("{CONSUMER}/skip?messageId=0")).await.expect_error(409, "only that one");
     gateway.call("POST", &format!("{CONSUMER}/skip")).await.expect(200);
     expect(&mut client, 2, 1).await;
+}
+
+#[tokio::test]
+async fn other_devices_continue_however_many_messages_wait_behind_a_retry() {
+    const WAITING: u64 = 10_500;
+    let mut gateway = Gateway::with_config("[backlog]\nquota_bytes = 104857600").await;
+    let [pump, valve] = set_up(&gateway).await;
+    let mut client = connect(&gateway, "Sub1", "").await;
+    for values in Vec::from_iter(1..=WAITING).chunks(500) {
+        let readings: Vec<_> = values.iter().map(|value| measurement(&pump, "t", *value)).collect();
+        gateway.post("/measurement/measurements", &json!({"measurements": readings})).await.expect(201);
+    }
+    for value in [0, 100_000] {
+        let first = expect(&mut client, 1, 1).await;
+        client.send(&json!({"retry": first["id"], "after": "1h"}).to_string()).await;
+        gateway.measure(&valve, "t", value).await;
+        let other = expect(&mut client, value, 1).await;
+        reply(&mut client, "ack", &other).await;
+        gateway.wait_for_backlog("Sub1", "me", WAITING).await;
+        gateway.kill9();
+        gateway.start_process().await;
+        client = connect(&gateway, "Sub1", "").await;
+    }
+    // The gateway has the first thousand in memory, and finds the others in the queue.
+    for value in 1..=1_100 {
+        let message = expect(&mut client, value, 1).await;
+        reply(&mut client, "ack", &message).await;
+    }
+    gateway.wait_for_backlog("Sub1", "me", WAITING - 1_100).await;
+    client.close().await;
+    let mut client = gateway.reconnect("Sub1", "me").await;
+    for value in 1_101..=WAITING {
+        assert_eq!(value_of(&client.receive().await.json()), value);
+    }
+    gateway.wait_for_backlog("Sub1", "me", 0).await;
+}
+
+#[tokio::test]
+async fn waiting_messages_keep_the_name_of_a_deleted_or_retired_device() {
+    let mut gateway = Gateway::start().await;
+    let [pump, valve] = set_up(&gateway).await;
+    let spare = named_device(&gateway, "spare").await;
+    connect(&gateway, "Sub1", "").await.close().await;
+    gateway.measure(&valve, "t", 1).await;
+    gateway.measure(&spare, "t", 2).await;
+    gateway.delete(&format!("/inventory/managedObjects/{valve}")).await.expect(204);
+    gateway.post(&format!("/tidegate/v1/devices/id:{pump}/replacement"), &json!({"with": "spare"})).await.expect(200);
+    // The retired device now stands for the old hardware of the pump.
+    gateway.measure(&spare, "t", 3).await;
+    for is_restarted in [false, true] {
+        if is_restarted {
+            gateway.restart().await;
+        }
+        let mut client = connect(&gateway, "Sub1", "&pipeline=true").await;
+        for name in ["valve", "spare", &spare] {
+            assert_eq!(client.next_json().await.unwrap()["device"], name);
+        }
+    }
 }
 
 #[tokio::test]
@@ -289,7 +347,7 @@ async fn lost_connections_never_make_a_dead_letter() {
     assert_eq!(dead_letters(&gateway, CONSUMER).await, BTreeMap::new());
 }
 
-fn payload(message: &MqttPublish) -> Value {
+pub(super) fn payload(message: &MqttPublish) -> Value {
     serde_json::from_slice(&message.payload).unwrap()
 }
 
@@ -342,8 +400,8 @@ async fn mqtt_clients_get_json_or_a_transforms_bytes_and_can_share_them() {
         let reason_code = if value == 7 { 0x99 } else { 0 };
         members[0].send_bytes(&[0x40, 3, high, low, reason_code]).await;
     }
-    assert_eq!(counts[&value_of(&payload(&unacknowledged)["body"])], 2);
-    assert!(counts.values().any(|count| *count == 1), "both members had a share");
+    let counted = counts.iter().filter(|(_, count)| **count != 1);
+    assert_eq!(Vec::from_iter(counted), [(&value_of(&payload(&unacknowledged)["body"]), &json!(2))]);
     gateway.wait_for_backlog("Sub1", "crew", 0).await;
     let letters = dead_letters(&gateway, "/tidegate/v1/topics/persistent/Sub1/consumers/crew").await;
     assert_eq!(Vec::from_iter(letters.into_keys()), [7]);

@@ -138,6 +138,30 @@ impl Consumer {
         }
     }
 
+    /// Like [`Consumer::drain`], for the JSON protocol. It finds at least one message if any is due.
+    pub(crate) async fn drain_json(&mut self) -> Vec<Value> {
+        let mut messages = Vec::new();
+        for _ in 0..2 {
+            self.send_message(Message::Ping("?".into())).await;
+            loop {
+                match with_timeout("a pong", self.socket.next()).await.expect("the connection ended").unwrap() {
+                    Message::Pong(_) => break,
+                    Message::Text(text) => messages.push(serde_json::from_str(&text).unwrap()),
+                    _ => {}
+                }
+            }
+        }
+        messages
+    }
+
+    /// Waits for the gateway's next ping, and until the gateway has read the pong.
+    pub(crate) async fn answer_next_ping(&mut self) {
+        let message = with_timeout("a ping", self.socket.next()).await.expect("the connection ended").unwrap();
+        assert!(message.is_ping(), "{message:?}");
+        self.ping().await;
+        self.ping().await;
+    }
+
     pub(crate) async fn send(&mut self, text: &str) {
         self.send_message(Message::text(text)).await;
     }

@@ -72,6 +72,20 @@ async fn live_messages_pass_a_waiting_replay_and_cancelling_withdraws_it() {
 }
 
 #[tokio::test]
+async fn a_retried_message_of_a_replay_does_not_hold_back_its_device() {
+    let gateway = Gateway::shared().await;
+    let pump = named_device(&gateway, "pump").await;
+    store_levels(&gateway, &pump, 3).await;
+    succeed(&gateway, "subscription create hot");
+    let mut client = connect(&gateway, "hot", "").await;
+    start_replay(&gateway, CONSUMER_REPLAY).await;
+    let replayed = client.next_json().await.unwrap();
+    client.send(&json!({"retry": replayed["id"], "after": "1h"}).to_string()).await;
+    post_all(&gateway, &[reading(&pump, "level", days_ago(0), 100.0)]).await;
+    assert_eq!((level(&replayed), next_level(&mut client, "ack").await), (1.0, 100.0));
+}
+
+#[tokio::test]
 async fn every_format_of_a_consumer_marks_replayed_messages() {
     let gateway = Gateway::start().await;
     store_levels(&gateway, &named_device(&gateway, "pump").await, 2).await;

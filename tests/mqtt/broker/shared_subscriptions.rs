@@ -125,22 +125,22 @@ async fn the_backlog_of_an_ended_session_goes_to_another_member() {
 }
 
 #[tokio::test]
-async fn a_slow_member_leaves_its_unsent_messages_and_only_the_last_one_drops_them() {
+async fn a_slow_member_leaves_its_unacknowledged_messages_and_only_the_last_one_drops_them() {
     let mut broker = TestBroker::start().await;
     let mut slow = Mqtt5Login::new("slow").property(Property::ReceiveMaximum(1)).connect(broker.addr()).await;
     assert_eq!(slow.subscribe(GROUP, 1).await, 1);
     publish_jobs(&mut broker, 0..5).await;
     assert_eq!(slow.message().await.payload, [0]);
 
-    // Only persistent sessions keep a message that they have sent, and the second member never acknowledges job 1.
+    // Neither the clean session nor the persistent one acknowledges job 0.
     let login = Mqtt5Login::new("expires").persistent(1).property(Property::ReceiveMaximum(1));
     let mut second = login.connect(broker.addr()).await;
     assert_eq!(second.subscribe(GROUP, 1).await, 1);
     drop(slow);
-    assert_eq!(second.message().await.payload, [1]);
+    assert_eq!(second.message().await.payload, [0]);
     let mut last = broker.new_session("last", GROUP, 1).await;
     drop(second);
-    assert_eq!(next_jobs(&mut last, 4).await, [1, 2, 3, 4]);
+    assert_eq!(next_jobs(&mut last, 5).await, [0, 1, 2, 3, 4]);
     last.disconnect().await;
     broker.wait_until_offline("last").await;
     assert_eq!(broker.dropped("session_ended").await, 0);
@@ -148,6 +148,44 @@ async fn a_slow_member_leaves_its_unsent_messages_and_only_the_last_one_drops_th
     publish_jobs(&mut broker, 5..8).await;
     broker.client("last").await;
     broker.wait_for_drops("session_ended", 3).await;
+}
+
+#[tokio::test]
+async fn the_messages_in_flight_to_a_clean_member_are_handed_over_or_counted() {
+    let mut broker = TestBroker::start().await;
+    let mut first = broker.subscriber("first", GROUP, 1).await;
+    publish_jobs(&mut broker, 0..6).await;
+    first.receive().await;
+    for _ in 1..6 {
+        first.message().await;
+    }
+    first.ping().await;
+    let mut second = broker.subscriber("second", GROUP, 1).await;
+    drop(first);
+    for number in 1..6 {
+        assert_eq!(second.message().await.payload, [number]);
+    }
+    assert_eq!(broker.dropped("session_ended").await, 0);
+    drop(second);
+    broker.wait_for_drops("session_ended", 5).await;
+}
+
+#[tokio::test]
+async fn a_message_goes_to_a_member_that_accepts_its_size() {
+    let mut broker = TestBroker::start().await;
+    let mut members = Vec::new();
+    for (id, limit) in [("small", 200), ("large", 1_016)] {
+        let mut member = Mqtt5Login::new(id).property(Property::MaximumPacketSize(limit)).connect(broker.addr()).await;
+        assert_eq!(member.subscribe(GROUP, 1).await, 1);
+        members.push(member);
+    }
+    // A PUBLISH with 1,000 bytes has exactly the size that the second member accepts.
+    for (number, bytes) in (0_u8..).zip([500, 500, 1_000, 1_000, 1_001, 10, 10]) {
+        broker.publish("jobs/new", 1, vec![number; bytes]).await;
+    }
+    assert_eq!(jobs(&mut broker, &mut members[0]).await, [5]);
+    assert_eq!(jobs(&mut broker, &mut members[1]).await, [0, 1, 2, 3, 6]);
+    assert_eq!(broker.dropped("too_large").await, 1);
 }
 
 #[tokio::test]

@@ -54,8 +54,8 @@ async fn a_late_puback_acknowledges_its_own_message() {
         client.disconnect().await;
 
         let mut client = connect(&gateway, &login).await;
-        assert_eq!(summary(&client.message().await), (3, third.packet_id, has_session));
-        assert_eq!(summary(&client.message().await), (4, fourth.packet_id, has_session));
+        assert_eq!(summary(&client.receive().await), (3, third.packet_id, has_session));
+        assert_eq!(summary(&client.receive().await), (4, fourth.packet_id, has_session));
     }
 }
 

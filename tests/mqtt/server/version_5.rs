@@ -9,6 +9,7 @@ use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::delivery::plain_consumers::dead_letters;
 use crate::harness::{Mqtt5Client, Mqtt5Login, TIME, measurement, publication, tenant_subscription, value_of};
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
@@ -159,7 +160,7 @@ async fn consumer_gets_no_more_than_it_accepts() {
     }
     assert_eq!(gateway.metric("tidegate_messages_delivered_total").await, 2.0, "the others stay in the topic");
 
-    // Each acknowledgement releases one message. The large one is skipped.
+    // Each acknowledgement releases one message. The large one becomes a dead letter.
     for value in 4..=9 {
         consumer.send(&MqttPingReq::new()).await;
         assert!(matches!(consumer.next().await, Some(MqttPacket::PingResp5(_))), "before {value}");
@@ -171,8 +172,8 @@ async fn consumer_gets_no_more_than_it_accepts() {
         consumer.acknowledge(message).await;
     }
     gateway.wait_for_backlog("pumps", "me", 0).await;
-    let metrics = gateway.get("/metrics").await.expect(200).text();
-    assert!(metrics.contains("tidegate_messages_dropped_total{reason=\"too_large\"} 1\n"));
+    let letters = dead_letters(&gateway, "/tidegate/v1/topics/persistent/pumps/consumers/me").await;
+    assert_eq!(letters, [(3, "the message exceeds the client's maximum packet size".to_owned())].into());
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@
 //! - One lock guards all state (`state/`). It is never held during I/O.
 //! - A message's receivers are chosen when it is published. The retained message changes under the same lock, so a new
 //!   subscriber gets either the retained message or the live one.
-//! - When a member of a shared subscription ends, its unsent messages go to the others (`reassignment.rs`).
+//! - When a member of a shared subscription ends, its unacknowledged messages go to the others (`reassignment.rs`).
 //! - A message is *live*, and enters its queues at once, unless it must be stored and either has QoS 2 or meets a
 //!   failing store. It is then *held* until its commit, and its client's later messages wait behind it
 //!   (`state/dispatch.rs`). A retained message of any QoS also waits behind a held one that it replaces.

@@ -1,6 +1,7 @@
 //! The state of one session, which can outlast its connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
@@ -16,6 +17,7 @@ use super::commit::ack_waits::AckPace;
 use super::commit::resendable_rows::ResendableRows;
 use super::limits::drops::{DropReason, DropReceiver, DropStatistics};
 use super::permissions::TopicAccess;
+use super::permissions::reserved_topics::SHARE_PREFIX;
 use super::queue::{SendWindow, SessionQueue};
 use super::topics::replays::ReplayDetector;
 use super::topics::retained::{RetainedMessage, RetainedMessages};
@@ -105,6 +107,8 @@ pub(super) struct SessionState {
     /// 0 if the session ends with its connection.
     pub(super) expiry_seconds: u32,
     pub(super) connection: Option<SessionConnection>,
+    /// The maximum packet size of the client's latest connection since the gateway started.
+    pub(super) max_packet_bytes: u32,
     /// When the client last connected or disconnected.
     pub(super) since_ms: i64,
     /// A delayed will and when it is due.
@@ -153,6 +157,7 @@ impl SessionState {
             access_bytes: 0,
             expiry_seconds: 0,
             connection: None,
+            max_packet_bytes: u32::MAX,
             since_ms: 0,
             will: None,
             subscriptions: BTreeMap::new(),
@@ -245,7 +250,9 @@ impl SessionState {
 
     /// The group and filter of each shared subscription.
     pub(super) fn shared_filters(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.subscriptions.keys().filter_map(|name| match FilterKind::parse(name) {
+        let from_prefix = self.subscriptions.range::<str, _>((Bound::Included(SHARE_PREFIX), Bound::Unbounded));
+        let shared = from_prefix.map(|(name, _)| name).take_while(|name| name.starts_with(SHARE_PREFIX));
+        shared.filter_map(|name| match FilterKind::parse(name) {
             Ok(FilterKind::Ordinary { group: Some(group), filter }) => Some((group, filter)),
             _ => None,
         })
@@ -271,6 +278,7 @@ impl SessionState {
             is_persistent,
             queues_qos_0: self.queues_qos_0,
             counts_missed_qos_0: self.is_bridge,
+            max_packet_bytes: self.max_packet_bytes as usize,
         })
     }
 

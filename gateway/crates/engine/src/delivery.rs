@@ -134,8 +134,17 @@ pub struct ClaimedMessage {
     pub id: u64,
     /// The stored frame.
     pub stored: Bytes,
-    /// 1 for the first delivery since the gateway started.
+    /// This delivery, and the earlier ones since the gateway started that count against the message.
     pub delivery_count: u32,
+}
+
+impl ClaimedMessage {
+    /// The frame without its acknowledgement id, for a transport that has its own acknowledgements.
+    #[must_use]
+    pub fn to_frame(&self) -> String {
+        let frame = String::with_capacity(MAX_DELIVERY_HEADER_BYTES + self.stored.len());
+        append_with_id(frame, self.id, &to_text(&self.stored))
+    }
 }
 
 /// Delivers a consumer's messages to one connection.
@@ -156,21 +165,8 @@ impl Delivery {
 
     /// Returns the next frames in order. Empty if the window is full or there are no messages.
     pub async fn next_frames(&mut self) -> Result<Vec<String>, StoreError> {
-        let epoch = self.epoch;
-        Ok(self
-            .claim(|id, stored| render_frame(epoch, id, stored))
-            .await?
-            .into_iter()
-            .map(|(_, frame)| frame)
-            .collect())
-    }
-
-    /// Returns the next messages with their ids, for a transport that has its own acknowledgements.
-    pub async fn next_messages(&mut self) -> Result<Vec<(u64, String)>, StoreError> {
-        self.claim(|id, stored| {
-            append_with_id(String::with_capacity(MAX_DELIVERY_HEADER_BYTES + stored.len()), id, stored)
-        })
-        .await
+        let messages = self.claim_stored().await?;
+        Ok(messages.iter().map(|(id, stored)| render_frame(self.epoch, *id, &to_text(stored))).collect())
     }
 
     /// Returns the ids of the next messages, and their bodies as JSON. Gap messages have an id but no body here,
@@ -193,11 +189,6 @@ impl Delivery {
     /// Reads a message that is in flight. Returns `None` if its topic has dropped it.
     pub(crate) async fn read_again(&self, id: u64) -> Result<Option<Bytes>, StoreError> {
         Ok(self.connection.read(&[id], &self.bodies).await?.pop().map(|(_, stored)| stored))
-    }
-
-    async fn claim(&mut self, render: impl Fn(u64, &str) -> String) -> Result<Vec<(u64, String)>, StoreError> {
-        let render = |(id, stored): (u64, Bytes)| (id, render(id, &to_text(&stored)));
-        Ok(self.claim_stored().await?.into_iter().map(render).collect())
     }
 
     async fn claim_stored(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {

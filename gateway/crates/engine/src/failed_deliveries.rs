@@ -28,8 +28,7 @@ pub struct FailurePolicy {
 }
 
 /// A message could not be stored as a dead letter, and is still in flight.
-#[derive(Debug)]
-pub struct NotSetAside;
+struct NotSetAside;
 
 impl FailurePolicy {
     /// Sends a message again later, unless this was its last delivery. The connection must not be pipelined.
@@ -41,16 +40,29 @@ impl FailurePolicy {
         let earlier_failures = connection.failures(id);
         let failures = earlier_failures.saturating_add(1);
         if self.max_deliveries.is_some_and(|max| failures >= max) {
-            self.reject_or_retry(delivery, id, &format!("given up at failed delivery {failures}: {reason}")).await;
+            self.reject(delivery, id, &format!("given up at failed delivery {failures}: {reason}")).await;
             return;
         }
         let default_delay = Duration::from_secs(2_u64.saturating_pow(earlier_failures)).min(MAX_DEFAULT_DELAY);
         connection.retry_later(id, delay.unwrap_or(default_delay));
     }
 
-    /// Like [`FailurePolicy::reject`], but tries again later if that fails. The connection must not be pipelined.
-    pub async fn reject_or_retry(&self, delivery: &Delivery, id: u64, reason: &str) {
-        if self.reject(delivery, id, reason).await.is_err() {
+    /// Turns a message into a dead letter, or else sends it again later. A non-persistent topic drops it instead.
+    pub async fn reject(&self, delivery: &Delivery, id: u64, reason: &str) {
+        self.give_up(delivery, id, reason, LossReason::Refused).await;
+    }
+
+    /// Gives a message that exceeds the client's maximum packet size to another client, or else gives it up.
+    pub async fn decline_oversized(&self, delivery: &Delivery, id: u64) {
+        if !delivery.connection.decline(id) {
+            self.give_up(delivery, id, "the message exceeds the client's maximum packet size", LossReason::TooLarge)
+                .await;
+        }
+    }
+
+    /// `loss` is recorded if the topic has no dead letters.
+    async fn give_up(&self, delivery: &Delivery, id: u64, reason: &str, loss: LossReason) {
+        if self.set_aside(delivery, id, reason, loss).await.is_err() {
             delivery.connection.retry_later(id, SET_ASIDE_RETRY_DELAY);
         }
     }
@@ -65,11 +77,8 @@ impl FailurePolicy {
         }
     }
 
-    /// Turns a message into a dead letter. A non-persistent topic drops it instead.
-    ///
-    /// # Errors
     /// Fails if the list is full or the store fails. The cause is logged.
-    pub async fn reject(&self, delivery: &Delivery, id: u64, reason: &str) -> Result<(), NotSetAside> {
+    async fn set_aside(&self, delivery: &Delivery, id: u64, reason: &str, loss: LossReason) -> Result<(), NotSetAside> {
         let connection = &delivery.connection;
         let reason = shorten(reason, MAX_REASON_CHARS);
         if !connection.is_in_flight(id) || connection.refuse_resent(id, &reason) {
@@ -90,8 +99,8 @@ impl FailurePolicy {
                 }
             }
             None => {
-                messages_dropped("rejected").increment(1);
-                connection.record_loss(LossReason::Refused);
+                messages_dropped(if loss == LossReason::TooLarge { "too_large" } else { "rejected" }).increment(1);
+                connection.record_loss(loss);
             }
         }
         connection.give_up(id);

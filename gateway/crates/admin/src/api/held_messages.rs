@@ -136,7 +136,7 @@ async fn list(
             messages.push(HeldMessage {
                 message: StoredMessage::new(id, &stored),
                 time: message.time.to_string(),
-                source: app.inventory.external_id(tenant, source).unwrap_or_else(|| source.to_owned()),
+                source: app.inventory.device_of_message(tenant, source, Some(id)),
                 error: metadata.error,
                 set_aside: metadata.set_aside.is_some(),
                 late: metadata.set_aside.is_some_and(|set_aside| set_aside.is_overtaken),

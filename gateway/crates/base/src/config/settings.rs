@@ -367,6 +367,7 @@ pub struct ConsumerConfig {
     /// [dashboard](../compatibility/cumulocity/dashboards.md#limits) that has stopped reading for this long.
     pub idle_seconds: u64,
     /// Timeout for an unresponsive peer. The gateway then closes the connection, so that the consumer can reconnect.
+    /// It also applies to a [hung client](consumers.md#hung-clients) of a shared consumer.
     pub dead_seconds: u64,
 }
 

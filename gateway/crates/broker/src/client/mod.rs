@@ -31,7 +31,7 @@ pub(crate) use self::delivery::read_queue;
 use super::commit::pending_writes::Confirmations;
 use super::commit::receipt::Receipt;
 use super::limits::drops::DropReason;
-use super::permissions::reserved_topics::{BRIDGE_STATE_PREFIX, is_reserved, is_reserved_for_reading};
+use super::permissions::reserved_topics::{BRIDGE_STATE_PREFIX, is_reserved};
 use super::service::Broker;
 use super::session_state::{ClientSignals, SessionConnection};
 use super::state::session_removed;
@@ -325,12 +325,12 @@ impl Session for BrokerSession {
         Ok(unknown)
     }
 
-    fn on_too_large(&mut self, topic: &str) {
-        if is_reserved_for_reading(topic) {
-            self.reserved.on_too_large(topic);
-        } else {
-            self.broker.state.lock().count_drops(self.id, DropReason::TooLarge, 1);
-        }
+    fn on_message_too_large(&mut self, topic: &str, tag: DeliveryTag) {
+        self.reserved.on_message_too_large(topic, tag);
+    }
+
+    fn on_delivery_too_large(&mut self) {
+        self.broker.state.lock().count_drops(self.id, DropReason::TooLarge, 1);
     }
 
     fn in_flight(&self) -> usize {
@@ -362,9 +362,11 @@ impl Session for BrokerSession {
     }
 
     fn ended(&mut self) -> BoxFuture<'_, Reason> {
-        poll_fn(|context| {
-            self.signals.waker.register(context.waker());
-            self.signals.end.get().cloned().map_or(Poll::Pending, Poll::Ready)
+        let signals = &self.signals;
+        let mut reserved = self.reserved.ended();
+        poll_fn(move |context| {
+            signals.waker.register(context.waker());
+            signals.end.get().cloned().map_or_else(|| reserved.poll_unpin(context), Poll::Ready)
         })
         .boxed()
     }

@@ -32,7 +32,7 @@ const IDLE_IN_FLIGHT_CAPACITY: usize = 32;
 struct InFlightMessage {
     packet_id: u16,
     qos: u8,
-    /// `None` once it will not be sent again: after the PUBREC, or in a session that ends with its connection.
+    /// `None` once it will not be sent again: after the PUBREC, or in a clean session that is in no group.
     message: Option<QueuedMessage>,
     /// The id of a message that may still get a row; see `tail.rs`.
     pending_id: Option<i64>,

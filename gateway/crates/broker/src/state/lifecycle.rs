@@ -55,6 +55,7 @@ impl BrokerState {
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
         (session.connection, session.since_ms, session.will) = (Some(connection), now_ms, None);
         session.expiry_seconds = expiry_seconds;
+        session.max_packet_bytes = login.max_packet_bytes;
         self.writes.mark_session(id, session);
         self.memory.charge(session);
         // A client that finds no session subscribes again. It also forgets its QoS 2 packet ids, and reuses them.

@@ -322,7 +322,8 @@ impl BrokerState {
         let too_old = session.queue.drop_older_than(cutoff_ms);
         let mut expired = 0;
         let mut forbidden = 0;
-        let may_resend = session.is_persistent();
+        // If the session ends, the other members of its groups get what it has not acknowledged.
+        let may_resend = session.is_persistent() || session.is_group_member();
         let admit = |message: &ApplicationMessage| {
             let (is_expired, is_allowed) = (message.is_expired(now_ms), session.access.may_receive(&message.topic));
             expired += usize::from(is_expired && is_allowed);

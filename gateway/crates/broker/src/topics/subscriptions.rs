@@ -68,6 +68,7 @@ pub(crate) struct Availability {
     pub(crate) is_persistent: bool,
     /// Whether it gets QoS 0 messages with QoS 1.
     pub(crate) queues_qos_0: bool,
+    pub(crate) max_packet_bytes: usize,
     /// Whether a QoS 0 message that it misses while offline is a loss.
     pub(crate) counts_missed_qos_0: bool,
 }
@@ -116,15 +117,29 @@ impl FilterSubscribers {
 }
 
 impl SharedGroup {
-    /// Chooses the next connected member, or else the next offline one.
-    fn choose(&self, availability: impl Fn(SessionId) -> Option<Availability>) -> Option<&Subscriber> {
+    /// Chooses the next connected member that accepts a packet of the message's size, or else the next offline one. If
+    /// the message may be too large for all, those with the highest limit get their chance.
+    fn choose(
+        &self,
+        message: &ApplicationMessage,
+        availability: impl Fn(SessionId) -> Option<Availability>,
+    ) -> Option<&Subscriber> {
         if let [only] = &self.members[..] {
             return Some(only);
         }
-        let mut rotation = (0..self.members.len()).map(|step| (self.next.get() + step) % self.members.len());
-        let state = |index: &usize| availability(self.members[*index].0);
-        let connected = rotation.clone().find(|index| state(index).is_some_and(|state| state.is_connected));
-        let index = connected.or_else(|| rotation.find(|index| state(index).is_some()))?;
+        let rotation = (0..self.members.len()).map(|step| (self.next.get() + step) % self.members.len());
+        let mut available = rotation.filter_map(|index| Some((index, availability(self.members[index].0)?)));
+        let packet_bytes = message.max_packet_bytes();
+        let rank = |state: &Availability| (state.max_packet_bytes.min(packet_bytes), state.is_connected);
+        let (mut index, mut best) = available.next()?;
+        while rank(&best) < (packet_bytes, true)
+            && let Some((next, state)) = available.next()
+        {
+            if rank(&state) > rank(&best) {
+                index = next;
+                best = state;
+            }
+        }
         self.next.set(index + 1);
         Some(&self.members[index])
     }
@@ -178,7 +193,7 @@ impl SubscriptionTree {
             } else {
                 others.extend_from_slice(&subscribers.unshared);
             }
-            others.extend(subscribers.groups.values().filter_map(|group| group.choose(&availability)));
+            others.extend(subscribers.groups.values().filter_map(|group| group.choose(message, &availability)));
         });
         let matches = if others.is_empty() {
             first_list
@@ -212,7 +227,8 @@ impl SubscriptionTree {
             |filter: &str| filters_overlap(filter, topic) && filter.starts_with('$') == topic.starts_with('$');
         let matching = shared_filters.filter(|(_, filter)| is_match(filter));
         let groups = matching.filter_map(|(group, filter)| self.group(group, filter));
-        let mut members: Vec<Subscriber> = groups.filter_map(|group| group.choose(&availability)).copied().collect();
+        let mut members: Vec<Subscriber> =
+            groups.filter_map(|group| group.choose(message, &availability)).copied().collect();
         members.sort_by_key(|(session, _)| *session);
         to_receivers(&members, message, publisher, availability)
     }

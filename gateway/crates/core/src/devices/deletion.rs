@@ -12,6 +12,7 @@ use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
 
+use super::former_addresses::FormerAddress;
 use super::hierarchy::TraversalLimitExceeded;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::storage::{build_message, load, submit};
@@ -127,10 +128,12 @@ async fn delete_objects(
         messages.push(build_message(tenant, &object, Action::Delete, deletion_body(id)));
     }
     let _subscription_guard = app.subscription_lock.lock().await;
-    let outcome =
-        submit(app, tenant, mode, messages, Change::deleting_rows(managed_object::delete_statements(to_delete)))
-            .await?;
+    let former: Vec<_> = to_delete.iter().filter_map(|id| FormerAddress::of_deleted(app, tenant, *id)).collect();
+    let mut statements = managed_object::delete_statements(to_delete);
+    statements.extend(FormerAddress::statements(&former));
+    let outcome = submit(app, tenant, mode, messages, Change::deleting_rows(statements)).await?;
     if outcome.stored {
+        app.inventory.former_addresses.extend(former);
         for id in to_delete {
             app.inventory.remove(*id);
             app.availability.forget(*id);

@@ -14,6 +14,7 @@ use tidegate_plugin::SourceDirectory;
 
 use super::external_id::ExternalId;
 use super::external_id_index::{ExternalIdIndex, precedence};
+use super::former_addresses::FormerAddresses;
 use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::site_prefixes::SitePrefixes;
@@ -25,6 +26,7 @@ pub struct InventoryIndex {
     state: RwLock<IndexState>,
     shares: ObjectShares,
     site_prefixes: SitePrefixes,
+    pub(super) former_addresses: FormerAddresses,
 }
 
 #[derive(Debug, Default)]
@@ -383,6 +385,10 @@ impl SourceDirectory for InventoryIndex {
     fn name(&self, tenant: &Tenant, source: &str) -> Option<String> {
         let id = source.parse().ok().filter(|id| self.exists(tenant, *id))?;
         Self::name(self, id).map(|name| name.to_string())
+    }
+
+    fn former_external_id(&self, tenant: &Tenant, source: &str, message_id: Option<u64>) -> Option<String> {
+        self.former_addresses.find(tenant, source.parse().ok()?, message_id)
     }
 }
 

@@ -334,6 +334,7 @@ pub fn delete_statements<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Stat
 pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
     let inventory = InventoryIndex::default();
     inventory.shares().load(store).await?;
+    inventory.former_addresses.load(store).await?;
     let mut rows = sqlx::query("SELECT tenant, id, name, type FROM managed_object_key ORDER BY tenant").fetch(store);
     let mut tenant = Tenant::from("");
     while let Some(row) = rows.try_next().await? {

@@ -11,6 +11,7 @@ pub mod deletion;
 pub mod descriptions;
 pub mod external_id;
 pub mod external_id_index;
+mod former_addresses;
 pub mod hidden;
 pub mod hierarchy;
 mod kept_addresses;

@@ -26,6 +26,7 @@ use tidegate_store::{Statement, Value};
 use super::address::candidates;
 use super::external_id::ExternalId;
 use super::external_id_index::{ADDRESS_TYPE, SERIES_ID_TYPE};
+use super::former_addresses::FormerAddress;
 use super::kept_addresses::keep_statement;
 use super::managed_object::ManagedObject;
 use super::pair::DevicePair;
@@ -143,7 +144,9 @@ impl Replacement {
         let reports = [(kept, to_report(kept_values, now_ms)), (retired, to_report(retired_values, now_ms))];
         let reports: Vec<_> = reports.into_iter().filter(|(_, report)| !report.values.is_empty()).collect();
 
+        let former = FormerAddress::of_retired(app, tenant, retired).await?;
         request.change.statements.extend(self.statements(tenant));
+        request.change.statements.extend(FormerAddress::statements(former.as_slice()));
         audit::action(
             "replace",
             "device",
@@ -151,6 +154,7 @@ impl Replacement {
             || json!({"with": app.inventory.audit_name(retired), "retired": format!("id:{retired}")}),
         );
         mixed_batch::commit(app, caller, request, updates, &reports, Reaction::default(), now_ms).await?;
+        app.inventory.former_addresses.extend(former);
         let ids = [(kept, &self.kept_ids[..]), (retired, &self.retired_ids[..])];
         app.inventory.set_external_ids(tenant, &ids, (kept, &self.addresses));
         app.current_values.clocks.exchange(self.devices);

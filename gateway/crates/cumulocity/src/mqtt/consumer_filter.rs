@@ -14,6 +14,16 @@ pub(super) enum PayloadFormat {
     Body,
 }
 
+impl PayloadFormat {
+    /// Its bit in [`PayloadFormat::ALL_BITS`].
+    pub(super) fn bit(self) -> u64 {
+        1 << self as u8
+    }
+
+    /// The bits of all formats.
+    pub(super) const ALL_BITS: u64 = 0b111;
+}
+
 /// The parts of a filter.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConsumerFilter<'a> {

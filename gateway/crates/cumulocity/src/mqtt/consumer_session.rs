@@ -9,11 +9,13 @@ use futures_util::future::{BoxFuture, pending, select_all};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
+use tidegate_base::text::shorten;
 use tidegate_broker::is_reserved;
 use tidegate_core::App;
 use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_engine::consumer::ConsumerKind;
+use tidegate_engine::losses::{Loss, LossReason, LossSubject};
 use tidegate_server::access::{ConsumerClaims, Principal, Role};
 use tidegate_server::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
@@ -29,7 +31,7 @@ use super::device_session::DeviceSession;
 use super::json_readers::{DASHBOARD_TOPIC_SUFFIX, JsonReaders};
 use super::limits::MAX_PAYLOAD_BYTES;
 use super::rest_client::RestClient;
-use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
+use super::temporary_consumer::{MAX_CLIENT_ID_CHARS, is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::TopicConsumer;
 use super::topic_names::topic_hint;
 use crate::notifications::consumer_login::attach_request;
@@ -192,6 +194,18 @@ impl ClientSession {
         subscribed
     }
 
+    /// Counts a message of a temporary consumer or a dashboard topic. Only a user has those.
+    fn record_oversized_loss(&self) {
+        messages_dropped("too_large").increment(1);
+        let ClientRole::User(rest_client, _) = &self.role else { return };
+        let Some(Principal { tenant, user, .. }) = rest_client.login.principal() else { return };
+        let subject =
+            LossSubject::Session { client: shorten(&self.client_id, MAX_CLIENT_ID_CHARS).into(), user: (*user).into() };
+        let now_ms = self.app.clock.now_ms();
+        let loss = Loss { tenant, subject, reason: LossReason::TooLarge, count: 1, period: now_ms..=now_ms };
+        self.app.topics.losses().record(loss);
+    }
+
     /// Checks that a user still exists, and still has the roles for its subscriptions.
     fn check_access(&self) -> Result<(), Reason> {
         if self.token_revoked.as_ref().is_some_and(CancellationToken::is_cancelled) {
@@ -227,10 +241,6 @@ fn authorize_json_reader(rest_client: &RestClient) -> Result<Principal, Reason> 
         principal.require(Role::TidegateNotificationRead).map_err(not_authorized)?;
     }
     Ok(principal)
-}
-
-fn ids_of(consumer: &TopicConsumer, tags: &[DeliveryTag]) -> Vec<u64> {
-    tags.iter().filter(|(key, _)| *key == consumer.key).map(|(_, id)| *id).collect()
 }
 
 fn not_authorized(explanation: impl std::fmt::Display) -> Reason {
@@ -287,10 +297,12 @@ impl Session for ClientSession {
         self.json_readers.iter().for_each(JsonReaders::on_write_timeout);
     }
 
-    fn on_too_large(&mut self, topic: &str) {
+    fn on_message_too_large(&mut self, topic: &str, tag: DeliveryTag) {
+        let consumer = self.consumers.iter_mut().find(|consumer| consumer.has_sent(tag));
         // A discarded operation is not lost, because it stays pending.
-        if topic.starts_with(NOTIFICATION_TOPIC_PREFIX) {
-            messages_dropped("too_large").increment(1);
+        if !consumer.is_some_and(|consumer| consumer.on_too_large(tag)) && topic.starts_with(NOTIFICATION_TOPIC_PREFIX)
+        {
+            self.record_oversized_loss();
         }
     }
 
@@ -344,20 +356,22 @@ impl Session for ClientSession {
             return true;
         }
         // A durable consumer is kept. Unacknowledged messages are redelivered when the client resubscribes.
-        let consumer = self.consumers.extract_if(.., |consumer| &*consumer.filter == filter).next();
+        if let Some(index) = self.consumers.iter_mut().position(|consumer| consumer.unsubscribe(filter)) {
+            if !self.consumers[index].is_subscribed() {
+                self.consumers.remove(index);
+            }
+            return true;
+        }
         match &mut self.role {
-            ClientRole::User(_, Some(device)) if consumer.is_none() => device.unsubscribe(filter),
-            _ => consumer.is_some_and(|consumer| consumer.subscription.is_some()),
+            ClientRole::User(_, Some(device)) => device.unsubscribe(filter),
+            _ => false,
         }
     }
 
     fn acknowledge(&mut self, delivery_tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
-                let ids = ids_of(consumer, &delivery_tags);
-                if !ids.is_empty() {
-                    consumer.acknowledge(&self.app, ids).await;
-                }
+                consumer.acknowledge(&self.app, &delivery_tags).await;
             }
         }
         .boxed()
@@ -366,11 +380,15 @@ impl Session for ClientSession {
     fn refuse(&mut self, delivery_tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
-                let ids = ids_of(consumer, &delivery_tags);
-                consumer.refuse(&self.app, ids).await;
+                consumer.refuse(&self.app, &delivery_tags).await;
             }
         }
         .boxed()
+    }
+
+    fn ended(&mut self) -> BoxFuture<'_, Reason> {
+        let hung: Vec<_> = self.consumers.iter_mut().map(|consumer| consumer.hung().boxed()).collect();
+        if hung.is_empty() { pending().boxed() } else { select_all(hung).map(|(reason, ..)| reason).boxed() }
     }
 
     fn ready(&mut self, SendQuota { messages: send_quota, .. }: SendQuota) -> BoxFuture<'_, ()> {

@@ -44,6 +44,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let response = websocket_upgrade::handshake_response(&request, None)?;
     let connection = app.writer.attach(request_to_attach).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
+    let dead_timeout = Duration::from_secs(app.config.consumer.dead_seconds);
     // Queued messages may exceed the current limit.
     let max_frame_bytes =
         app.config.limits.frame_bytes.max(connection.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
@@ -52,6 +53,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         peer,
         max_frame_bytes,
         idle_timeout,
+        dead_timeout,
         stopping: app.stopping.clone(),
         revoked: claims.revocation(&app.auth),
     };

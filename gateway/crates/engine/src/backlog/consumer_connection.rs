@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidegate_base::telemetry::counters;
 use tidegate_store::StoreError;
 use tokio::sync::watch;
@@ -17,11 +18,12 @@ use super::BodyCache;
 use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats, Demand};
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{Gaps, is_gap, message_id};
+use super::hung_clients::SilentSince;
 use super::topic::Topic;
-use super::topic_log::{TopicEntry, TopicLog, count_lost, position};
+use super::topic_log::{TopicLog, count_lost, entries_between, needed_below, position};
 use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
-use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
+use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId, MessageOrigin};
 use crate::losses::{Loss, LossReason};
 
 /// Identifies the consumer that a client connects to.
@@ -49,6 +51,15 @@ pub struct ConsumerConnection {
     pub(super) topics: TopicRegistry,
     pub(super) newest_id: watch::Receiver<u64>,
     pub(super) group_changed: watch::Receiver<()>,
+    contested: watch::Receiver<()>,
+    /// Whether the client gets suspects one at a time; see `redeliveries.rs`.
+    isolates_suspects: bool,
+    /// When the last claim could have returned more, even if nothing else changes.
+    next_claim_at: Mutex<Option<tokio::time::Instant>>,
+}
+
+fn origin_of(topic: &Topic) -> MessageOrigin {
+    if topic.key.non_persistent { MessageOrigin::Other } else { MessageOrigin::Backlog }
 }
 
 impl ConsumerConnection {
@@ -63,14 +74,12 @@ impl ConsumerConnection {
         let TopicLog { entries, consumers, .. } = &mut *log;
         let ConsumerState { cursor, gaps, replayed, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
-            let holes = cursor
-                .holes
-                .iter()
-                .filter_map(|id| position(entries, *id))
-                .map(|index| entries.at(index).message_ref());
-            let mut group = ConsumerGroup::new(request.kind, limits, cursor.hi, holes);
+            let mut group = ConsumerGroup::new(request.kind, limits, cursor.hi);
             if !request.is_pipelined {
                 group.disable_pipelining(stats.redeliveries.delayed());
+            }
+            for entry in needed_below(entries, cursor, cursor.hi) {
+                group.offer(entry.message_ref(origin_of(topic)));
             }
             ConnectedGroup {
                 group,
@@ -82,12 +91,20 @@ impl ConsumerConnection {
                 pending_replayed: replayed.message_refs().collect(),
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
+                contested: watch::Sender::new(()),
+                silent_since: SilentSince::new(),
             }
         });
-        if request.kind == ConsumerKind::Shared && connected.group.is_pipelined() != request.is_pipelined {
-            return Some(Err(JoinError::PipeliningMismatch));
+        let joined = if request.kind == ConsumerKind::Shared && connected.group.is_pipelined() != request.is_pipelined {
+            Err(JoinError::PipeliningMismatch)
+        } else {
+            connected.group.join(request.kind, &request.member)
+        };
+        if joined.is_err() {
+            connected.contested.send_replace(());
         }
-        Some(connected.group.join(request.kind, &request.member).map(|member| {
+        Some(joined.map(|member| {
+            stats.redeliveries.start_isolation();
             connected.group_changed.send_replace(());
             Self {
                 topic: topic.clone(),
@@ -98,6 +115,9 @@ impl ConsumerConnection {
                 topics: topics.clone(),
                 newest_id: topic.newest_id.subscribe(),
                 group_changed: connected.group_changed.subscribe(),
+                contested: connected.contested.subscribe(),
+                isolates_suspects: false,
+                next_claim_at: Mutex::new(None),
             }
         }))
     }
@@ -120,6 +140,17 @@ impl ConsumerConnection {
         &self.unsubscribed
     }
 
+    /// Changes whenever another client is refused because of the consumer's present connections.
+    #[must_use]
+    pub fn contested(&self) -> watch::Receiver<()> {
+        self.contested.clone()
+    }
+
+    /// Declares that the client sees delivery counts. It then gets the messages that may have crashed it one at a time.
+    pub fn isolate_suspects(&mut self) {
+        self.isolates_suspects = true;
+    }
+
     /// Declares how soon the consumer needs new messages. It starts with [`Demand::Prompt`].
     pub(crate) fn set_demand(&self, demand: Demand) {
         if let Some((connected, ..)) = self.connected_state(&mut self.topic.log().consumers) {
@@ -137,20 +168,36 @@ impl ConsumerConnection {
     /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result
     /// includes gap messages, whose ids are flagged; see [`super::message_id`].
     #[must_use]
-    pub(crate) fn claim(&self, max_messages: usize, max_bytes: usize) -> Vec<u64> {
+    pub(crate) fn claim(&self, mut max_messages: usize, max_bytes: usize) -> Vec<u64> {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, delivered, .. } = &mut *log;
-        let Some((connected, stats, gaps)) = self.connected_state(consumers) else { return Vec::new() };
-        let messages_from = |next| {
-            let start = entries.partition_point(|entry| entry.id < next);
-            entries.range(start..).map(TopicEntry::message_ref)
+        let state = consumers.get_mut(&self.consumer).filter(|_| !self.unsubscribed.is_cancelled());
+        let Some(ConsumerState { connected: Some(connected), cursor, stats, gaps, .. }) = state else {
+            return Vec::new();
         };
+        let entries = &*entries;
+        let origin = origin_of(&self.topic);
+        connected.group.read_successors(|slot, ids| {
+            let mut candidates = entries_between(entries, *ids.start(), ids.end() + 1);
+            let successor = candidates.find(|entry| entry.slot == slot && cursor.needs(entry.id, slot));
+            successor.map(|entry| entry.message_ref(origin))
+        });
         while let Some(id) = stats.redeliveries.pop_due() {
             connected.group.resume(id);
             connected.group_changed.send_replace(());
         }
+        let is_idle = connected.group.in_flight_count(self.member) == 0;
+        let isolation_end = stats.redeliveries.isolation_end().filter(|_| self.isolates_suspects);
+        if isolation_end.is_some() {
+            max_messages = max_messages.min(is_idle.into());
+        }
+        *self.next_claim_at.lock() = stats.redeliveries.next_due().into_iter().chain(isolation_end).min();
+        let messages_from = |next| entries_between(entries, next, u64::MAX).map(move |entry| entry.message_ref(origin));
         let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
-        let redelivered = claimed.iter().filter(|id| stats.redeliveries.earlier_deliveries(**id) > 0).count() as u64;
+        if is_idle && !claimed.is_empty() {
+            connected.silent_since.insert(self.member, tokio::time::Instant::now());
+        }
+        let redelivered = claimed.iter().filter(|id| stats.redeliveries.contains(**id)).count() as u64;
         stats.delivered += claimed.len() as u64;
         stats.redelivered += redelivered;
         delivered.add(claimed.len() as u64, Instant::now());
@@ -166,10 +213,11 @@ impl ConsumerConnection {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
         let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
-        let start = entries.partition_point(|entry| entry.id < connected.group.next_id());
-        let messages = connected.group.open_messages().chain(entries.range(start..).map(TopicEntry::message_ref));
-        let messages = messages.chain(connected.pending_replayed.iter().copied());
-        let sizes = messages.map(|message| message.len as usize).chain(connected.pending_gaps.iter().map(|_| 0));
+        let open = connected.group.open_messages().map(|(_, len)| len);
+        let unread = entries_between(entries, connected.group.next_id(), u64::MAX).map(|entry| entry.len);
+        let replayed = connected.pending_replayed.iter().map(|message| message.len);
+        let gaps = connected.pending_gaps.iter().map(|_| 0);
+        let sizes = open.chain(unread).chain(replayed).chain(gaps).map(|len| len as usize);
         sizes.take(max_messages).fold((0, 0), |(count, bytes), size| (count + 1, bytes + size))
     }
 
@@ -270,6 +318,7 @@ impl ConsumerConnection {
             if let Some(resent) = connected.resent.take_if(|resent| ids.contains(&resent.id)) {
                 let _ = resent.reply.send(Ok(()));
             }
+            connected.record_answer(self.member, stats);
             stats.newest_acknowledged = ids.iter().map(|id| message_id(*id)).fold(stats.newest_acknowledged, u64::max);
             stats.acknowledged.add(ids.len() as u64, Instant::now());
             counters().messages_acknowledged.increment(ids.len() as u64);
@@ -300,7 +349,7 @@ impl ConsumerConnection {
         true
     }
 
-    /// Counts a failed delivery, and sends the message again after `delay`. Does nothing on a pipelined connection.
+    /// Counts a failed delivery, and sends the message again after `delay`.
     pub(crate) fn retry_later(&self, id: u64, delay: Duration) {
         if let Some((connected, stats, _)) = self.connected_state(&mut self.topic.log().consumers)
             && connected.group.delay(self.member, message_id(id))
@@ -311,22 +360,26 @@ impl ConsumerConnection {
         }
     }
 
-    /// When the next delayed message of the consumer is due.
-    pub fn next_retry(&self) -> Option<tokio::time::Instant> {
-        self.connected_state(&mut self.topic.log().consumers)?.1.redeliveries.next_due()
+    /// Gives a message that is too large for the client to another one. Returns false if none could take it.
+    #[must_use]
+    pub(crate) fn decline(&self, id: u64) -> bool {
+        let decline = |connected: &mut ConnectedGroup, _: &mut DeliveryStats| {
+            connected.group_changed.send_replace(());
+            connected.group.decline(self.member, message_id(id))
+        };
+        self.with_group(decline).unwrap_or_default()
     }
 
     /// How often the clients have failed to process this message.
     pub(crate) fn failures(&self, id: u64) -> u32 {
-        let mut log = self.topic.log();
-        self.connected_state(&mut log.consumers).map_or(0, |(_, stats, _)| stats.redeliveries.failures(message_id(id)))
+        self.with_group(|_, stats| stats.redeliveries.attempts(message_id(id)).failures).unwrap_or_default()
     }
 
-    /// How often each of these claimed messages has been delivered, including this time.
+    /// For each of these claimed messages, this delivery and the earlier ones that count against it.
     pub(crate) fn delivery_counts(&self, ids: impl Iterator<Item = u64>) -> Vec<u32> {
         let mut log = self.topic.log();
         let redeliveries = self.connected_state(&mut log.consumers).map(|(_, stats, _)| &stats.redeliveries);
-        let earlier = |id| redeliveries.map_or(0, |redeliveries| redeliveries.earlier_deliveries(message_id(id)));
+        let earlier = |id| redeliveries.map_or(0, |redeliveries| redeliveries.attempts(message_id(id)).deliveries);
         ids.map(|id| earlier(id).saturating_add(1)).collect()
     }
 
@@ -378,12 +431,24 @@ impl ConsumerConnection {
         ids
     }
 
-    /// Waits until there may be new messages to claim. Returns false if there will never be any.
+    /// Waits until there may be new messages to claim. Returns false if there will never be any. Cancel safe.
     pub async fn changed(&mut self) -> bool {
+        let next_claim_at = self.next_claim_at.get_mut();
+        let claim_is_due = async {
+            tokio::time::sleep_until((*next_claim_at)?).await;
+            next_claim_at.take()
+        };
         tokio::select! {
             changed = self.newest_id.changed() => changed.is_ok(),
             changed = self.group_changed.changed() => changed.is_ok(),
+            Some(_) = claim_is_due => true,
         }
+    }
+
+    /// Returns `None` once the consumer is unsubscribed.
+    pub(super) fn with_group<T>(&self, access: impl FnOnce(&mut ConnectedGroup, &mut DeliveryStats) -> T) -> Option<T> {
+        let mut log = self.topic.log();
+        self.connected_state(&mut log.consumers).map(|(connected, stats, _)| access(connected, stats))
     }
 
     /// Returns `None` once the consumer is unsubscribed, even if a new consumer has taken its name.
@@ -404,16 +469,21 @@ impl Drop for ConsumerConnection {
         if self.unsubscribed.is_cancelled() {
             return;
         }
-        let Some(consumer) = log.consumers.get_mut(&self.consumer) else { return };
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        let Some(consumer) = consumers.get_mut(&self.consumer) else { return };
         let Some(connected) = &mut consumer.connected else { return };
+        connected.silent_since.remove(&self.member);
+        consumer.stats.redeliveries.start_isolation();
         consumer.stats.redeliveries.record_returned(connected.group.leave(self.member));
-        consumer.stats.redeliveries.retain(|id| consumer.cursor.needs(id) || consumer.replayed.contains(id));
+        let is_queued =
+            |id| position(entries, id).is_some_and(|index| consumer.cursor.needs(id, entries.at(index).slot));
+        consumer.stats.redeliveries.retain(|id| is_queued(id) || consumer.replayed.contains(id));
         if !connected.group.is_empty() {
             connected.group_changed.send_replace(());
             return;
         }
         let first_unacknowledged =
-            connected.group.open_messages().map(|message| message.id).next().unwrap_or(connected.group.next_id());
+            connected.group.open_messages().map(|(id, _)| id).next().unwrap_or(connected.group.next_id());
         consumer.connected = None;
         if self.topic.key.non_persistent {
             log.leave(&self.consumer, first_unacknowledged);

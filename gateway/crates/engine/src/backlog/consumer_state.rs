@@ -1,7 +1,7 @@
 //! The in-memory state of a consumer: its cursor, gaps, counters and connections.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_base::fast_hash::FastHashMap;
 use tokio::sync::watch;
@@ -9,11 +9,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
+use super::hung_clients::SilentSince;
 use super::missed_period::MissedPeriod;
 use super::redeliveries::{Redeliveries, ResentMessage};
 use super::replayed_messages::ReplayedMessages;
 use crate::backlog::rate_meter::RateMeter;
-use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
+use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef, Slot};
 
 /// How soon the readers of a topic need a new message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +62,8 @@ pub(super) struct DeliveryStats {
     /// The id of the newest message that a client has acknowledged since the gateway started.
     pub(super) newest_acknowledged: u64,
     pub(super) redeliveries: Redeliveries,
+    /// The longest time that a client has recently taken for an answer.
+    pub(super) slowest_answer: Duration,
 }
 
 pub(super) struct ConnectedGroup {
@@ -71,6 +74,9 @@ pub(super) struct ConnectedGroup {
     pub(super) unsubscribed: CancellationToken,
     /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) group_changed: watch::Sender<()>,
+    /// Notifies the members when a client is refused because of them.
+    pub(super) contested: watch::Sender<()>,
+    pub(super) silent_since: SilentSince,
     /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
     /// is not sent ahead of older messages.
     pub(super) pending_gaps: BTreeSet<u64>,
@@ -139,6 +145,7 @@ impl ConsumerState {
             oversized_bytes: None,
             newest_acknowledged: 0,
             redeliveries: Redeliveries::default(),
+            slowest_answer: Duration::ZERO,
         };
         Self {
             id,
@@ -155,8 +162,8 @@ impl ConsumerState {
     }
 
     /// Whether message `id` is in this consumer's backlog.
-    pub(super) fn needs(&self, id: u64) -> bool {
-        !self.parked && self.cursor.needs(id)
+    pub(super) fn needs(&self, id: u64, slot: Slot) -> bool {
+        !self.parked && self.cursor.needs(id, slot)
     }
 
     pub(super) fn group(&self) -> Option<&ConsumerGroup> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::missed_messages::MissReason;
-use crate::consumer::{ConsumerGroup, MemberId};
+use crate::consumer::{ConsumerGroup, MemberId, Slot};
 
 /// Beyond this, the oldest deliveries are forgotten, and stay counted as lost.
 const MAX_DELIVERIES: usize = 10_000;
@@ -37,16 +37,21 @@ impl DroppedDeliveries {
         }
     }
 
-    /// Remembers those of the dropped, ascending `ids` that the group has sent. Returns how many are acknowledged.
-    pub(super) fn record(&mut self, ids: impl Iterator<Item = u64>, group: &ConsumerGroup, reason: MissReason) -> u64 {
+    /// Remembers those of the dropped, ascending `messages` that the group has sent. Returns how many are acknowledged.
+    pub(super) fn record(
+        &mut self,
+        messages: impl Iterator<Item = (u64, Slot)>,
+        group: &ConsumerGroup,
+        reason: MissReason,
+    ) -> u64 {
         let mut acknowledged = 0;
-        for id in ids.take_while(|id| *id < group.next_id()) {
+        for (id, slot) in messages.take_while(|(id, _)| *id < group.next_id()) {
             if self.by_id.contains_key(&id) {
                 continue;
             }
             if let Some(member) = group.receiver_of(id) {
                 self.insert(id, DroppedDelivery::InFlight(member, reason));
-            } else if !group.is_open(id) {
+            } else if !group.needs(id, slot) {
                 self.insert(id, DroppedDelivery::Acknowledged);
                 acknowledged += 1;
             }

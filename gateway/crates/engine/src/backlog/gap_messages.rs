@@ -20,7 +20,7 @@ use tidegate_store::{Statement, StoreError, Value, WriteConnection};
 
 use super::missed_messages::MissReason;
 use super::topic_key::TopicKey;
-use crate::consumer::{MessageRef, Slot};
+use crate::consumer::{MessageOrigin, MessageRef, Slot};
 use crate::losses::Loss;
 
 /// Distinguishes a gap from the lost message with the same id, so that a late acknowledgement of that message does not
@@ -47,7 +47,7 @@ pub(crate) fn is_gap(id: u64) -> bool {
 
 /// Describes a gap to a consumer group.
 pub(super) fn message_ref(id: u64) -> MessageRef {
-    MessageRef { id, slot: GAP_SLOT, len: 0 }
+    MessageRef { id, slot: GAP_SLOT, len: 0, origin: MessageOrigin::Other }
 }
 
 /// An unacknowledged report of missed messages. Times are wall time, in ms since the epoch.

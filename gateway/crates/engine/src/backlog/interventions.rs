@@ -5,7 +5,8 @@ use tokio::sync::oneshot;
 
 use super::redeliveries::ResentMessage;
 use super::topic::Topic;
-use crate::consumer::{MessageRef, Slot};
+use super::topic_log::body_len;
+use crate::consumer::{MessageOrigin, MessageRef, Slot};
 
 /// Why a dead letter cannot be sent now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,11 +57,11 @@ impl Topic {
         let is_in_topic = log.position(id).is_some();
         let state = log.consumers.get_mut(consumer).ok_or(ResendError::NotConnected)?;
         let connected = state.connected.as_mut().ok_or(ResendError::NotConnected)?;
-        if (is_in_topic && state.cursor.needs(id)) || state.gaps.contains(id) || state.replayed.contains(id) {
+        if (is_in_topic && state.cursor.needs(id, slot)) || state.gaps.contains(id) || state.replayed.contains(id) {
             return Err(ResendError::StillQueued);
         }
         let (sender, reply) = oneshot::channel();
-        connected.group.offer(MessageRef { id, slot, len: u32::try_from(frame.len()).unwrap_or(u32::MAX) });
+        connected.group.offer(MessageRef { id, slot, len: body_len(&frame), origin: MessageOrigin::Other });
         connected.resent = Some(ResentMessage { id, frame, reply: sender });
         connected.group_changed.send_replace(());
         Ok(PendingResend { topic: self, consumer, reply })

@@ -22,8 +22,9 @@
 //!   A consumer named [`FIRST_CONSUMER`] is the placeholder for a subscription's first consumer.
 //! - `msg(id, topic, ts, slot, body, held)`: `ts` is backlog time in ms, `slot` the hash of the source, and `body` the
 //!   description line, action line, blank line and JSON. `held` is NULL, or [`HeldMetadata`] as JSON.
-//! - `cursor(consumer, hi, holes, settled, parked)`: every id below `hi` is acknowledged, except those in the JSON
-//!   array `holes`. `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
+//! - `cursor(consumer, hi, holes, settled, parked, lagging)`: every id below `hi` is acknowledged, except those in the
+//!   JSON array `holes`, and those of each slot in the JSON object `lagging` from its id on.
+//!   `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
 //!   ten seconds, but only behind messages that are deleted.
 //! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
 //! - `topic_setting` and `tenant_setting`: overrides of the defaults, where NULL inherits. A topic without an
@@ -43,6 +44,7 @@ mod gap_messages;
 mod held_access;
 mod held_messages;
 mod held_metadata;
+mod hung_clients;
 mod idle_topics;
 mod interventions;
 mod ledger;
@@ -81,6 +83,7 @@ pub(crate) use gap_messages::{gap_id, is_gap};
 pub use held_messages::HeldStatistics;
 pub(crate) use held_messages::{HeldQueueKey, SlotStatus};
 pub(crate) use held_metadata::{HeldMetadata, HeldResult, SetAside};
+pub use hung_clients::HangWatch;
 pub use ledger::{BacklogLimits, Ledger};
 pub use missed_period::MissedPeriod;
 pub(crate) use quota_enforcement::StageError;

@@ -5,7 +5,7 @@ use tidegate_store::StoreError;
 
 use super::body_cache::BodyCache;
 use super::topic::Topic;
-use super::topic_log::{TopicEntry, TopicLog};
+use super::topic_log::{TopicEntry, TopicLog, entries_between, needed_below};
 
 /// A result ends once its messages reach this size.
 const MAX_PEEK_BYTES: usize = 4 << 20;
@@ -48,14 +48,14 @@ impl Topic {
         };
         let consumer = log.consumers.get(consumer)?;
         // Only the connections of a non-persistent topic know what they have acknowledged.
-        let (open_ids, next_id): (Vec<u64>, u64) = match consumer.group().filter(|_| self.key.non_persistent) {
-            Some(group) => (group.open_messages().map(|message| message.id).collect(), group.next_id()),
-            None if consumer.parked => return Some(Vec::new()),
-            None => (consumer.cursor.holes.iter().copied().take(limit).collect(), consumer.cursor.hi),
-        };
-        let open = open_ids.into_iter().filter_map(|id| log.entries.get(log.position(id)?));
-        let unsent = log.entries.range(log.entries.partition_point(|entry| entry.id < next_id)..);
-        Some(take_ids(open.chain(unsent), limit))
+        if let Some(group) = consumer.group().filter(|_| self.key.non_persistent) {
+            let open = group.open_messages().filter_map(|(id, _)| log.entries.get(log.position(id)?));
+            return Some(take_ids(open.chain(entries_between(&log.entries, group.next_id(), u64::MAX)), limit));
+        }
+        if consumer.parked {
+            return Some(Vec::new());
+        }
+        Some(take_ids(needed_below(&log.entries, &consumer.cursor, u64::MAX), limit))
     }
 }
 

@@ -92,7 +92,8 @@ fn plan_parking(log: &TopicLog, shortfall: u64) -> Option<ReclaimPlan> {
     let mut freed = 0;
     for (_, name, consumer) in lagging {
         plan.parked.push(name.clone());
-        for (entry, refs) in log.entries.iter().zip(&mut refs).filter(|(entry, _)| consumer.needs(entry.id)) {
+        for (entry, refs) in log.entries.iter().zip(&mut refs).filter(|(entry, _)| consumer.needs(entry.id, entry.slot))
+        {
             *refs -= 1;
             freed += if *refs == 0 { u64::from(entry.len) } else { 0 };
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::consumer::{MessageRef, slot_of_frame};
+use crate::consumer::{MessageOrigin, MessageRef, slot_of_frame};
 
 /// A message in a batch of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +52,7 @@ impl ReplayedMessages {
             id: *id,
             slot: slot_of_frame(frame),
             len: u32::try_from(frame.len()).unwrap_or(u32::MAX),
+            origin: MessageOrigin::Replay,
         })
     }
 

@@ -21,7 +21,7 @@ use super::replay_receiver::ReplayBatch;
 use super::time_offsets::TimeOffsets;
 use super::topic::Topic;
 use super::topic_key::TopicKey;
-use super::topic_log::TopicLog;
+use super::topic_log::{TopicLog, entries_between};
 use super::topic_registry::TopicRegistry;
 use super::{TopicMessage, gap_messages};
 use crate::backlog::topic_log::ParkMode;
@@ -172,10 +172,13 @@ impl StagedBatch {
         self.topic_update(topic);
         let consumer_update = self.consumer_update(topic, name, consumer);
         let has_gap_acks = consumer_update.gaps.acknowledge(&mut ids);
-        ids.retain(|id| consumer_update.cursor.needs(*id) && log.position(*id).is_some());
-        consumer_update.cursor = consumer_update.cursor.acknowledge(&ids, |from, to| log.ids_between(from, to));
-        consumer_update.has_acks |= has_gap_acks || !ids.is_empty();
-        consumer_update.acknowledged.extend(ids);
+        let with_slot = |id: u64| Some((id, log.entries.at(log.position(id)?).slot));
+        let is_needed = |(id, slot): &(u64, Slot)| consumer_update.cursor.needs(*id, *slot);
+        let messages: Vec<_> = ids.into_iter().filter_map(with_slot).filter(is_needed).collect();
+        let between = |from, to| entries_between(&log.entries, from, to).map(|entry| (entry.id, entry.slot));
+        consumer_update.cursor.acknowledge(&messages, between);
+        consumer_update.has_acks |= has_gap_acks || !messages.is_empty();
+        consumer_update.acknowledged.extend(messages.into_iter().map(|(id, _)| id));
     }
 
     /// Stages the evictions and parkings of a plan. `next_id` is the id of the next message.
@@ -242,9 +245,9 @@ impl StagedBatch {
             if is_redundant && has_newer_message && self.transaction.now_ms < consumer_update.cursor_row_due_ms {
                 continue;
             }
-            let Cursor { hi, holes } = consumer_update.cursor.clone();
+            let Cursor { hi, holes, lagging } = consumer_update.cursor.clone();
             let acknowledged_ms = consumer_update.has_acks.then(|| topics.wall_ms());
-            self.transaction.cursors.push(CursorRow { consumer: *consumer, hi, holes, acknowledged_ms });
+            self.transaction.cursors.push(CursorRow { consumer: *consumer, hi, holes, lagging, acknowledged_ms });
             if consumer_update.has_acks {
                 consumer_update.cursor_row_due_ms = self.transaction.now_ms + CURSOR_ROW_INTERVAL_MS;
             }
@@ -346,7 +349,7 @@ impl ConsumerUpdate {
     /// same messages as the new one, and leaving it unchanged saves a page.
     fn is_implied_by_deletions(&self, before: &ConsumerState, freed_count: usize) -> bool {
         let only_acknowledges = self.missed.is_empty() && self.parked.is_none();
-        let is_in_order = before.cursor.holes.is_empty() && self.cursor.holes.is_empty();
+        let is_in_order = before.cursor.is_in_order() && self.cursor.is_in_order();
         only_acknowledges && is_in_order && freed_count == self.acknowledged.len()
     }
 

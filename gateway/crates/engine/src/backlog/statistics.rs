@@ -13,7 +13,7 @@ use super::first_consumer::FIRST_CONSUMER;
 use super::held_messages::{HeldStatistics, HeldTotals};
 use super::missed_messages::DropStatistics;
 use super::topic::Topic;
-use super::topic_log::{TopicLog, non_persistent_id_to_ms};
+use super::topic_log::{TopicLog, needed_below, non_persistent_id_to_ms};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::topic_key::TopicKey;
@@ -210,15 +210,15 @@ impl ConsumerState {
             Some(group) => ConsumerBacklog {
                 messages: unread + group.open_messages().count() as u64,
                 bytes: log.entries.range(start..).map(|entry| u64::from(entry.len)).sum::<u64>()
-                    + group.open_messages().map(|message| u64::from(message.len)).sum::<u64>(),
+                    + group.open_messages().map(|(_, len)| u64::from(len)).sum::<u64>(),
                 oldest_id: group
                     .open_messages()
-                    .map(|message| message.id)
+                    .map(|(id, _)| id)
                     .next()
                     .or(log.entries.get(start).map(|entry| entry.id)),
             },
             None => ConsumerBacklog {
-                messages: unread + self.cursor.holes.len() as u64,
+                messages: unread + needed_below(&log.entries, &self.cursor, self.cursor.hi).count() as u64,
                 bytes: log.appended_bytes - self.done_bytes,
                 oldest_id: log.oldest_needed_by(self),
             },

@@ -12,7 +12,7 @@ use super::paged_list::{PagedList, Record};
 use super::time_offsets::TimeOffsets;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
-use crate::consumer::{Cursor, MessageRef, Slot};
+use crate::consumer::{Cursor, MessageOrigin, MessageRef, Slot};
 
 /// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
 /// than a commit has messages.
@@ -73,8 +73,8 @@ impl Record for TopicEntry {
 }
 
 impl TopicEntry {
-    pub(super) fn message_ref(self) -> MessageRef {
-        MessageRef { id: self.id, slot: self.slot, len: self.len }
+    pub(super) fn message_ref(self, origin: MessageOrigin) -> MessageRef {
+        MessageRef { id: self.id, slot: self.slot, len: self.len, origin }
     }
 }
 
@@ -92,6 +92,24 @@ pub(super) fn non_persistent_id_to_ms(id: u64) -> i64 {
     (id >> NON_PERSISTENT_ID_BITS).cast_signed()
 }
 
+/// The entries in a half-open range of ids.
+pub(super) fn entries_between(entries: &PagedList<TopicEntry>, from: u64, to: u64) -> impl Iterator<Item = TopicEntry> {
+    let start = entries.partition_point(|entry| entry.id < from);
+    entries.range(start..).take_while(move |entry| entry.id < to)
+}
+
+/// The entries below `below` that a consumer at `cursor` needs, in ascending order.
+pub(super) fn needed_below(
+    entries: &PagedList<TopicEntry>,
+    cursor: &Cursor,
+    below: u64,
+) -> impl Iterator<Item = TopicEntry> {
+    let first_unlisted = cursor.first_unlisted().min(below);
+    let holes = cursor.holes.iter().take_while(move |id| **id < first_unlisted);
+    let later = entries_between(entries, first_unlisted, below).filter(move |entry| cursor.needs(entry.id, entry.slot));
+    holes.filter_map(move |id| entries.get(position(entries, *id)?)).chain(later)
+}
+
 pub(super) fn count_lost(messages: u64) {
     if messages > 0 {
         messages_dropped("lag").increment(messages);
@@ -106,11 +124,6 @@ impl TopicLog {
 
     pub(super) fn position(&self, id: u64) -> Option<usize> {
         position(&self.entries, id)
-    }
-
-    pub(super) fn ids_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> + '_ {
-        let start = self.entries.partition_point(|entry| entry.id < from);
-        self.entries.range(start..).map(|entry| entry.id).take_while(move |id| *id < to)
     }
 
     /// Appends a message, which must be newer than all others.
@@ -180,9 +193,7 @@ impl TopicLog {
     /// The messages that a consumer at `cursor` misses if all those below `below` are dropped, or `None` if there are
     /// none.
     pub(super) fn missed_below(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
-        let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
-        let positions = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
-        positions.map(|index| self.entries.at(index)).fold(
+        needed_below(&self.entries, cursor, below).fold(
             None,
             |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
                 let missed =
@@ -255,9 +266,8 @@ impl TopicLog {
 
     /// The oldest message in a consumer's backlog.
     pub(super) fn oldest_needed_by(&self, consumer: &ConsumerState) -> Option<u64> {
-        let Cursor { hi, holes } = &consumer.cursor;
-        let first = || self.ids_between(*hi, u64::MAX).next();
-        if consumer.parked { None } else { holes.first().copied().or_else(first) }
+        let oldest = needed_below(&self.entries, &consumer.cursor, u64::MAX).next();
+        oldest.filter(|_| !consumer.parked).map(|entry| entry.id)
     }
 
     /// Drops all of a consumer's references. Returns the messages that became unreferenced.
@@ -265,7 +275,7 @@ impl TopicLog {
         let mut unreferenced = PagedList::new(self.entries.file());
         let Some(consumer) = self.consumers.get(consumer) else { return unreferenced };
         let mut needed = PagedList::new(self.entries.file());
-        needed.extend(self.entries.iter().map(|entry| entry.id).filter(|id| consumer.needs(*id)));
+        needed.extend(self.entries.iter().filter(|entry| consumer.needs(entry.id, entry.slot)).map(|entry| entry.id));
         unreferenced.extend(needed.drain().filter(|id| self.release(*id)));
         unreferenced
     }

@@ -52,10 +52,11 @@ impl PlainMessage {
         let notification = ParsedNotification::parse(&message.stored);
         let description = String::from_utf8_lossy(&notification.description);
         let NotificationPath { api, source } = NotificationPath::parse(&description);
+        let queued_id = (!notification.is_replayed).then_some(message.id);
         Self {
             id: format_id(message.id),
             delivery_count: message.delivery_count,
-            device: sources.external_id(tenant, source).unwrap_or_else(|| source.to_owned()),
+            device: sources.device_of_message(tenant, source, queued_id),
             source: source.to_owned(),
             api: api.to_owned(),
             notification,

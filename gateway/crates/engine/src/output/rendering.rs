@@ -142,7 +142,8 @@ impl DeviceLookup for MessageRenderer<'_> {
             return TEST_DEVICE.into();
         }
         let source = message.notification_path().source;
-        self.sources.external_id(&self.topic.tenant, source).unwrap_or_else(|| source.to_owned())
+        let queued_id = message.message_id().parse().ok().filter(|_| !message.is_replayed());
+        self.sources.device_of_message(&self.topic.tenant, source, queued_id)
     }
 
     fn name(&self, message: &OutgoingMessage) -> String {

@@ -13,6 +13,18 @@ pub trait SourceDirectory: Send + Sync {
 
     /// The device's name.
     fn name(&self, tenant: &Tenant, source: &str) -> Option<String>;
+
+    /// The main external id that the device had when a message was queued, if it has been deleted or retired since.
+    /// `message_id` is `None` for a message from history, whose id says nothing about its age.
+    fn former_external_id(&self, _tenant: &Tenant, _source: &str, _message_id: Option<u64>) -> Option<String> {
+        None
+    }
+
+    /// What the receiver of a queued message knows its device by: the external id, or else `source`.
+    fn device_of_message(&self, tenant: &Tenant, source: &str, message_id: Option<u64>) -> String {
+        let former = self.former_external_id(tenant, source, message_id);
+        former.or_else(|| self.external_id(tenant, source)).unwrap_or_else(|| source.to_owned())
+    }
 }
 
 /// Describes the devices that messages come from. It is called on plugin threads, which may block.

@@ -16,7 +16,7 @@ use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::delivery::{Delivery, ParsedAck};
 use tidegate_engine::writer::Writer;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
@@ -24,8 +24,9 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::json_consumer::{Failure, JsonConsumer, JsonOptions, Reply};
+use super::json_consumer::{Failure, HUNG, JsonConsumer, JsonOptions, Reply};
 use super::metered_socket::{MeteredSocket, UnparsedBytes};
+use super::ping_timer::{Liveness, PingTimer};
 use crate::access::ClientConnection;
 use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
 
@@ -37,8 +38,6 @@ const MAX_INCOMING_BYTES: usize = 64 << 10;
 const MAX_ACKS_PER_READ: usize = 1024;
 /// How long to wait for the peer during the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest time between pings on a quiet connection. Proxies commonly close a connection after 60 quiet seconds.
-const MAX_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The options of a consumer's connection.
 #[derive(Clone)]
@@ -49,6 +48,8 @@ pub struct WebSocketOptions {
     pub max_frame_bytes: usize,
     /// The connection is closed after this time without a text message in either direction, a ping or a pong.
     pub idle_timeout: Duration,
+    /// How long a client may be silent while it keeps another client from connecting, or from getting its messages.
+    pub dead_timeout: Duration,
     /// Cancelled when the gateway stops.
     pub stopping: CancellationToken,
     /// Cancelled when the user of the client's token is removed.
@@ -170,7 +171,8 @@ pub async fn serve<S>(
     let socket = MeteredSocket::new(socket, unparsed.clone(), options.peer.empty_buffer_charge());
     let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config(options.max_frame_bytes))).await;
     let (sink, stream) = socket.split();
-    let mut incoming = SocketReader { stream, unparsed, follows_ping: false, json: json.map(JsonConsumer::new) };
+    let json = json.map(|options| JsonConsumer::new(options, &mut delivery));
+    let mut incoming = SocketReader { stream, unparsed, follows_ping: false, json };
     let mut outgoing = SocketWriter {
         sink,
         outbox: VecDeque::new(),
@@ -237,10 +239,20 @@ where
     let mut unsubscribed = pin!(delivery.connection.unsubscribed().clone().cancelled_owned());
     let mut revoked = pin!(options.revoked.cancelled());
     let mut evicted = pin!(options.peer.handle().evicted());
+    let mut contested = delivery.connection.contested();
+    let dead_timeout = options.dead_timeout;
+    let answer_timeout = incoming.json.as_ref().map(|json| json.answer_timeout(dead_timeout));
+    let hang_watch = answer_timeout.map(|timeout| delivery.connection.watch_for_hang(timeout));
+    // In Cumulocity's protocol, a client keeps its messages for as long as it is connected.
+    let mut hung = pin!(async {
+        match hang_watch {
+            Some(mut watch) => watch.hung().await,
+            None => pending().await,
+        }
+    });
     // Browsers cannot send pings, but they answer ours.
-    let ping_interval = MAX_PING_INTERVAL.min(options.idle_timeout / 3);
-    let mut idle_check = pin!(sleep(ping_interval));
-    let mut last_received = Instant::now();
+    let mut pings = PingTimer::new(options.idle_timeout);
+    let mut liveness_check = pin!(sleep_until(pings.first_check()));
     // Whether the topic may have messages that have not been claimed yet.
     let mut may_have_more = true;
     loop {
@@ -268,7 +280,7 @@ where
         if outgoing.outbox.is_empty() {
             incoming.follows_ping = false;
         }
-        let json_timer = incoming.json.as_ref().and_then(|json| json.next_timer(delivery, !may_have_more));
+        let json_ping = incoming.json.as_ref().and_then(JsonConsumer::next_ping);
         tokio::select! {
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
@@ -289,7 +301,7 @@ where
                 };
                 let mut received = read_available(incoming, first, delivery);
                 if received.has_activity {
-                    last_received = Instant::now();
+                    pings.record_received(!received.pongs.is_empty());
                 }
                 may_have_more |= !received.acknowledged.is_empty() || incoming.follows_ping;
                 may_have_more |= !received.failures.is_empty() || !received.pongs.is_empty();
@@ -313,25 +325,33 @@ where
                 }
             }
             changed = delivery.connection.changed(), if !may_have_more => may_have_more = changed,
-            () = sleep_until_some(json_timer) => {
+            () = sleep_until_some(json_ping) => {
                 may_have_more = true;
                 let ping = incoming.json.as_mut().and_then(|json| json.take_ping(delivery));
                 outgoing.outbox.extend(ping.map(Message::Ping));
             }
-            () = &mut idle_check => {
-                let (last_activity, now) = (last_received.max(outgoing.last_sent), Instant::now());
-                let (mut next_ping, deadline) = (last_activity + ping_interval, last_activity + options.idle_timeout);
-                if deadline <= now {
-                    return WebSocketCloseReason::CloseWith(CloseCode::Away, "idle");
+            () = &mut hung => return WebSocketCloseReason::CloseWith(CloseCode::Policy, HUNG),
+            Ok(()) = contested.changed() => {
+                if pings.contest() {
+                    liveness_check.as_mut().reset(Instant::now());
                 }
-                if next_ping <= now {
-                    // Pings must not pile up for a client that does not read.
-                    if outgoing.outbox.is_empty() {
-                        outgoing.outbox.push_back(Message::Ping(Bytes::new()));
+            }
+            () = &mut liveness_check => {
+                let pong_timeout = || delivery.connection.extended_timeout(answer_timeout.unwrap_or(dead_timeout));
+                match pings.check(outgoing.last_sent, pong_timeout) {
+                    Liveness::Alive { needs_ping, next_check } => {
+                        // Pings must not pile up for a client that does not read.
+                        if needs_ping && !outgoing.outbox.back().is_some_and(Message::is_ping) {
+                            outgoing.outbox.push_back(Message::Ping(Bytes::new()));
+                        }
+                        liveness_check.as_mut().reset(next_check);
                     }
-                    next_ping = now + ping_interval;
+                    Liveness::Idle => return WebSocketCloseReason::CloseWith(CloseCode::Away, "idle"),
+                    Liveness::Unresponsive => {
+                        delivery.connection.record_hang();
+                        return WebSocketCloseReason::CloseWith(CloseCode::Away, "unresponsive");
+                    }
                 }
-                idle_check.as_mut().reset(next_ping.min(deadline));
             }
         }
     }
@@ -398,9 +418,9 @@ async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {
 #[derive(Default)]
 struct ReceivedBatch {
     acknowledged: Vec<u64>,
-    /// These three fields are only for the JSON protocol.
-    failures: Vec<Failure>,
     pongs: Vec<Bytes>,
+    /// These two fields are only for the JSON protocol.
+    failures: Vec<Failure>,
     protocol_error: Option<&'static str>,
     has_activity: bool,
     unsubscribe: bool,
@@ -436,7 +456,7 @@ where
                     }
                 }
             }
-            Message::Pong(payload) if incoming.json.is_some() => {
+            Message::Pong(payload) => {
                 received.has_activity = true;
                 received.pongs.push(payload);
             }
@@ -445,7 +465,7 @@ where
                 break;
             }
             // Tungstenite replies to pings by itself, without waiting for the outbox to empty.
-            Message::Ping(_) | Message::Pong(_) => received.has_activity = true,
+            Message::Ping(_) => received.has_activity = true,
             Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
             Message::Frame(_) => {}
             Message::Close(frame) => {

@@ -79,6 +79,7 @@ async fn connect(delivery: Delivery, writer: Writer) -> Client {
         peer: ClientConnection::new(Ipv4Addr::LOCALHOST.into()),
         max_frame_bytes: 1 << 10,
         idle_timeout: IDLE_TIMEOUT,
+        dead_timeout: PING_INTERVAL,
         stopping: CancellationToken::new(),
         revoked: CancellationToken::new(),
     };
@@ -105,7 +106,9 @@ async fn silent_client_is_pinged_and_then_closed() {
     const CLOSE_AS_IDLE: &[u8] = b"\x88\x06\x03\xe9idle";
     let mut client = connect_on_paused_clock().await;
     let started = Instant::now();
-    for (second, expected) in [(30, EMPTY_PING), (60, EMPTY_PING), (90, EMPTY_PING), (100, CLOSE_AS_IDLE)] {
+    for (second, expected) in
+        [(1, EMPTY_PING), (31, EMPTY_PING), (61, EMPTY_PING), (91, EMPTY_PING), (100, CLOSE_AS_IDLE)]
+    {
         // Read the bytes, because the WebSocket client would answer the pings.
         let mut frame = vec![0; expected.len()];
         timeout(IDLE_TIMEOUT, client.get_mut().read_exact(&mut frame)).await.unwrap().unwrap();
@@ -139,6 +142,9 @@ async fn pings_pongs_and_text_from_the_client_keep_it_connected() {
 
 #[tokio::test]
 async fn notifications_keep_a_silent_client_connected() {
+    const TEXT: u8 = 0x81;
+    const PING: u8 = 0x89;
+    let mut ping_count = 0;
     let (backlog, delivery) = TestBacklog::open().await;
     pause();
     let mut client = connect(delivery, backlog.writer.clone()).await;
@@ -146,8 +152,16 @@ async fn notifications_keep_a_silent_client_connected() {
     while started.elapsed() < 2 * IDLE_TIMEOUT {
         advance(PING_INTERVAL * 3 / 4).await;
         backlog.append().await;
-        let message = receive(&mut client).await;
-        assert!(message.is_text(), "{message:?}");
+        // Read the bytes, because the WebSocket client would answer the first ping.
+        loop {
+            let [opcode, length] = client.get_mut().read_u16().await.unwrap().to_be_bytes();
+            client.get_mut().read_exact(&mut vec![0; length.into()]).await.unwrap();
+            if opcode == TEXT {
+                break;
+            }
+            ping_count += 1;
+            assert_eq!((opcode, ping_count), (PING, 1));
+        }
     }
     resume();
     backlog.close().await;

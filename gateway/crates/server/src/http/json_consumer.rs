@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use tidegate_base::telemetry::acknowledgements_ignored;
 use tidegate_base::time::duration;
 use tidegate_engine::delivery::Delivery;
-use tidegate_engine::failed_deliveries::{FailurePolicy, NotSetAside};
+use tidegate_engine::failed_deliveries::FailurePolicy;
 use tidegate_engine::output::plain_message::{PlainMessage, parse_id};
 use tidegate_plugin::SourceDirectory;
 use tidegate_store::StoreError;
@@ -22,8 +22,8 @@ const MALFORMED_REPLY: &str =
     r#"reply with {"ack":ID}, {"retry":ID} or {"reject":ID}; the other fields are "after" and "reason""#;
 const INVALID_DELAY: &str = r#""after" must be a duration of at least 1ms, such as "30s", and belongs to "retry""#;
 const RETRY_IN_PIPELINE: &str = "a retry would reorder messages; connect without pipeline=true";
-const NOT_SET_ASIDE: &str = "the rejected message cannot be stored as a dead letter; see the gateway's log";
 const SECOND_TIMEOUT: &str = "another message has exceeded ackTimeout; reconnect";
+pub(super) const HUNG: &str = "the client has stopped answering, so the other clients get its messages; reconnect";
 
 /// What a client has chosen for its connection.
 pub struct JsonOptions {
@@ -111,8 +111,14 @@ fn parse_reply(text: &str) -> Result<Reply, &'static str> {
 }
 
 impl JsonConsumer {
-    pub(super) fn new(options: JsonOptions) -> Self {
+    pub(super) fn new(options: JsonOptions, delivery: &mut Delivery) -> Self {
+        delivery.connection.isolate_suspects();
         Self { timer: AckTimer::new(options.ack_timeout), options, overdue: None, late_ack: None }
+    }
+
+    /// A client that has chosen a longer `ackTimeout` is not hung before that.
+    pub(super) fn answer_timeout(&self, default: Duration) -> Duration {
+        self.options.ack_timeout.map_or(default, |timeout| timeout.max(default))
     }
 
     pub(super) async fn next_frames(&mut self, delivery: &mut Delivery) -> Result<Vec<String>, StoreError> {
@@ -153,13 +159,11 @@ impl JsonConsumer {
             return Ok(());
         }
         let reason = reason.as_deref().unwrap_or("the client gave no reason");
-        match (kind, is_pipelined) {
-            (FailureKind::Retry(_), true) => return Err(RETRY_IN_PIPELINE),
-            (FailureKind::Retry(delay), false) => failures.retry(delivery, id, delay, reason).await,
-            (FailureKind::Reject, true) => {
-                failures.reject(delivery, id, reason).await.map_err(|NotSetAside| NOT_SET_ASIDE)?;
-            }
-            (FailureKind::Reject, false) => failures.reject_or_retry(delivery, id, reason).await,
+        delivery.connection.record_refusal();
+        match kind {
+            FailureKind::Retry(_) if *is_pipelined => return Err(RETRY_IN_PIPELINE),
+            FailureKind::Retry(delay) => failures.retry(delivery, id, delay, reason).await,
+            FailureKind::Reject => failures.reject(delivery, id, reason).await,
         }
         Ok(())
     }
@@ -169,6 +173,9 @@ impl JsonConsumer {
         self.forget_removed(delivery);
         match self.timer.record_pong(payload) {
             Some(Timeout::Message(id)) => {
+                if self.options.ack_timeout.is_some_and(|timeout| delivery.connection.blame_client(id, timeout)) {
+                    return Err(HUNG);
+                }
                 let reason = "the client did not answer within ackTimeout";
                 self.options.failures.retry(delivery, id, Some(Duration::ZERO), reason).await;
                 self.overdue = Some(id);
@@ -179,10 +186,9 @@ impl JsonConsumer {
         }
     }
 
-    /// When a ping or, if the connection `is_idle`, a delayed message is due.
-    pub(super) fn next_timer(&self, delivery: &Delivery, is_idle: bool) -> Option<Instant> {
-        let next_retry = is_idle.then(|| delivery.connection.next_retry()).flatten();
-        next_retry.into_iter().chain(self.timer.next_ping()).min()
+    /// When to call [`JsonConsumer::take_ping`].
+    pub(super) fn next_ping(&self) -> Option<Instant> {
+        self.timer.next_ping()
     }
 
     /// Returns the payload of a ping, if one is due.
@@ -221,7 +227,7 @@ mod tests {
 
     #[test]
     fn reasons_fit_into_a_close_frame() {
-        for reason in [MALFORMED_REPLY, INVALID_DELAY, RETRY_IN_PIPELINE, NOT_SET_ASIDE, SECOND_TIMEOUT] {
+        for reason in [MALFORMED_REPLY, INVALID_DELAY, RETRY_IN_PIPELINE, SECOND_TIMEOUT, HUNG] {
             assert!(reason.len() <= 123, "{reason}");
         }
     }

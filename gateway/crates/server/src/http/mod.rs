@@ -21,6 +21,7 @@ pub mod methods;
 pub mod open_enum;
 pub mod openapi;
 mod path_normalization;
+mod ping_timer;
 pub mod problem;
 pub mod refused_logins;
 pub mod request;

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use super::transmission::Ticket;
 
+/// The fixed header, the packet id, two lengths, the expiry interval and a subscription identifier.
+const MAX_PUBLISH_OVERHEAD_BYTES: usize = 5 + 2 + 2 + 4 + 5 + 5;
+
 /// A published message. The broker stores it in its protobuf encoding, so the tags must never change.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ApplicationMessage {
@@ -36,6 +39,13 @@ impl ApplicationMessage {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.topic.len() + self.payload.len() + self.properties.len()
+    }
+
+    /// An upper bound on the size of its PUBLISH, for a subscription with one identifier.
+    #[inline]
+    #[must_use]
+    pub fn max_packet_bytes(&self) -> usize {
+        self.bytes() + MAX_PUBLISH_OVERHEAD_BYTES
     }
 
     /// The expiry interval minus the whole seconds that the message has waited.

@@ -32,6 +32,8 @@ pub struct MqttLogin {
     pub clean_start: bool,
     /// How long the client wants its session to outlast the connection.
     pub session_expiry_seconds: u32,
+    /// The size of the largest packet that the client accepts.
+    pub max_packet_bytes: u32,
     /// The user name, unless it is missing or empty.
     pub user: Option<String>,
     /// The password, unless it is missing or empty.
@@ -294,8 +296,11 @@ pub trait Session: Send {
         }
     }
 
-    /// Reports that a message exceeded the client's maximum packet size, and was discarded.
-    fn on_too_large(&mut self, _topic: &str) {}
+    /// Reports that a [`SessionEvent::Message`] exceeded the client's maximum packet size, and was not sent.
+    fn on_message_too_large(&mut self, _topic: &str, _tag: DeliveryTag) {}
+
+    /// Reports that a [`SessionEvent::Delivery`] exceeded the client's maximum packet size, and was discarded.
+    fn on_delivery_too_large(&mut self) {}
 
     /// The number of [`SessionEvent::Delivery`]s that count towards the client's receive maximum.
     fn in_flight(&self) -> usize {

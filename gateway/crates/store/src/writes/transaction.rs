@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
+use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::typed_measurement::TypedMeasurement;
 
 use super::bulk_insert::BulkInsert;
@@ -123,14 +124,16 @@ pub struct MessageRow {
 }
 
 /// A consumer's position in its topic; see `tidegate_engine::consumer::Cursor`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CursorRow {
     /// Row id of the consumer.
     pub consumer: i64,
-    /// All ids below this one are acknowledged, except for `holes`.
+    /// All ids below this one are acknowledged, except for `holes` and `lagging`.
     pub hi: u64,
     /// The unacknowledged ids below `hi`.
     pub holes: Vec<u64>,
+    /// For each slot that has fallen behind, the id from which none of its messages is acknowledged.
+    pub lagging: FastHashMap<u16, u64>,
     /// Time of the last acknowledgement in ms since the epoch. `None` keeps the stored value.
     pub acknowledged_ms: Option<i64>,
 }
@@ -275,11 +278,13 @@ impl Transaction {
                 row.held.as_deref().map_or(ValueRef::Null, ValueRef::from),
             ]
         })?;
-        let mut update = connection
-            .prepare_cached("UPDATE cursor SET hi = ?, holes = ?, settled = coalesce(?, settled) WHERE consumer = ?")?;
-        for CursorRow { consumer, hi, holes, acknowledged_ms } in &self.cursors {
+        let mut update = connection.prepare_cached(
+            "UPDATE cursor SET hi = ?, holes = ?, lagging = ?, settled = coalesce(?, settled) WHERE consumer = ?",
+        )?;
+        for CursorRow { consumer, hi, holes, lagging, acknowledged_ms } in &self.cursors {
             let holes = serde_json::to_string(holes).expect("invariant: numbers always serialize");
-            update.execute((hi.cast_signed(), holes, acknowledged_ms, consumer))?;
+            let lagging = (!lagging.is_empty()).then(|| serde_json::json!(lagging).to_string());
+            update.execute((hi.cast_signed(), holes, lagging, acknowledged_ms, consumer))?;
         }
         connection.prepare_cached("COMMIT")?.execute([]).map(drop)
     }

@@ -62,7 +62,7 @@ impl Ledger {
             log.consumers.get(&request.consumer).filter(|consumer| consumer.parked).map(|consumer| consumer.id)
         };
         let Some(consumer) = parked(&topic.log()) else { return Ok(()) };
-        let cursor = CursorRow { consumer, hi: self.next_id, holes: Vec::new(), acknowledged_ms: None };
+        let cursor = CursorRow { consumer, hi: self.next_id, ..CursorRow::default() };
         let statements = vec![staged_batch::park_statement(consumer, false)];
         write_connection
             .commit(&Transaction {

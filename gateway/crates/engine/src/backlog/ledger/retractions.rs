@@ -3,7 +3,7 @@
 use super::Ledger;
 use crate::backlog::consumer_state::ConsumerState;
 use crate::backlog::staged_batch::ConsumerUpdate;
-use crate::backlog::topic_log::TopicLog;
+use crate::backlog::topic_log::{TopicLog, entries_between};
 
 impl Ledger {
     /// Remembers the claimed messages that a committed update drops, and retracts the loss of those that are
@@ -19,9 +19,10 @@ impl Ledger {
         let mut committed_acks = update.acknowledged.clone();
         committed_acks.sort_unstable();
         for missed in &update.missed {
-            let start = entries.partition_point(|entry| entry.id < missed.first_id);
-            let ids = entries.range(start..).map(|entry| entry.id).take_while(|id| *id <= missed.last_id);
-            let counted = ids.filter(|id| cursor.needs(*id) && committed_acks.binary_search(id).is_err());
+            let dropped =
+                entries_between(entries, missed.first_id, missed.last_id + 1).map(|entry| (entry.id, entry.slot));
+            let counted =
+                dropped.filter(|(id, slot)| cursor.needs(*id, *slot) && committed_acks.binary_search(id).is_err());
             let acknowledged = connected.dropped.record(counted, &connected.group, missed.reason);
             if acknowledged > 0 {
                 self.topics.losses().retract(update.topic.key(), &update.consumer, missed.reason.into(), acknowledged);

@@ -98,15 +98,20 @@ async fn load_consumers(
     topics: &FastHashMap<i64, Arc<Topic>>,
     now_ms: i64,
 ) -> Result<u64, StoreError> {
-    let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to
+    let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to, lagging
                FROM consumer JOIN cursor ON consumer = id";
     let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
     let mut next_id_floor = 0;
     for row in rows {
         let Some(topic) = topics.get(&row.try_get(1)?) else { continue };
         let holes = serde_json::from_str(row.try_get(4)?).map_err(|error| StoreError::Database(error.into()))?;
-        let cursor = Cursor { hi: row.try_get::<i64, _>(3)?.cast_unsigned(), holes };
-        next_id_floor = next_id_floor.max(cursor.hi);
+        let hi = row.try_get::<i64, _>(3)?.cast_unsigned();
+        next_id_floor = next_id_floor.max(hi);
+        let cursor = match row.try_get::<Option<&str>, _>("lagging")?.map(serde_json::from_str).transpose() {
+            Ok(lagging) => Cursor { hi, holes, lagging: lagging.unwrap_or_default() },
+            // If the column is damaged, repeating messages is better than losing some.
+            Err(_) => Cursor::starting_at(1),
+        };
         let mut log = topic.log();
         let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
         consumer.stats.last_ack_ms = row.try_get(5)?;
@@ -139,10 +144,10 @@ async fn load_messages(
         let mut log = topic.log();
         if let Some(state) = held.get(&id) {
             log.push_held(HeldEntry { id, len, slot, state: *state });
-        } else if log.consumers.values().any(|consumer| consumer.needs(id)) {
+        } else if log.consumers.values().any(|consumer| consumer.needs(id, slot)) {
             let mut refs = 0;
             for consumer in log.consumers.values_mut() {
-                if consumer.needs(id) {
+                if consumer.needs(id, slot) {
                     refs += 1;
                 } else {
                     consumer.done_bytes += u64::from(len);

@@ -7,7 +7,8 @@ mod slot_queues;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use tidegate_base::fast_hash::FastHashMap;
 
@@ -16,8 +17,10 @@ use super::source_slot::{Slot, hash, mix_bits};
 use crate::id_map::IdMap;
 
 /// Limit on open messages: those that the group has read from the topic and that are not acknowledged. At this limit, a
-/// member with a full window blocks the others. It also bounds the holes of a `Cursor`.
+/// member with a full window blocks the others, unless the group is not pipelined; see `slot_queues.rs`.
 pub(crate) const MAX_OPEN_MESSAGES: usize = 10_000;
+/// Above this fraction of the open messages, a group without pipelining opens only the next message of each source.
+const CROWDED_FRACTION: usize = 10;
 
 /// The properties of a message that a group needs to assign it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +31,19 @@ pub(crate) struct MessageRef {
     pub(crate) slot: Slot,
     /// Size of the stored message in bytes.
     pub(crate) len: u32,
+    /// Where the message comes from.
+    pub(crate) origin: MessageOrigin,
+}
+
+/// Decides whether a group can read a message again, and which messages a retry of it holds back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MessageOrigin {
+    /// A persistent topic, in which the group can find the message again.
+    Backlog,
+    /// Any other message that keeps its order with those of the topic, such as a gap message or a dead letter.
+    Other,
+    /// A replay that a person has started. Its messages keep their order, but do not hold back live ones.
+    Replay,
 }
 
 /// Whether a consumer has one connection or several.
@@ -93,14 +109,22 @@ pub(crate) struct ConsumerGroup {
     kind: ConsumerKind,
     limits: GroupLimits,
     max_open: usize,
-    /// All messages below this id have been read from the topic: each is in `open` or acknowledged.
+    /// All messages below this id have been read from the topic: each is in `open`, acknowledged, or
+    /// left unread by `slot_queues`.
     next_id: u64,
     members: BTreeMap<MemberId, Member>,
     last_member_id: MemberId,
+    peak_members: usize,
     open: IdMap<OpenMessage>,
+    /// The number of messages that were claimed so far.
+    claim_count: u64,
+    /// The messages that wait for their retry.
+    delayed: BTreeSet<u64>,
+    /// The messages below this id are discarded, also the unread ones that the topic keeps for other consumers.
+    discarded_below: u64,
     /// The slots with messages in flight. Always empty for an exclusive consumer.
     in_flight_slots: FastHashMap<Slot, InFlightSlot>,
-    /// Cached results of the rendezvous hash. Cleared when a member joins or leaves.
+    /// Cached results of the rendezvous hash, and the exceptions of [`ConsumerGroup::decline`]. Cleared when a member joins or leaves.
     owners: FastHashMap<Slot, MemberId>,
     /// Present if the group sends one message of each source at a time.
     slot_queues: Option<SlotQueues>,
@@ -113,6 +137,8 @@ struct Member {
     /// Messages that this member can claim, in ascending order.
     ready: IdMap<()>,
     in_flight: usize,
+    /// The size of the smallest message that was too large for this member.
+    declined_len: u32,
 }
 
 /// A message that the group has read from the topic and that is not acknowledged.
@@ -122,6 +148,8 @@ struct OpenMessage {
     len: u32,
     /// The member to which the message is in flight.
     delivered_to: Option<MemberId>,
+    /// The group's `claim_count` when the message was last claimed.
+    claim_number: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -135,16 +163,9 @@ struct InFlightSlot {
 }
 
 impl ConsumerGroup {
-    /// Creates an empty group that needs `holes` and every message from `next` on.
+    /// Creates an empty group that needs every message from `next_id` on. [`ConsumerGroup::offer`] adds older ones.
     #[must_use]
-    pub(crate) fn new(
-        kind: ConsumerKind,
-        limits: GroupLimits,
-        next_id: u64,
-        holes: impl Iterator<Item = MessageRef>,
-    ) -> Self {
-        let mut open = IdMap::new();
-        holes.for_each(|MessageRef { id, slot, len }| open.insert(id, OpenMessage { slot, len, delivered_to: None }));
+    pub(crate) fn new(kind: ConsumerKind, limits: GroupLimits, next_id: u64) -> Self {
         Self {
             kind,
             limits,
@@ -152,22 +173,26 @@ impl ConsumerGroup {
             next_id,
             members: BTreeMap::new(),
             last_member_id: 0,
-            open,
+            peak_members: 0,
+            open: IdMap::new(),
+            claim_count: 0,
+            delayed: BTreeSet::new(),
+            discarded_below: 0,
             in_flight_slots: FastHashMap::default(),
             owners: FastHashMap::default(),
             slot_queues: None,
         }
     }
 
-    /// Makes a group without members send one message of each source at a time. The `delayed` messages wait for
+    /// Makes a new group send one message of each source at a time. The `delayed` messages wait for
     /// [`ConsumerGroup::resume`].
     pub(crate) fn disable_pipelining(&mut self, delayed: impl Iterator<Item = u64>) {
-        let mut queues = SlotQueues::default();
-        queues.delayed.extend(delayed);
-        for (id, open) in self.open.iter() {
-            queues.insert(id, open.slot);
-        }
-        self.slot_queues = Some(queues);
+        self.delayed.extend(delayed);
+        self.slot_queues = Some(SlotQueues::default());
+    }
+
+    pub(crate) fn kind(&self) -> ConsumerKind {
+        self.kind
     }
 
     /// Whether several messages of a source can be in flight.
@@ -187,15 +212,36 @@ impl ConsumerGroup {
         self.members.len()
     }
 
-    /// The next id to read from the topic. Every unacknowledged message below it is open.
+    pub(crate) fn members(&self) -> impl Iterator<Item = MemberId> {
+        self.members.keys().copied()
+    }
+
+    /// The highest number of members that the group has had at a time.
+    pub(crate) fn peak_members(&self) -> usize {
+        self.peak_members
+    }
+
+    /// The next id to read from the topic.
     #[must_use]
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id
     }
 
-    /// The messages that were read from the topic and are not acknowledged, in ascending order.
-    pub(crate) fn open_messages(&self) -> impl Iterator<Item = MessageRef> + '_ {
-        self.open.iter().map(|(id, OpenMessage { slot, len, .. })| MessageRef { id, slot: *slot, len: *len })
+    /// The id and size of each open message, in ascending order. A pipelined group and that of a non-persistent topic
+    /// have no other unacknowledged messages below [`ConsumerGroup::next_id`].
+    pub(crate) fn open_messages(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        self.open.iter().map(|(id, open)| (id, open.len))
+    }
+
+    pub(crate) fn in_flight_count(&self, member: MemberId) -> usize {
+        self.members.get(&member).map_or(0, |member| member.in_flight)
+    }
+
+    /// The messages in flight at `member`, in the order in which they were sent.
+    pub(crate) fn in_flight_at(&self, member: MemberId) -> Vec<u64> {
+        let mut in_flight: Vec<_> = self.open.iter().filter(|(_, open)| open.delivered_to == Some(member)).collect();
+        in_flight.sort_unstable_by_key(|(_, open)| open.claim_number);
+        in_flight.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Adds a member with a unique name, and rebalances the sources.
@@ -213,26 +259,41 @@ impl ConsumerGroup {
             return Err(JoinError::Full);
         }
         self.last_member_id += 1;
-        let member = Member { name: name.into(), hash: hash(name), ready: IdMap::new(), in_flight: 0 };
+        let member =
+            Member { name: name.into(), hash: hash(name), ready: IdMap::new(), in_flight: 0, declined_len: u32::MAX };
         self.members.insert(self.last_member_id, member);
+        self.peak_members = self.peak_members.max(self.members.len());
         self.rebalance();
         Ok(self.last_member_id)
     }
 
-    /// Removes a member. Its unacknowledged messages are reassigned to the others, oldest first, and their ids are
-    /// returned.
+    /// Removes a member. Its unacknowledged messages are reassigned to the others, oldest first. Returns their ids in
+    /// the order in which they were sent.
     pub(crate) fn leave(&mut self, member: MemberId) -> Vec<u64> {
-        let mut returned = Vec::new();
-        if self.members.remove(&member).is_none() {
-            return returned;
-        }
-        for (id, open) in self.open.iter_mut().filter(|(_, open)| open.delivered_to == Some(member)) {
+        let returned = self.in_flight_at(member);
+        self.members.remove(&member);
+        for (_, open) in self.open.iter_mut().filter(|(_, open)| open.delivered_to == Some(member)) {
             open.delivered_to = None;
-            returned.push(id);
         }
         self.in_flight_slots.retain(|_, slot_state| slot_state.member != member);
         self.rebalance();
         returned
+    }
+
+    /// Opens the unread messages that are now the next ones of their sources. Call it before each claim. `find` returns
+    /// the first unacknowledged message of a slot in a range of ids.
+    pub(crate) fn read_successors(&mut self, find: impl Fn(Slot, RangeInclusive<u64>) -> Option<MessageRef>) {
+        while let Some(queues) = &mut self.slot_queues
+            && let Some((slot, unread)) = queues.pop_to_read()
+        {
+            let (first, last) = unread.into_inner();
+            let successor = find(slot, first.max(self.discarded_below)..=last);
+            queues.mark_read(slot, successor.map_or(last, |message| message.id));
+            match successor {
+                Some(message) => self.open_message(message),
+                None => drop(self.advance_slot(slot)),
+            }
+        }
     }
 
     /// Claims the next messages for `member`, in ascending order, limited by its window, `max_messages` and
@@ -264,6 +325,8 @@ impl ConsumerGroup {
             budget = budget.saturating_sub(open.len as usize);
             ready.remove(id);
             open.delivered_to = Some(member);
+            open.claim_number = self.claim_count;
+            self.claim_count += 1;
             *in_flight += 1;
             if self.kind == ConsumerKind::Shared {
                 self.in_flight_slots
@@ -302,38 +365,79 @@ impl ConsumerGroup {
         AckOutcome::Done { wake_others: was_full || has_moved || has_successor }
     }
 
-    /// Takes a message back from `member`. It and the later messages of its source wait for [`ConsumerGroup::resume`].
-    /// Returns false if it is not in flight there, or the group is pipelined.
+    /// Takes a message back from `member`. It waits for [`ConsumerGroup::resume`], and without pipelining so do the later
+    /// messages of its source. Returns false if it is not in flight there.
     pub(crate) fn delay(&mut self, member: MemberId, id: u64) -> bool {
-        let open = self.open.get_mut(id).filter(|open| open.delivered_to == Some(member));
-        let (Some(open), Some(queues)) = (open, &mut self.slot_queues) else { return false };
+        let Some(open) = self.open.get_mut(id).filter(|open| open.delivered_to == Some(member)) else { return false };
         open.delivered_to = None;
-        queues.delayed.insert(id);
         let slot = open.slot;
+        self.delayed.insert(id);
         self.finish_delivery(member, slot);
+        self.advance_slot(slot);
         true
     }
 
     /// Lets a delayed message be sent again.
     pub(crate) fn resume(&mut self, id: u64) {
-        if self.slot_queues.as_mut().is_some_and(|queues| queues.delayed.remove(&id)) {
-            self.assign_unless_delivered(id);
+        if self.delayed.remove(&id)
+            && let Some(&OpenMessage { slot, delivered_to: None, .. }) = self.open.get(id)
+        {
+            self.enqueue(id, slot);
         }
     }
 
-    /// Without pipelining, queues the message that has waited for the removed message `id`. Returns whether there is one.
-    fn assign_successor(&mut self, id: u64, slot: Slot) -> bool {
-        let Some(successor) = self.slot_queues.as_mut().and_then(|queues| queues.remove(id, slot)) else {
+    /// Gives a message that is too large for `member`, and with it its source, to another member. Returns false, and
+    /// leaves the message in flight, if all members have declined one of at most its size.
+    pub(crate) fn decline(&mut self, member: MemberId, id: u64) -> bool {
+        let open = self.open.get_mut(id).filter(|open| open.delivered_to == Some(member));
+        let (Some(open), Some(Member { declined_len, .. })) = (open, self.members.get_mut(&member)) else {
             return false;
         };
-        self.assign_unless_delivered(successor);
+        *declined_len = open.len.min(*declined_len);
+        let candidates = self.members.iter().filter(|(_, other)| open.len < other.declined_len);
+        let Some(owner) = highest_ranked(candidates, open.slot) else { return false };
+        open.delivered_to = None;
+        let slot = open.slot;
+        self.owners.insert(slot, owner);
+        self.finish_delivery(member, slot);
+        self.reassign();
         true
     }
 
-    fn assign_unless_delivered(&mut self, id: u64) {
-        if let Some(&OpenMessage { slot, delivered_to: None, .. }) = self.open.get(id) {
+    /// Forgets a message that has left `open`. Returns whether another message of its source may be sent as a result.
+    fn assign_successor(&mut self, id: u64, slot: Slot) -> bool {
+        self.delayed.remove(&id);
+        let has_unread_successor = self.slot_queues.as_mut().is_some_and(|queues| queues.remove(id, slot));
+        self.advance_slot(slot) || has_unread_successor
+    }
+
+    /// Queues an open message that is not in flight, unless it must wait for another one of its source.
+    fn enqueue(&mut self, id: u64, slot: Slot) {
+        if self.is_pipelined() {
+            self.assign(id, slot);
+        } else {
+            self.advance_slot(slot);
+        }
+    }
+
+    /// Without pipelining, chooses the next message of a slot that has none in flight. Returns whether one was queued.
+    fn advance_slot(&mut self, slot: Slot) -> bool {
+        let Some(queues) = &mut self.slot_queues else { return false };
+        let previous = queues.current(slot);
+        if previous.and_then(|id| self.open.get(id)).is_some_and(|open| open.delivered_to.is_some()) {
+            return false;
+        }
+        let next = queues.choose_current(slot, |id| self.delayed.contains(&id));
+        if next == previous {
+            return false;
+        }
+        if let Some(id) = previous {
+            self.unassign(id, slot);
+        }
+        if let Some(id) = next {
             self.assign(id, slot);
         }
+        next.is_some()
     }
 
     /// Whether message `id` is in flight at `member`.
@@ -347,9 +451,9 @@ impl ConsumerGroup {
         self.open.get(id)?.delivered_to
     }
 
-    /// Whether message `id` was read from the topic and is not acknowledged.
-    pub(crate) fn is_open(&self, id: u64) -> bool {
-        self.open.get(id).is_some()
+    /// Whether message `id`, which is below [`ConsumerGroup::next_id`], is not acknowledged.
+    pub(crate) fn needs(&self, id: u64, slot: Slot) -> bool {
+        self.open.get(id).is_some() || self.slot_queues.as_ref().is_some_and(|queues| queues.is_unread(id, slot))
     }
 
     /// Records that a message of `slot` is no longer in flight at `member`. Returns true if the slot's waiting messages
@@ -371,19 +475,30 @@ impl ConsumerGroup {
         !waiting.is_empty()
     }
 
-    /// Adds a message whose id is below `next`, and assigns it by its slot.
-    pub(crate) fn offer(&mut self, MessageRef { id, slot, len }: MessageRef) {
-        self.open.insert(id, OpenMessage { slot, len, delivered_to: None });
-        if let Some(queues) = &mut self.slot_queues {
-            queues.insert(id, slot);
+    /// Adds a message whose id is below `next_id`, and assigns it by its slot. Those of the backlog must be offered in
+    /// ascending order.
+    pub(crate) fn offer(&mut self, message: MessageRef) {
+        let is_crowded = self.open.len() >= self.max_open / CROWDED_FRACTION;
+        let queues = self.slot_queues.as_mut().filter(|_| message.origin == MessageOrigin::Backlog);
+        if !queues.is_some_and(|queues| queues.leave_unread(message.id, message.slot, is_crowded)) {
+            self.open_message(message);
         }
-        self.assign(id, slot);
+    }
+
+    fn open_message(&mut self, message: MessageRef) {
+        let MessageRef { id, slot, len, .. } = message;
+        self.open.insert(id, OpenMessage { slot, len, delivered_to: None, claim_number: 0 });
+        if let Some(queues) = &mut self.slot_queues {
+            queues.insert(message);
+        }
+        self.enqueue(id, slot);
     }
 
     /// Discards the messages below `below`, including those in flight, unless `keep` returns true. Afterwards any
     /// member may be able to claim more.
     pub(crate) fn discard_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
         self.next_id = self.next_id.max(below);
+        self.discarded_below = self.discarded_below.max(below);
         let older = self.open.iter().map(|(id, _)| id).take_while(|id| *id < below);
         let discarded: Vec<u64> = older.filter(|id| !keep(*id)).collect();
         for id in discarded {
@@ -406,19 +521,28 @@ impl ConsumerGroup {
         }
         let Some(&OpenMessage { slot, delivered_to: None, .. }) = self.open.get(id) else { return false };
         self.open.remove(id);
+        self.unassign(id, slot);
+        self.assign_successor(id, slot);
+        true
+    }
+
+    fn unassign(&mut self, id: u64, slot: Slot) {
         if let Some(slot_state) = self.in_flight_slots.get_mut(&slot) {
             slot_state.waiting.remove(id);
         }
         for member in self.members.values_mut() {
             member.ready.remove(id);
         }
-        self.assign_successor(id, slot);
-        true
+    }
+
+    /// Divides the sources among the current members.
+    fn rebalance(&mut self) {
+        self.owners.clear();
+        self.reassign();
     }
 
     /// Reassigns all messages that are not in flight.
-    fn rebalance(&mut self) {
-        self.owners.clear();
+    fn reassign(&mut self) {
         self.members.values_mut().for_each(|member| member.ready = IdMap::new());
         self.in_flight_slots.values_mut().for_each(|slot_state| slot_state.waiting = IdMap::new());
         let waiting: Vec<_> = self
@@ -434,7 +558,8 @@ impl ConsumerGroup {
 
     /// Queues an open message for the owner of its slot.
     fn assign(&mut self, id: u64, slot: Slot) {
-        if self.slot_queues.as_ref().is_some_and(|queues| !queues.may_send(id, slot)) {
+        let must_wait = self.slot_queues.as_ref().is_some_and(|queues| queues.current(slot) != Some(id));
+        if must_wait || self.delayed.contains(&id) {
             return;
         }
         // Without members, the message waits for the first one to join.
@@ -446,7 +571,6 @@ impl ConsumerGroup {
         .insert(id, ());
     }
 
-    /// Rendezvous hashing: the member whose name gives the highest hash with the slot.
     fn owner(&mut self, slot: Slot) -> Option<MemberId> {
         if self.kind == ConsumerKind::Exclusive {
             return self.members.keys().next().copied();
@@ -454,9 +578,14 @@ impl ConsumerGroup {
         if let Some(owner) = self.owners.get(&slot) {
             return Some(*owner);
         }
-        let rank = |member: &Member| mix_bits(member.hash ^ mix_bits(u64::from(slot) + 1));
-        let (owner, _) = self.members.iter().max_by_key(|(_, member)| (rank(member), &member.name))?;
-        self.owners.insert(slot, *owner);
-        Some(*owner)
+        let owner = highest_ranked(self.members.iter(), slot)?;
+        self.owners.insert(slot, owner);
+        Some(owner)
     }
+}
+
+/// Rendezvous hashing: the member whose name gives the highest hash with the slot.
+fn highest_ranked<'a>(members: impl Iterator<Item = (&'a MemberId, &'a Member)>, slot: Slot) -> Option<MemberId> {
+    let rank = |member: &Member| mix_bits(member.hash ^ mix_bits(u64::from(slot) + 1));
+    members.max_by_key(|(_, member)| (rank(member), &member.name)).map(|(id, _)| *id)
 }

@@ -9,11 +9,15 @@ use super::*;
 use crate::consumer::{Cursor, slot_of};
 
 const NONE: [u64; 0] = [];
+const MESSAGE: MessageRef = MessageRef { id: 0, slot: 0, len: 10, origin: MessageOrigin::Backlog };
 const LIMITS: GroupLimits = GroupLimits { window: 2, max_members: 4 };
 
 /// Messages with ids 1, 2, 3 … from the given sources, each of ten bytes.
 fn topic(sources: &[&str]) -> Vec<MessageRef> {
-    (1..).zip(sources).map(|(id, source)| MessageRef { id, slot: slot_of(&SourceId::from(*source)), len: 10 }).collect()
+    (1..)
+        .zip(sources)
+        .map(|(id, source)| MessageRef { id, slot: slot_of(&SourceId::from(*source)), ..MESSAGE })
+        .collect()
 }
 
 fn list_from(topic: &[MessageRef]) -> impl FnOnce(u64) -> std::vec::IntoIter<MessageRef> {
@@ -21,7 +25,7 @@ fn list_from(topic: &[MessageRef]) -> impl FnOnce(u64) -> std::vec::IntoIter<Mes
 }
 
 fn group(kind: ConsumerKind, members: &[&str]) -> (ConsumerGroup, Vec<MemberId>) {
-    let mut group = ConsumerGroup::new(kind, LIMITS, 1, std::iter::empty());
+    let mut group = ConsumerGroup::new(kind, LIMITS, 1);
     let members = members.iter().map(|name| group.join(kind, name).unwrap()).collect();
     (group, members)
 }
@@ -52,9 +56,10 @@ fn full_window_blocks_until_an_ack() {
 #[test]
 fn holes_come_first_and_claims_are_bounded() {
     let topic = topic(&["1"; 9]);
-    let holes = [topic[2], topic[6]];
     let limits = GroupLimits { window: 9, ..LIMITS };
-    let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, limits, 8, holes.into_iter());
+    let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, limits, 8);
+    group.offer(topic[2]);
+    group.offer(topic[6]);
     let a = group.join(ConsumerKind::Exclusive, "a").unwrap();
     assert_eq!(group.claim(a, 1, 1000, list_from(&topic)), [3]);
     assert_eq!(group.claim(a, 9, 29, list_from(&topic)), [7, 8]);
@@ -152,7 +157,7 @@ fn discarded_messages_leave_the_window() {
     assert_eq!(group.claim(a, 9, 1000, list_from(&topic)), [3], "the window has space again");
     group.discard_below(8, |_| false);
     assert_eq!(group.claim(a, 9, 1000, list_from(&topic)), [8, 9]);
-    group.offer(MessageRef { id: 7, slot: 0, len: 0 });
+    group.offer(MessageRef { id: 7, ..MESSAGE });
     group.discard_below(9, |id| id == 7);
     assert_eq!(group.claim(a, 9, 1000, list_from(&topic)), [7], "9 is still in flight");
 }
@@ -210,6 +215,7 @@ struct Simulation {
     cursor: Cursor,
     group: ConsumerGroup,
     limits: GroupLimits,
+    is_pipelined: bool,
     /// For each connection: its messages in flight, and the newest id that it received from each slot.
     connections: BTreeMap<MemberId, (BTreeSet<u64>, HashMap<Slot, u64>)>,
     /// Messages that were acknowledged, or dropped by the topic.
@@ -221,15 +227,16 @@ struct Simulation {
 const MAX_OPEN: usize = 12;
 
 impl Simulation {
-    fn new(window: usize) -> Self {
+    fn new(window: usize, is_pipelined: bool) -> Self {
         let limits = GroupLimits { window, max_members: 4 };
         let cursor = Cursor::starting_at(1);
-        let group = ConsumerGroup::new(ConsumerKind::Shared, limits, 1, std::iter::empty());
+        let group = ConsumerGroup::new(ConsumerKind::Shared, limits, 1);
         let mut simulation = Self {
             topic: Vec::new(),
             cursor,
             group,
             limits,
+            is_pipelined,
             connections: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             woken: BTreeSet::new(),
@@ -239,9 +246,12 @@ impl Simulation {
     }
 
     fn restart(&mut self) {
-        let holes = self.topic.iter().filter(|message| self.cursor.holes.contains(&message.id)).copied();
-        self.group = ConsumerGroup::new(ConsumerKind::Shared, self.limits, self.cursor.hi, holes);
+        self.group = ConsumerGroup::new(ConsumerKind::Shared, self.limits, self.cursor.hi);
         self.group.max_open = MAX_OPEN;
+        if !self.is_pipelined {
+            self.group.disable_pipelining(std::iter::empty());
+        }
+        offer_holes(&mut self.group, &self.cursor, &self.topic);
         self.connections.clear();
     }
 
@@ -251,6 +261,7 @@ impl Simulation {
     }
 
     fn claim(&mut self, member: MemberId, max_messages: usize) -> Result<usize, TestCaseError> {
+        read_successors(&mut self.group, &self.topic);
         let claimed = self.group.claim(member, max_messages, 25, list_from(&self.topic));
         prop_assert!(claimed.len() <= max_messages.min(2));
         if claimed.is_empty() {
@@ -272,7 +283,7 @@ impl Simulation {
             // Every older message of the source is acknowledged or in flight at the same member.
             let older = self.topic.iter().filter(|message| message.slot == slot && message.id < *id);
             for older in older.filter(|older| !self.acknowledged.contains(&older.id)) {
-                prop_assert!(self.connections[&member].0.contains(&older.id), "out of order");
+                prop_assert!(self.is_pipelined && self.connections[&member].0.contains(&older.id), "out of order");
             }
         }
         prop_assert!(self.connections[&member].0.len() <= self.limits.window);
@@ -288,9 +299,8 @@ impl Simulation {
             AckOutcome::Done { wake_others: false } => {}
         }
         prop_assert_eq!(self.group.acknowledge(member, id), AckOutcome::Unknown);
-        let ids: Vec<_> = self.topic.iter().map(|message| message.id).collect();
-        self.cursor = acknowledge_in_cursor(&self.cursor, &[id], &ids);
-        prop_assert!(self.cursor.holes.len() <= MAX_OPEN, "too many holes");
+        acknowledge_in_cursor(&mut self.cursor, id, &self.topic);
+        prop_assert!(!self.is_pipelined || self.cursor.holes.len() <= MAX_OPEN, "too many holes");
         self.acknowledged.insert(id);
         Ok(())
     }
@@ -303,7 +313,7 @@ impl Simulation {
         match step {
             GroupStep::Append(source) => {
                 let id = self.topic.last().map_or(1, |message| message.id) + u64::from(source) + 1;
-                self.topic.push(MessageRef { id, slot: u16::from(source), len: 10 });
+                self.topic.push(MessageRef { id, slot: u16::from(source), ..MESSAGE });
                 self.wake();
             }
             GroupStep::Join(name) => match self.group.join(ConsumerKind::Shared, &format!("member{name}")) {
@@ -347,10 +357,12 @@ impl Simulation {
             GroupStep::Restart => self.restart(),
         }
         for message in &self.topic {
-            prop_assert_eq!(self.cursor.needs(message.id), !self.acknowledged.contains(&message.id));
+            prop_assert_eq!(self.cursor.needs(message.id, message.slot), !self.acknowledged.contains(&message.id));
         }
         for member in self.connections.keys().filter(|member| !self.woken.contains(member)) {
-            let found = self.group.clone().claim(*member, 1, 1, list_from(&self.topic));
+            let mut group = self.group.clone();
+            read_successors(&mut group, &self.topic);
+            let found = group.claim(*member, 1, 1, list_from(&self.topic));
             prop_assert!(found.is_empty(), "{found:?} is ready, but the member was not woken");
         }
         Ok(())
@@ -391,8 +403,9 @@ proptest! {
     fn shared_group_keeps_its_invariants(
         steps in prop::collection::vec(step(), 1..150),
         window in 1usize..6,
+        is_pipelined in any::<bool>(),
     ) {
-        let mut simulation = Simulation::new(window);
+        let mut simulation = Simulation::new(window, is_pipelined);
         for step in steps {
             simulation.run(step)?;
         }
@@ -407,14 +420,12 @@ proptest! {
         steps in prop::collection::vec((0u8..3, any::<prop::sample::Index>()), 1..120),
         window in 1usize..8,
     ) {
-        let topic: Vec<_> = (1..).zip(slots).map(|(id, slot)| MessageRef { id, slot, len: 10 }).collect();
-        let ids: Vec<_> = topic.iter().map(|message| message.id).collect();
+        let topic: Vec<_> = (1..).zip(slots).map(|(id, slot)| MessageRef { id, slot, ..MESSAGE }).collect();
         let mut cursor = Cursor::starting_at(1);
         let connect = |cursor: &Cursor| {
-            let holes = cursor.holes.iter().map(|id| topic[usize::try_from(*id).unwrap() - 1]);
             let limits = GroupLimits { window, max_members: 1 };
-            let mut group =
-                ConsumerGroup::new(ConsumerKind::Exclusive, limits, cursor.hi, holes.collect::<Vec<_>>().into_iter());
+            let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, limits, cursor.hi);
+            offer_holes(&mut group, cursor, &topic);
             let member = group.join(ConsumerKind::Exclusive, "").unwrap();
             (group, member)
         };
@@ -424,8 +435,9 @@ proptest! {
         for (step, index) in steps {
             match step {
                 0 => {
-                    let expected: Vec<_> = ids.iter().copied()
-                        .filter(|id| cursor.needs(*id) && *id > newest).take(3.min(window - sent.len())).collect();
+                    let expected: Vec<_> = topic.iter()
+                        .filter(|message| cursor.needs(message.id, message.slot) && message.id > newest)
+                        .map(|message| message.id).take(3.min(window - sent.len())).collect();
                     let claimed = group.claim(member, 3, 1000, list_from(&topic));
                     prop_assert_eq!(&claimed, &expected);
                     newest = claimed.last().copied().unwrap_or(newest);
@@ -434,7 +446,7 @@ proptest! {
                 1 if !sent.is_empty() => {
                     let id = sent.remove(index.index(sent.len()));
                     prop_assert_eq!(group.acknowledge(member, id), AckOutcome::Done { wake_others: false });
-                    cursor = acknowledge_in_cursor(&cursor, &[id], &ids);
+                    acknowledge_in_cursor(&mut cursor, id, &topic);
                 }
                 _ => {
                     (group, member) = connect(&cursor);
@@ -446,24 +458,111 @@ proptest! {
     }
 }
 
-fn acknowledge_in_cursor(cursor: &Cursor, ids: &[u64], topic: &[u64]) -> Cursor {
-    cursor.acknowledge(ids, |from, to| topic.iter().copied().filter(move |id| (from..to).contains(id)))
+fn acknowledge_in_cursor(cursor: &mut Cursor, id: u64, topic: &[MessageRef]) {
+    let between = |from, to| {
+        topic.iter().filter(move |message| (from..to).contains(&message.id)).map(|message| (message.id, message.slot))
+    };
+    cursor.acknowledge(&Vec::from_iter(between(id, id + 1)), between);
+}
+
+fn offer_holes(group: &mut ConsumerGroup, cursor: &Cursor, topic: &[MessageRef]) {
+    for message in topic.iter().filter(|message| message.id < cursor.hi && cursor.needs(message.id, message.slot)) {
+        group.offer(*message);
+    }
+}
+
+fn read_successors(group: &mut ConsumerGroup, topic: &[MessageRef]) {
+    group.read_successors(|slot, ids| {
+        topic.iter().copied().find(|message| message.slot == slot && ids.contains(&message.id))
+    });
+}
+
+/// An exclusive consumer that gets one message of each source at a time, and its only member.
+fn unpipelined_group(next_id: u64) -> (ConsumerGroup, MemberId) {
+    let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, LIMITS, next_id);
+    group.disable_pipelining(std::iter::empty());
+    let member = group.join(ConsumerKind::Exclusive, "a").unwrap();
+    (group, member)
+}
+
+fn claim(group: &mut ConsumerGroup, member: MemberId, topic: &[MessageRef]) -> Vec<u64> {
+    read_successors(group, topic);
+    group.claim(member, 10, 1000, list_from(topic))
 }
 
 #[test]
 fn without_pipelining_a_delayed_message_blocks_only_its_source() {
     let topic = topic(&["1", "1", "2", "2"]);
-    let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, LIMITS, 1, std::iter::empty());
-    group.disable_pipelining(std::iter::empty());
-    let a = group.join(ConsumerKind::Exclusive, "a").unwrap();
-    let claim = |group: &mut ConsumerGroup| group.claim(a, 10, 1000, list_from(&topic));
-    assert_eq!(claim(&mut group), [1, 3]);
+    let (mut group, a) = unpipelined_group(1);
+    assert_eq!(claim(&mut group, a, &topic), [1, 3]);
     assert!(group.delay(a, 1));
     assert_eq!(group.acknowledge(a, 1), AckOutcome::Unknown);
     group.acknowledge(a, 3);
-    assert_eq!(claim(&mut group), [4]);
+    assert_eq!(claim(&mut group, a, &topic), [4]);
     group.resume(1);
-    assert_eq!(claim(&mut group), [1]);
+    assert_eq!(claim(&mut group, a, &topic), [1]);
+    assert_eq!(group.in_flight_at(a), [4, 1]);
     group.remove(1);
-    assert_eq!(claim(&mut group), [2]);
+    assert_eq!(claim(&mut group, a, &topic), [2]);
+}
+
+#[test]
+fn any_number_of_messages_can_wait_behind_a_delayed_one() {
+    let topic = topic(&[&["1"; 100][..], &["2"]].concat());
+    let (mut group, a) = unpipelined_group(1);
+    group.max_open = 20;
+    assert_eq!(claim(&mut group, a, &topic), [1, 101]);
+    assert!(group.delay(a, 1));
+    assert_eq!(group.open.len(), 3);
+    group.acknowledge(a, 101);
+    group.discard_below(50, |_| false);
+    for id in 50..=100 {
+        assert_eq!(claim(&mut group, a, &topic), [id]);
+        group.acknowledge(a, id);
+    }
+    assert_eq!(claim(&mut group, a, &topic), NONE);
+}
+
+#[test]
+fn a_dead_letter_waits_for_the_answer_to_its_source() {
+    let topic = topic(&["1"; 7]);
+    let (mut group, a) = unpipelined_group(6);
+    assert_eq!(claim(&mut group, a, &topic), [6]);
+    group.offer(MessageRef { origin: MessageOrigin::Other, ..topic[1] });
+    assert_eq!(claim(&mut group, a, &topic), NONE);
+    group.acknowledge(a, 6);
+    assert_eq!(claim(&mut group, a, &topic), [2]);
+    group.acknowledge(a, 2);
+    assert_eq!(claim(&mut group, a, &topic), [7]);
+}
+
+#[test]
+fn a_delayed_message_of_a_replay_blocks_only_that_replay() {
+    let mut topic = topic(&["1"; 4]);
+    topic[0].origin = MessageOrigin::Replay;
+    topic[1].origin = MessageOrigin::Replay;
+    let (mut group, a) = unpipelined_group(1);
+    assert_eq!(claim(&mut group, a, &topic), [1]);
+    group.delay(a, 1);
+    assert_eq!(claim(&mut group, a, &topic), [3]);
+    group.resume(1);
+    assert_eq!(claim(&mut group, a, &topic), NONE);
+    for (answered, next) in [(3, 1), (1, 2), (2, 4)] {
+        group.acknowledge(a, answered);
+        assert_eq!(claim(&mut group, a, &topic), [next]);
+    }
+}
+
+#[test]
+fn an_oversized_message_takes_its_source_to_another_member() {
+    let source = source_of(&["a", "b"], 0);
+    let topic = topic(&[source.as_str(); 3]);
+    let (mut group, members) = group(ConsumerKind::Shared, &["a", "b"]);
+    let [a, b] = members[..] else { unreachable!() };
+    assert_eq!(claim(&mut group, a, &topic), [1, 2]);
+    assert!(group.decline(a, 1));
+    assert_eq!(claim(&mut group, b, &topic), NONE, "the source has a message in flight");
+    group.acknowledge(a, 2);
+    assert_eq!((claim(&mut group, a, &topic), claim(&mut group, b, &topic)), (vec![], vec![1, 3]));
+    assert!(!group.decline(b, 1) && group.is_in_flight(b, 1));
 }

@@ -135,6 +135,10 @@ impl TenantTable<'_> {
             Statement { sql: "DELETE FROM subscription WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM ngsi_subscription WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM mqtt_retained WHERE tenant = ?", values: vec![tenant()] },
+            Statement {
+                sql: "DELETE FROM former_address WHERE tenant = ? AND ?",
+                values: vec![tenant(), Value::Int(purge.into())],
+            },
             Statement { sql: "DELETE FROM plugin WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM plugin_name WHERE tenant = ?", values: vec![tenant()] },
             Statement {

@@ -113,6 +113,7 @@ fn take_login(connect: &mut ConnectPacket, peer: ClientConnection, certificate_n
         is_bridge: connect.is_bridge,
         clean_start: connect.clean_start,
         session_expiry_seconds: connect.session_expiry_seconds,
+        max_packet_bytes: connect.capabilities.max_packet_bytes,
         user: connect.user.take(),
         password: connect.password.take(),
         certificate_name,

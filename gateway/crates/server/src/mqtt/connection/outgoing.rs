@@ -132,12 +132,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 properties: &message.properties,
                 ..Publish::default()
             };
-            let is_discarded = self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err();
-            if is_discarded {
-                self.session.on_too_large(&message.topic);
+            if self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err() {
+                self.session.on_message_too_large(&message.topic, message.tag);
                 self.unacknowledged.release(packet_id);
-            }
-            if is_discarded || !message.needs_ack {
+            } else if !message.needs_ack {
                 self.unsent.push(message.tag);
             }
         }
@@ -158,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         };
         if self.encoder.put_publish_header(&mut self.outgoing.buffer, &publish).is_err() {
             // The standard requires us to continue as if the client had received the message.
-            self.session.on_too_large(&message.topic);
+            self.session.on_delivery_too_large();
             if options.qos > 0 {
                 let kind = if options.qos == 1 { AckType::PubAck } else { AckType::PubRec };
                 self.session.acknowledge_packets(&[PacketAck { kind, packet_id, is_error: true }])?;
