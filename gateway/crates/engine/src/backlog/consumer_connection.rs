@@ -4,6 +4,7 @@
 //! The token decides whether a consumer is shared or exclusive. While a client is connected, a token for the other mode
 //! is refused. Otherwise it switches the mode and keeps the cursor, so scaling a consumer out loses no messages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,6 @@ use super::BodyCache;
 use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats, Demand};
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{Gaps, is_gap, message_id};
-use super::hung_clients::SilentSince;
 use super::topic::Topic;
 use super::topic_log::{TopicLog, count_lost, entries_between, needed_below, position};
 use super::topic_registry::TopicRegistry;
@@ -92,7 +92,7 @@ impl ConsumerConnection {
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
                 contested: watch::Sender::new(()),
-                silent_since: SilentSince::new(),
+                silent_since: BTreeMap::new(),
             }
         });
         let joined = if request.kind == ConsumerKind::Shared && connected.group.is_pipelined() != request.is_pipelined {

@@ -1,6 +1,6 @@
 //! The in-memory state of a consumer: its cursor, gaps, counters and connections.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use tidegate_base::fast_hash::FastHashMap;
@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
-use super::hung_clients::SilentSince;
 use super::missed_period::MissedPeriod;
 use super::redeliveries::{Redeliveries, ResentMessage};
 use super::replayed_messages::ReplayedMessages;
@@ -76,7 +75,8 @@ pub(super) struct ConnectedGroup {
     pub(super) group_changed: watch::Sender<()>,
     /// Notifies the members when a client is refused because of them.
     pub(super) contested: watch::Sender<()>,
-    pub(super) silent_since: SilentSince,
+    /// Since when each member has owed an answer. An entry counts only while its member has messages in flight.
+    pub(super) silent_since: BTreeMap<MemberId, tokio::time::Instant>,
     /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
     /// is not sent ahead of older messages.
     pub(super) pending_gaps: BTreeSet<u64>,

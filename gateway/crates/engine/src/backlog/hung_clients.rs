@@ -7,7 +7,6 @@
 //! - The timeout doubles each time that the same message makes a client look hung, until a client has the time to finish.
 //! - It is at least twice as long as the consumer's recent answers have taken.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +24,6 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 const MAX_DOUBLINGS: u32 = 8;
 /// Each answer shortens the remembered slowest one by this fraction, so that one long pause is soon forgotten.
 const DECAY_DIVISOR: u32 = 16;
-
-/// Since when each member has owed an answer. An entry counts only while its member has messages in flight.
-pub(super) type SilentSince = BTreeMap<MemberId, Instant>;
 
 impl ConnectedGroup {
     /// Records that `member` has acknowledged or refused a message.
