@@ -15,6 +15,7 @@ mod non_persistent_topics;
 mod notifications;
 mod outputs;
 pub(crate) mod plain_consumers;
+mod refill;
 mod replay;
 mod shared_consumers;
 mod slow_clients;

@@ -1,5 +1,7 @@
 //! Simulated outages, and the problems that `tidegate status` must report during each.
 
+use serde_json::json;
+
 use super::guide::Recipe;
 use super::log;
 use super::peers::Segment;
@@ -18,7 +20,7 @@ pub(super) enum Outage {
     Sensors,
     /// The plugs lose their connections, while rules keep switching them.
     Plugs,
-    /// The consumers and Home Assistant are not running.
+    /// The consumers and Home Assistant are not running, and the queue `readings` fills up.
     Programs,
     PausedOutput,
 }
@@ -59,7 +61,11 @@ impl Outage {
             Self::Equipment => site.equipment.heater.set_reachable(is_working),
             Self::Sensors => site.lan.set_connected(Segment::Sensors, is_working),
             Self::Plugs => site.lan.set_connected(Segment::Plugs, is_working),
-            Self::Programs => site.lan.set_connected(Segment::Programs, is_working),
+            Self::Programs => {
+                site.lan.set_connected(Segment::Programs, is_working);
+                let settings = if is_working { json!({}) } else { json!({"quotaBytes": 2_000}) };
+                site.gateway.put("/tidegate/v1/topics/persistent/readings", &settings).await.expect(200);
+            }
             Self::PausedOutput => {
                 let command = if is_working { "output enable" } else { "output disable" };
                 // `web` is not in the site file, so applying that file does not resume it.
@@ -79,8 +85,9 @@ impl Outage {
             ],
             Self::Equipment => &[("inputs", "failing", "cellar")],
             Self::PausedOutput => &[("endpoints", "paused", "output web")],
-            // The status does not cover offline devices, and a consumer is behind only after an hour.
-            Self::Sensors | Self::Plugs | Self::Programs => &[],
+            Self::Programs => &[("replays", "behind", "billing of readings")],
+            // The status does not cover offline devices.
+            Self::Sensors | Self::Plugs => &[],
         }
     }
 

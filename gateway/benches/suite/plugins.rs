@@ -163,5 +163,6 @@ fn message(tenant: &Tenant, number: usize) -> Message {
         kind: Some(kind.into()),
         body: body(&source, kind, &time).into(),
         time: time.into(),
+        record: None,
     }
 }

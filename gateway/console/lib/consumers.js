@@ -8,7 +8,7 @@ import { badge, notice } from "./ui.js";
 
 /** What a full queue does, by the setting `onFull`. */
 export const ON_FULL = /** @type {Record<string, string>} */ ({
-  refill: "Send the oldest from history later",
+  refill: "Send the rest from history later",
   "evict-oldest": "Drop the oldest messages",
   reject: "Refuse new messages",
   park: "Drop the slowest consumer's backlog",

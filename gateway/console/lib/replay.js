@@ -23,7 +23,7 @@ import { button, confirmAction, dialog, facts, meter, muted, notice, row } from 
  * @property {string[]} notices
  * @property {string} [error]
  */
-/** @typedef {{replay?: ReplayStatus, gap?: {from: string, to: string}, refusal?: string, timeZone: string}} ReceiverReplay */
+/** @typedef {{replay?: ReplayStatus, refusal?: string, timeZone: string}} ReceiverReplay */
 
 const PROGRESS_INTERVAL_MS = 1000;
 
@@ -98,20 +98,18 @@ export async function showReplay(receiverUrl, name, signal) {
   const submit = (/** @type {Record<string, string>} */ period) => start(target, period, timeZone).then(refresh);
   const startForm = form({ submitText: "Replay", submit, cancel: close },
     fields(
-      field("From", input("from", initial.gap?.from, { required: true }),
+      field("From", input("from", "", { required: true }),
         `A date or a time in ${timeZone}, or an age such as 7d.`),
-      field("To", input("to", initial.gap?.to ?? "now", { required: true }), "The end is not included.")));
+      field("To", input("to", "now", { required: true }), "The end is not included.")));
 
   /** @param {ReceiverReplay} latest */
-  function show({ replay, gap, refusal }) {
+  function show({ replay, refusal }) {
     const isRunning = replay?.state === "running";
     patch(status,
       refusal ? notice("warning", refusal)
         : !replay && muted("Stored data runs through the current selection and plugins, to this receiver alone."),
       replay && progress(replay, timeZone),
-      replay && row(button(isRunning ? "Cancel the replay" : "Clear this result", remove, { small: true })),
-      gap && !isRunning &&
-        notice("warning", `The receiver has missed messages from ${periodText(gap, timeZone)}.`));
+      replay && row(button(isRunning ? "Cancel the replay" : "Clear this result", remove, { small: true })));
     startForm.hidden = isRunning || Boolean(refusal);
     closeRow.hidden = !startForm.hidden;
   }

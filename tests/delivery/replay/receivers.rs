@@ -1,13 +1,13 @@
 //! Replays to consumers and outputs.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CONSUMER_REPLAY, level, levels, start_replay, store_levels, subscribe_with_filter, wait_for_state};
+use super::{CONSUMER_REPLAY, level, start_replay, store_levels, subscribe_with_filter, wait_for_state};
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
 use crate::delivery::plain_consumers::{connect, named_device, reply};
 use crate::harness::{Consumer, Frame, Gateway, MockEndpoint, MockReply, Mqtt5Login, PASSWORD, USER, eventually};
-use crate::rules::{MINUTE_MS, StoppedClock, wait_for_json};
+use crate::rules::wait_for_json;
 use crate::storage::history::{days_ago, post_all, reading};
 
 const PUSH_SETTINGS: &str = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1";
@@ -86,6 +86,23 @@ async fn a_retried_message_of_a_replay_does_not_hold_back_its_device() {
 }
 
 #[tokio::test]
+async fn a_retried_message_does_not_hold_up_the_replay_of_other_devices() {
+    let gateway = Gateway::shared().await;
+    for name in ["pump", "valve"] {
+        store_levels(&gateway, &named_device(&gateway, name).await, 20).await;
+    }
+    succeed(&gateway, "subscription create hot --apis measurements");
+    let mut client = connect(&gateway, "hot", "").await;
+    start_replay(&gateway, CONSUMER_REPLAY).await;
+    let stuck = client.next_json().await.unwrap();
+    client.send(&json!({"retry": stuck["id"], "after": "1h"}).to_string()).await;
+    for expected in 1..=20 {
+        assert_eq!(next_level(&mut client, "ack").await, f64::from(expected));
+    }
+    wait_for_json(&gateway, CONSUMER_REPLAY, "/replay", &json!({"state": "running", "sent": 20})).await;
+}
+
+#[tokio::test]
 async fn every_format_of_a_consumer_marks_replayed_messages() {
     let gateway = Gateway::start().await;
     store_levels(&gateway, &named_device(&gateway, "pump").await, 2).await;
@@ -126,65 +143,6 @@ async fn a_change_of_the_plugins_fails_the_replay_until_it_is_removed() {
     assert!(!is_healthy && status.contains("`tidegate consumer replay me --queue hot` says why"), "{status}");
     succeed(&gateway, "consumer replay me --cancel");
     succeed(&gateway, "status");
-}
-
-#[tokio::test]
-async fn status_gives_the_command_that_fills_the_gap_of_an_output() {
-    let mut clock = StoppedClock::at("2027-01-05T12:00:00Z");
-    let mut gateway = clock.gateway().config(PUSH_SETTINGS).start().await;
-    let mut endpoint = MockEndpoint::start().await;
-    let pump = named_device(&gateway, "pump").await;
-    let now_ms = "2027-01-05T12:00:00Z".parse::<jiff::Timestamp>().unwrap().as_millisecond();
-    post_all(&gateway, &[reading(&pump, "level", now_ms - 10 * MINUTE_MS, 1.0)]).await;
-    succeed(
-        &gateway,
-        &format!("output create db --uri {} --format values --ttl-seconds 1 --disabled", endpoint.url("/")),
-    );
-    post_all(&gateway, &[reading(&pump, "level", now_ms - 500, 2.0), reading(&pump, "level", now_ms, 3.0)]).await;
-    clock.advance(5 * MINUTE_MS);
-    let command = async |gateway: &Gateway| {
-        let (_, status, _) = gateway.run(&["status"], "");
-        Some(status.split_once("has missed messages, which `tidegate ")?.1.split_once('`')?.0.to_owned())
-    };
-    let before_restart = eventually("the messages have expired", async || command(&gateway).await).await;
-    gateway.restart().await;
-    assert_eq!(command(&gateway).await.as_ref(), Some(&before_restart));
-
-    // This replay begins before the next message expires, so it must not clear the gap.
-    succeed(&gateway, "output replay db --from 8m --no-wait");
-    clock.advance(MINUTE_MS);
-    post_all(&gateway, &[reading(&pump, "level", now_ms + 6 * MINUTE_MS, 4.0)]).await;
-    clock.advance(5 * MINUTE_MS);
-    let widened = async || command(&gateway).await.filter(|command| *command != before_restart);
-    let widened = eventually("the next message has expired", widened).await;
-    succeed(&gateway, "output enable db");
-    endpoint.take(2).await;
-    succeed(&gateway, "output replay db");
-    assert_eq!(command(&gateway).await.as_ref(), Some(&widened));
-
-    succeed(&gateway, &format!("{widened} --no-wait"));
-    let pushed = endpoint.take(3).await;
-    let bodies: Vec<Value> = pushed.iter().map(|pushed| pushed.json()).collect();
-    assert_eq!(levels(&bodies), [2.0, 3.0, 4.0]);
-    assert_eq!((&bodies[0]["replayed"], pushed[0].header("tidegate-replayed")), (&json!(true), "true"));
-    assert!(succeed(&gateway, "output replay db").contains("3 messages sent"));
-    assert_eq!(command(&gateway).await, None);
-}
-
-#[tokio::test]
-async fn a_gap_includes_readings_that_arrived_late_or_early() {
-    let mut clock = StoppedClock::at("2027-01-05T12:00:30Z");
-    let mut gateway = clock.gateway().start().await;
-    let pump = named_device(&gateway, "pump").await;
-    succeed(&gateway, "subscription create hot");
-    gateway.put("/tidegate/v1/topics/persistent/hot", &json!({"ttlSeconds": 60})).await.expect(200);
-    connect(&gateway, "hot", "").await.close().await;
-    let now_ms = "2027-01-05T12:00:30Z".parse::<jiff::Timestamp>().unwrap().as_millisecond();
-    post_all(&gateway, &[-180, 0, 20].map(|minutes| reading(&pump, "level", now_ms + minutes * MINUTE_MS, 1.0))).await;
-    gateway.restart().await;
-    clock.advance(5 * MINUTE_MS);
-    let gap = json!({"from": "2027-01-05T08:59:00.000Z", "to": "2027-01-05T12:21:00.000Z"});
-    wait_for_json(&gateway, CONSUMER_REPLAY, "/gap", &gap).await;
 }
 
 #[tokio::test]

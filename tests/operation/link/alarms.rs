@@ -55,7 +55,7 @@ async fn open_alarms_agree_after_an_expired_queue_and_a_restored_centre() {
     raise(&site.gateway, "fan", "b").await;
     raise(&site.gateway, "fan", "c").await;
     set_status(&site.gateway, "c", "CLEARED").await;
-    site.wait_until_idle().await;
+    site.wait_until_sent().await;
     site.network.set(Condition::Up);
     for restores in [false, true] {
         if restores {

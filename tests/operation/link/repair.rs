@@ -8,9 +8,11 @@ use super::disk_image::DiskImage;
 use super::network::Condition;
 use super::{OUTPUTS, SITE_FILE, Site, cli, stored_counts, wait_for_equal};
 use crate::cumulocity::uplink::text;
+use crate::delivery::losses::losses;
 use crate::devices::commands::Fan;
 use crate::harness::{Gateway, eventually};
 use crate::rules::{MINUTE_MS, StoppedClock, wait_for_json};
+use crate::storage::history::select_number;
 
 const FAN: &str = "/tidegate/v1/devices/fan";
 
@@ -25,15 +27,17 @@ impl Site {
         wait_for_equal(Vec::from_iter(expected), async || stored_counts(centre, &self.path).await).await;
     }
 
-    /// Waits until the link's queue is empty, and no replay runs. While the link is down, the messages have expired then.
-    pub(super) async fn wait_until_idle(&self) {
+    /// Waits until the link's queue is empty. While the link is down, the messages have expired then.
+    pub(super) async fn wait_until_sent(&self) {
         self.gateway.wait_for_backlog("output.central", "central", 0).await;
-        let id = text(&self.gateway.get(OUTPUTS).await.json()["consumers"][0]["id"]);
-        eventually("no replay runs", async || {
-            let status = self.gateway.get(&format!("{OUTPUTS}/{id}/replay")).await.expect(200).json();
-            (status["replay"]["state"] != "running").then_some(())
-        })
-        .await;
+    }
+
+    /// Also waits until the centre has all that has to come from history.
+    pub(super) async fn wait_until_idle(&self) {
+        self.wait_until_sent().await;
+        let unfinished = "SELECT (SELECT count(*) FROM history_gap) + (SELECT count(*) FROM replay)";
+        eventually("no refill runs", async || (select_number(&self.gateway, unfinished).await == 0).then_some(()))
+            .await;
     }
 }
 
@@ -50,13 +54,35 @@ async fn expired_readings_are_replayed_within_the_links_start_and_filters() {
     site.network.set(Condition::Down);
     site.report_counts(500..502).await;
     site.report_counts(4..12).await;
-    site.wait_until_idle().await;
+    site.wait_until_sent().await;
     site.gateway.restart().await;
     site.network.set(Condition::Up);
     site.wait_for(&centre, json!({"values": {"Count": {"value": 11}}})).await;
     site.wait_for_counts(&centre, 2..12).await;
     site.wait_until_idle().await;
     site.wait_for_counts(&centre, 2..12).await;
+    assert_eq!(losses(&site.gateway).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_full_queue_is_refilled_although_replays_use_up_their_limit() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.apply(&format!("{SITE_FILE}quotaBytes = 4096"), "").await;
+    site.report_counts(0..1).await;
+    site.wait_for(&centre, json!({"values": {"Count": {"value": 0}}})).await;
+    cli(&site.gateway, &["subscription", "create", "all"]).await;
+    for name in ["a", "b", "c", "d"] {
+        site.gateway.consumer("all", name).await.close().await;
+        cli(&site.gateway, &["consumer", "replay", name, "--from", "1d", "--no-wait"]).await;
+    }
+
+    site.network.set(Condition::Down);
+    site.report_counts(1..60).await;
+    wait_for_json(&site.gateway, OUTPUTS, "/consumers/0/catchingUp", &json!({})).await;
+    site.network.set(Condition::Up);
+    site.wait_for_counts(&centre, 0..60).await;
+    assert_eq!(losses(&site.gateway).await, json!([]));
 }
 
 #[tokio::test]

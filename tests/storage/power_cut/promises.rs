@@ -13,6 +13,7 @@ mod inputs;
 pub(super) mod live;
 pub(super) mod messages;
 mod mqtt;
+mod refill;
 mod rest;
 mod retained;
 mod rules;
@@ -69,6 +70,8 @@ pub(super) const PROMISES: &[Promise] = &[
 pub(super) const MESSAGES: Promise = promise!(messages);
 pub(super) const LIVE: Promise = promise!(live);
 pub(super) const DECODING: Promise = promise!(decoding);
+/// Not in [`PROMISES`], because it needs more rounds than most scenarios have.
+pub(super) const REFILL: Promise = promise!(refill);
 pub(super) const RULES: Promise = promise!(rules);
 /// Not in [`PROMISES`], because the checkpoint after a compaction would hide a missing flush of another workload.
 pub(super) const SEALING: Promise = promise!(sealing);

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::history::Phase::{Checkpoint, ChunkDeletion, Load, Merge, Redelivery, Seal, Start, Stop, Sweep};
 use super::history::{History, Phase};
 use super::machine::{DATA, Machine, directories};
-use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, RULES, SEALING, UPGRADE, live, messages};
+use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, REFILL, RULES, SEALING, UPGRADE, live, messages};
 use super::recorder::Recorder;
 use super::strace::Flushes;
 use super::{paths, sealing_commits};
@@ -65,7 +65,7 @@ const STEADY: Scenario = Scenario {
 const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
 const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
 
-pub(super) static SCENARIOS: [Scenario; 15] = [
+pub(super) static SCENARIOS: [Scenario; 16] = [
     STEADY,
     Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
     Scenario {
@@ -97,6 +97,7 @@ pub(super) static SCENARIOS: [Scenario; 15] = [
     Scenario { name: "killed", script: Script::Killed, ..RESTARTING },
     Scenario { name: "fast-paths", script: Script::FastPaths, promises: &[LIVE, DECODING], cut_in: &[Load], ..STEADY },
     Scenario { name: "failed-after-delivery", script: Script::FailedAfterDelivery, promises: &[LIVE], ..RESTARTING },
+    Scenario { name: "refill", script: Script::Steady(16), promises: &[REFILL], cut_in: &[Load], ..STEADY },
     Scenario { name: "rules", promises: &[RULES], cut_in: &[Load], ..STEADY },
     Scenario {
         name: "sealing",

@@ -91,5 +91,6 @@ fn to_message(tenant: &Tenant, entry: &AuditEntry) -> Arc<Message> {
         kind: Some(AUDIT.into()),
         time: entry.time.as_str().into(),
         body: body.to_string().into(),
+        record: None,
     })
 }

@@ -53,6 +53,23 @@ pub struct Message {
     pub time: Box<str>,
     /// JSON text on one line.
     pub body: Bytes,
+    /// Set if history keeps the object, so that it can give this message back.
+    pub record: Option<RecordRef>,
+}
+
+/// A measurement, an event or a change of a state in history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRef {
+    /// Its object id, or [`RecordRef::TIMER_ID`].
+    pub id: u64,
+    /// The time under which history has it, in ms since the epoch.
+    #[serde(rename = "time")]
+    pub time_ms: i64,
+}
+
+impl RecordRef {
+    /// Stands for a timer of a processor, which a replay of history fires again at the same time.
+    pub const TIMER_ID: u64 = 0;
 }
 
 impl Message {
@@ -66,6 +83,7 @@ impl Message {
             kind: None,
             time: "".into(),
             body,
+            record: None,
         }
     }
 }

@@ -69,6 +69,8 @@ fn add_step(batch: &mut Change, step: Change) {
         late_rows: _,
         states: _,
         replayed: _,
+        gap_step: _,
+        is_unforwarded: _,
     } = step;
     batch.effect = batch.effect.max(effect);
     batch.invalidates_series |= invalidates_series;

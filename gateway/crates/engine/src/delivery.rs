@@ -47,6 +47,7 @@ pub fn decode_held(tenant: &Tenant, stored: &Bytes, held: &HeldMetadata) -> Opti
             kind: message_type.clone(),
             time: time.clone(),
             body,
+            record: held.record,
         },
         kind.to_owned(),
     ))
@@ -248,6 +249,7 @@ mod tests {
         assert_eq!(&stored[..], b"/edge/measurements/1001\nCREATE\n\n{}");
         let held = HeldMetadata {
             results: Vec::new(),
+            record: None,
             subscription: 1,
             step: 0,
             processors: 0,

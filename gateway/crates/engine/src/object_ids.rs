@@ -40,6 +40,11 @@ impl ObjectIds {
         self.reserve_and_allocate(count, writer).await
     }
 
+    /// An upper bound on the ids that have been allocated.
+    pub fn newest(&self) -> u64 {
+        self.block.lock().next - 1
+    }
+
     fn reserve_and_allocate<'a>(&'a self, count: u64, writer: &'a Writer) -> BoxFuture<'a, Result<u64, WriteError>> {
         Box::pin(async move {
             let _guard = self.reservation_lock.lock().await;

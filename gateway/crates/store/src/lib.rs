@@ -71,7 +71,7 @@ use self::wal::inspection::WalInspection;
 pub use self::wal::unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
 pub use self::writes::audit_rows;
 pub use self::writes::transaction::{
-    CursorRow, MessageRow, MessageSummary, ObjectRow, Statement, Transaction, Value, WriteEffect,
+    CursorRow, MessageRecord, MessageRow, MessageSummary, ObjectRow, Statement, Transaction, Value, WriteEffect,
 };
 pub use self::writes::write_connection::WriteConnection;
 

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 73] = files![
+const FILES: [(&str, &str); 74] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -88,6 +88,7 @@ const FILES: [(&str, &str); 73] = files![
     "0072_queue_origin",
     "0073_account_ids",
     "0074_waiting_messages",
+    "0075_refills",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -123,7 +124,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 73] = [
+    const RELEASED: [(i64, &str); 74] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -197,5 +198,6 @@ mod tests {
         (72, "acda0870d7d0"),
         (73, "40e189f1ba24"),
         (74, "b4320bd04a2e"),
+        (75, "b716f82e3712"),
     ];
 }

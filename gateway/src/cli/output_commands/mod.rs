@@ -66,7 +66,7 @@ enum OutputCommand {
     Enable(OutputName),
     /// Send a test message; exits with 1 if the endpoint does not accept it
     Test(OutputName),
-    /// Send a period of history through an output, to fill a new database or a gap
+    /// Send a period of history through an output, to fill a new database
     Replay {
         #[command(flatten)]
         output: OutputName,

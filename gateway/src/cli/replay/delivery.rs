@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::replay::deliveries::{GapPeriod, ReceiverReplay, ReplayRequest};
+use tidegate_admin::api::replay::deliveries::{ReceiverReplay, ReplayRequest};
 use tidegate_core::replay::{ReplayPhase, ReplayStatus};
 use tokio::time::sleep;
 
@@ -70,10 +70,7 @@ impl ReplayOptions {
 }
 
 async fn latest(client: &GatewayClient, path: &str) -> anyhow::Result<ReplayStatus> {
-    let ReceiverReplay { replay, gap, refusal, .. } = decode(&client.get(path).await?)?;
-    if let Some(GapPeriod { from, to }) = gap {
-        eprint(&format!("note: this receiver has missed messages; to send them, add --from {from} --to {to}"));
-    }
+    let ReceiverReplay { replay, refusal, .. } = decode(&client.get(path).await?)?;
     replay
         .with_context(|| refusal.unwrap_or_else(|| "there is no replay; start one with --from, as in --from 7d".into()))
 }

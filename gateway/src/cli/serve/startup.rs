@@ -247,6 +247,7 @@ pub(super) async fn start_components(
         readers.clone(),
         inventory.clone(),
         writer.clone(),
+        topics.clone(),
         bodies.clone(),
         clock.clone(),
         stopping.clone(),

@@ -231,7 +231,7 @@ async fn retry(
     let dead_letter = letters.get(message_id).await?.ok_or_else(not_found)?;
     let (attempt, is_refused) = owner.resend(message_id, dead_letter.frame).await;
     match &attempt.error {
-        None => drop(letters.delete(message_id).await?),
+        None => letters.delete_accepted(message_id).await?,
         Some(reason) if is_refused => letters.update_error(message_id, reason).await?,
         // An outage must not replace the reason for the refusal.
         Some(_) => {}

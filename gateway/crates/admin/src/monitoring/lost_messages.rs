@@ -8,7 +8,7 @@ use tidegate_engine::backlog::{TopicKey, owning_output};
 use tidegate_engine::losses::{Loss, LossId, LossReason, LossSubject};
 use tidegate_server::access::{Principal, Role};
 
-use super::status::{has_filled_gap, reads_statistics, sees_all_tenants};
+use super::status::{reads_statistics, sees_all_tenants};
 use crate::AdminState;
 
 /// The messages that one receiver has lost for one reason.
@@ -79,9 +79,7 @@ pub(super) fn manages(user: &Principal, loss: &Loss) -> bool {
 
 /// The losses of one tenant or of all, as far as the user sees the whole gateway.
 pub(super) fn losses_in_scope(app: &AdminState, user: &Principal) -> Vec<(LossId, Loss)> {
-    let mut losses = app.topics.losses().list((!sees_all_tenants(user)).then_some(&user.tenant));
-    losses.retain(|(_, loss)| !is_repaired(app, loss));
-    losses
+    app.topics.losses().list((!sees_all_tenants(user)).then_some(&user.tenant))
 }
 
 /// The losses that the API shows to a user.
@@ -89,13 +87,6 @@ pub(super) fn visible_losses(app: &AdminState, user: &Principal) -> Vec<(LossId,
     let mut losses = losses_in_scope(app, user);
     losses.retain(|(_, loss)| reads_statistics(user) || manages(user, loss));
     losses
-}
-
-/// A link to a central gateway replays what its queue has dropped.
-fn is_repaired(app: &AdminState, loss: &Loss) -> bool {
-    let is_gap =
-        matches!(loss.reason, LossReason::Expired | LossReason::Evicted | LossReason::Parked | LossReason::Full);
-    is_gap && queue_of(loss).is_some_and(|queue| queue.owning_output().is_some() && has_filled_gap(app, &queue))
 }
 
 /// The queue whose consumers have the loss.

@@ -291,11 +291,13 @@ mod tests {
             last_ack_ms: None,
             parked: false,
             oversized_bytes: None,
+            catching_up: None,
         };
         TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
             policy: TopicPolicy::cumulocity(100, 4),
             awaits_first_consumer: false,
+            first_catching_up: None,
             quota_bytes: 100,
             messages: bytes / 10,
             bytes,

@@ -65,7 +65,7 @@ async fn online_message(
         }
         _ => return Ok(None),
     };
-    Ok(Some(state_message(tenant, id, app.clock.now_ms(), &[(ONLINE, &DiscreteValue::OnOff(is_online))])))
+    Ok(Some(state_message(tenant, id, app.clock.now_ms(), &[(ONLINE, &DiscreteValue::OnOff(is_online))], None)))
 }
 
 /// Updates the managed object and the alarm of a device to match its availability.

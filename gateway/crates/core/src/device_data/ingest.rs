@@ -3,7 +3,7 @@
 use std::{mem, slice};
 
 use bytes::Bytes;
-use tidegate_base::message::{Action, Message, Tenant};
+use tidegate_base::message::{Message, RecordRef, Tenant};
 use tidegate_base::reading::MAX_AHEAD_MS;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_server::http::caller::Caller;
@@ -99,6 +99,7 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
     }
     if !is_forwarded {
         request.messages.clear();
+        request.change.is_unforwarded = true;
     }
     Ok(app.pipeline.submit(&caller.principal.tenant, request).await?)
 }
@@ -167,6 +168,7 @@ pub(crate) fn add_to_request<'a, T: Ingestible>(
             typed: new.typed.take(),
         });
     }
+    let record = mode.stores().then_some(RecordRef { id, time_ms: new.time_ms });
     let body = T::from_new(id, new, now_ms).to_json(app, caller);
-    engine_request.messages.push_mut(T::KIND.build_message(tenant, Action::Create, source, Some(kind), time, body))
+    engine_request.messages.push_mut(T::KIND.creation_message(tenant, source, kind, time, body, record))
 }

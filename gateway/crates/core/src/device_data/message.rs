@@ -40,6 +40,7 @@ pub fn message_from_fields(tenant: &Tenant, api: Api, action: Action, body: &str
         kind: text("type").map(Into::into),
         time: text(time).unwrap_or_default().into(),
         body: compact.into(),
+        record: None,
     }
 }
 

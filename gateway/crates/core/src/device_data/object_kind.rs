@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use tidegate_base::message::{Action, Message, Tenant};
+use tidegate_base::message::{Action, Message, RecordRef, Tenant};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
@@ -98,7 +98,31 @@ impl ObjectKind {
         body: Bytes,
     ) -> Arc<Message> {
         let source = itoa::Buffer::new().format(source).into();
-        Arc::new(Message { tenant: tenant.clone(), api: self.api.into(), action, source, kind, time, body })
+        Arc::new(Message {
+            tenant: tenant.clone(),
+            api: self.api.into(),
+            action,
+            source,
+            kind,
+            time,
+            body,
+            record: None,
+        })
+    }
+
+    /// Builds the message for a new measurement or event. `record` is set if history keeps it.
+    pub(crate) fn creation_message(
+        &self,
+        tenant: &Tenant,
+        source: u64,
+        kind: Box<str>,
+        time: Box<str>,
+        body: Bytes,
+        record: Option<RecordRef>,
+    ) -> Arc<Message> {
+        let mut message = self.build_message(tenant, Action::Create, source, Some(kind), time, body);
+        Arc::make_mut(&mut message).record = record;
+        message
     }
 
     /// Loads one object of the tenant, or fails with 404.

@@ -66,6 +66,7 @@ pub fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, bo
         kind: object.kind.clone(),
         time: timestamps::format_ms(object.updated_ms).into(),
         body,
+        record: None,
     })
 }
 

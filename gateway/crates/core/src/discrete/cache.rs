@@ -179,7 +179,7 @@ impl DiscreteCache {
                         cached.state.apply(update, &kind, now_ms);
                         batch.unwritten.record(name, &kind);
                         if kind.is_change() {
-                            batch.changes.push(update);
+                            batch.changes.push((update, None));
                         }
                         continue;
                     }
@@ -216,8 +216,9 @@ pub(crate) struct DiscreteBatch<'a> {
     /// The devices of `pending`. The caller locks them from before `stage` until after `finish`.
     pub(crate) devices: BTreeSet<u64>,
     pending: Vec<ValueUpdate<'a>>,
-    /// The updates that have changed a value. Complete after `stage`.
-    pub(crate) changes: Vec<ValueUpdate<'a>>,
+    /// The updates that have changed a value, each with the id of its row in the history if it gets one. Complete after
+    /// `stage`.
+    pub(crate) changes: Vec<(ValueUpdate<'a>, Option<u64>)>,
     staged: DiscreteStates,
     unwritten: UnwrittenValues<'a>,
 }
@@ -244,7 +245,7 @@ impl<'a> DiscreteBatch<'a> {
             state.apply(update, &kind, now_ms);
             self.unwritten.record(update.name, &kind);
             if kind.is_change() {
-                self.changes.push(update);
+                self.changes.push((update, kind.is_written().then_some(id)));
             }
             if kind.is_written() {
                 rows::write(tenant, id, update, kind, &mut statements);

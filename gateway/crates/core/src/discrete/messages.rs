@@ -7,12 +7,12 @@
 //! - it is reported for the first time since the start, or since an output has asked for states; or
 //! - it is a text in a live message without other results, such as the second press of a button.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use serde_json::json;
 use tidegate_base::json::{write_field, write_string_field};
-use tidegate_base::message::{Action, Message, Tenant};
+use tidegate_base::message::{Action, Message, RecordRef, Tenant};
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps;
@@ -40,6 +40,8 @@ struct PendingStates<'a> {
     time_ms: i64,
     values: Vec<(&'a str, &'a DiscreteValue)>,
     bytes: usize,
+    /// The last of the values that history keeps.
+    record: Option<RecordRef>,
 }
 
 impl<'a> StateMessages<'a> {
@@ -47,19 +49,24 @@ impl<'a> StateMessages<'a> {
     pub(crate) fn select(
         first_reports: &mut FirstReports,
         reports: &[&'a (u64, DiscreteReport)],
-        changes: &[ValueUpdate<'_>],
+        changes: &[(ValueUpdate<'_>, Option<u64>)],
     ) -> Self {
-        let changes: HashSet<_> =
-            changes.iter().map(|change| (change.device, change.time_ms, change.name, change.value)).collect();
+        // A value can change back and forth within one millisecond.
+        let mut row_ids = HashMap::<_, VecDeque<_>>::new();
+        for (change, row_id) in changes {
+            row_ids.entry((change.device, change.time_ms, change.name, change.value)).or_default().push_back(*row_id);
+        }
         let mut messages = Self::default();
         for (device, report) in reports.iter().copied().filter(|(_, report)| report.arrival.timing != Timing::Due) {
             let time_ms = report.arrival.current_ms(report.time_ms).unwrap_or(report.time_ms);
             let is_occurrence = !report.has_objects && !report.arrival.is_retained;
             for (name, value) in report.values.iter() {
                 let is_first = first_reports.insert(*device, name);
-                let is_change = changes.contains(&(*device, time_ms, name.as_str(), value));
+                let change = row_ids.get_mut(&(*device, time_ms, name.as_str(), value));
+                let is_change = change.is_some();
+                let record = change.and_then(VecDeque::pop_front).flatten().map(|id| RecordRef { id, time_ms });
                 if is_first || is_change || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
-                    messages.push(*device, report, name, value);
+                    messages.push(*device, report, (name, value), record);
                 }
             }
         }
@@ -67,7 +74,13 @@ impl<'a> StateMessages<'a> {
     }
 
     /// A decoder can make several reports of one raw message. They share a state message.
-    fn push(&mut self, device: u64, report: &DiscreteReport, name: &'a str, value: &'a DiscreteValue) {
+    fn push(
+        &mut self,
+        device: u64,
+        report: &DiscreteReport,
+        (name, value): (&'a str, &'a DiscreteValue),
+        record: Option<RecordRef>,
+    ) {
         // What rules store has no raw message, and follows all readings.
         let sequence = if report.arrival == Arrival::default() { u64::MAX } else { report.arrival.sequence };
         let time_ms = report.time_ms;
@@ -80,8 +93,9 @@ impl<'a> StateMessages<'a> {
         {
             last.values.push((name, value));
             last.bytes += bytes;
+            last.record = record.or(last.record);
         } else {
-            queue.push_back(PendingStates { sequence, time_ms, values: vec![(name, value)], bytes });
+            queue.push_back(PendingStates { sequence, time_ms, values: vec![(name, value)], bytes, record });
         }
     }
 
@@ -93,14 +107,16 @@ impl<'a> StateMessages<'a> {
     pub(crate) fn move_before(&mut self, tenant: &Tenant, device: u64, sequence: u64, out: &mut Vec<Arc<Message>>) {
         let Some(queue) = self.0.get_mut(&device) else { return };
         while let Some(states) = queue.pop_front_if(|states| states.sequence < sequence) {
-            out.push(state_message(tenant, device, states.time_ms, &states.values));
+            out.push(state_message(tenant, device, states.time_ms, &states.values, states.record));
         }
     }
 
     /// Moves all remaining states to `out`.
     pub(crate) fn finish(self, tenant: &Tenant, out: &mut Vec<Arc<Message>>) {
         for (device, queue) in self.0 {
-            out.extend(queue.iter().map(|states| state_message(tenant, device, states.time_ms, &states.values)));
+            out.extend(
+                queue.iter().map(|states| state_message(tenant, device, states.time_ms, &states.values, states.record)),
+            );
         }
     }
 }
@@ -111,6 +127,7 @@ pub(crate) fn state_message(
     device: u64,
     time_ms: i64,
     values: &[(&str, &DiscreteValue)],
+    record: Option<RecordRef>,
 ) -> Arc<Message> {
     let source = device.to_string();
     let time = timestamps::format_ms(time_ms);
@@ -132,6 +149,7 @@ pub(crate) fn state_message(
         kind: Some(STATES.into()),
         time: time.into(),
         body: with_braces(&fields).into(),
+        record,
     })
 }
 

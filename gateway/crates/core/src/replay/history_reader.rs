@@ -1,9 +1,10 @@
 //! Goes through a period of history page by page, and turns its records into the messages that they once were.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
-use tidegate_base::message::{Action, Message};
+use tidegate_base::message::{Message, RecordRef};
 use tidegate_base::process::background::give_way;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_engine::pipeline::PastMessage;
@@ -12,6 +13,7 @@ use tidegate_store::StoreError;
 use tidegate_store::chunk::Position;
 
 use super::history_page::{HistorySelection, MAX_PAGE_BYTES, Record, RecordData, position_before};
+use super::round::Round;
 use crate::App;
 use crate::device_data::object::stored_time;
 use crate::device_data::object_kind::DeviceObject;
@@ -42,19 +44,26 @@ pub(super) struct HistoryReader {
     /// All records up to here have been taken.
     position: Position,
     page_end: Position,
-    end: Position,
+    /// The periods that are left to read, in ascending order.
+    spans: VecDeque<Range<i64>>,
+    /// The start of the period that the current page is from.
+    pub(super) span_start_ms: i64,
     page_size: usize,
+    /// Set if a refill reads.
+    pub(super) round: Option<Round>,
 }
 
 impl HistoryReader {
-    pub(super) fn new(selection: HistorySelection, after: Position, end_ms: i64) -> Self {
+    pub(super) fn new(selection: HistorySelection, after: Position, spans: impl Iterator<Item = Range<i64>>) -> Self {
         Self {
             selection,
             records: VecDeque::new(),
             position: after,
             page_end: after,
-            end: position_before(end_ms),
+            spans: spans.filter(|span| position_before(span.end) > after).collect(),
+            span_start_ms: i64::MIN,
             page_size: FIRST_PAGE_RECORDS,
+            round: None,
         }
     }
 
@@ -63,7 +72,7 @@ impl HistoryReader {
     }
 
     pub(super) fn is_at_end(&self) -> bool {
-        self.position() >= self.end
+        self.records.is_empty() && self.spans.is_empty()
     }
 
     /// Returns the time of the next record. It reads at most one page, on this thread, and may find none there.
@@ -75,9 +84,17 @@ impl HistoryReader {
     }
 
     fn read_page(&mut self, app: &App) -> Result<(), StoreError> {
-        let Self { selection, page_end, end, page_size, .. } = &*self;
-        let page =
-            app.long_reads.read_blocking(|snapshot| selection.read_page(snapshot, *page_end, *end, *page_size))?;
+        let Self { selection, page_end, spans, page_size, round, .. } = self;
+        let Some(span) = spans.front().cloned() else { return Ok(()) };
+        let after = position_before(span.start).max(*page_end);
+        let end = position_before(span.end);
+        let page = app.long_reads.read_blocking(|snapshot| {
+            let mut page = selection.read_page(snapshot, after, end, *page_size)?;
+            if let Some((round, page)) = round.as_mut().zip(page.as_mut()) {
+                round.select(snapshot, &mut page.records)?;
+            }
+            Ok(page)
+        })?;
         let Some(page) = page else {
             self.page_size = self.page_size.div_ceil(4);
             return Ok(());
@@ -87,6 +104,10 @@ impl HistoryReader {
         self.page_size = fitting.clamp(1, MAX_PAGE_RECORDS.min(4 * self.page_size));
         self.position = std::mem::replace(&mut self.page_end, page.last);
         self.records = page.records.into();
+        self.span_start_ms = span.start;
+        if page.last >= end {
+            self.spans.pop_front();
+        }
         Ok(())
     }
 
@@ -126,62 +147,56 @@ pub(super) fn to_messages(app: &App, caller: &Caller, records: &[Record]) -> Vec
     let mut messages = Vec::with_capacity(records.len());
     for of_time in records.chunk_by(|record, next| record.position.time_ms == next.position.time_ms) {
         let time_ms = of_time[0].position.time_ms;
-        let mut states: HashMap<u64, Vec<(&str, &DiscreteValue)>> = HashMap::new();
+        // By source: the values, and the record of the last one.
+        let mut states: HashMap<u64, (Vec<(&str, &DiscreteValue)>, Option<RecordRef>)> = HashMap::new();
         let mut sources_with_states = Vec::new();
         let mut push = |message| messages.push(PastMessage { time_ms, message });
-        for Record { source, data, .. } in of_time {
+        for Record { position, source, data } in of_time {
             give_way();
+            let record = Some(RecordRef { id: position.id, time_ms });
             match data {
-                RecordData::Event(event) => push(event_message(app, caller, event)),
+                RecordData::Event(event) => push(event_message(app, caller, event, record)),
                 RecordData::Measurement(measurement) => {
-                    push(measurement_message(app, caller, measurement));
-                    if let Some(values) = states.remove(source) {
-                        push(state_message(tenant, *source, time_ms, &values));
+                    push(measurement_message(app, caller, measurement, record));
+                    if let Some((values, last)) = states.remove(source) {
+                        push(state_message(tenant, *source, time_ms, &values, last));
                     }
                 }
                 RecordData::State(state) => {
-                    let values = states.entry(*source).or_default();
+                    let (values, last) = states.entry(*source).or_default();
                     // A value that has changed twice within a millisecond needs two messages.
                     if values.iter().any(|(name, _)| *name == state.0) {
-                        push(state_message(tenant, *source, time_ms, &std::mem::take(values)));
+                        push(state_message(tenant, *source, time_ms, &std::mem::take(values), *last));
                     }
                     values.push((&state.0, &state.1));
+                    *last = record;
                     sources_with_states.push(*source);
                 }
             }
         }
         for source in sources_with_states {
-            if let Some(values) = states.remove(&source) {
-                push(state_message(tenant, source, time_ms, &values));
+            if let Some((values, last)) = states.remove(&source) {
+                push(state_message(tenant, source, time_ms, &values, last));
             }
         }
     }
     messages
 }
 
-fn measurement_message(app: &App, caller: &Caller, measurement: &Measurement) -> Arc<Message> {
+fn measurement_message(
+    app: &App,
+    caller: &Caller,
+    measurement: &Measurement,
+    record: Option<RecordRef>,
+) -> Arc<Message> {
     let Measurement { source, kind, body, .. } = measurement;
     let json = measurement.to_json(app, caller);
-    Measurement::KIND.build_message(
-        &caller.principal.tenant,
-        Action::Create,
-        *source,
-        Some(kind.clone()),
-        stored_time(body),
-        json,
-    )
+    Measurement::KIND.creation_message(&caller.principal.tenant, *source, kind.clone(), stored_time(body), json, record)
 }
 
-fn event_message(app: &App, caller: &Caller, event: &Event) -> Arc<Message> {
+fn event_message(app: &App, caller: &Caller, event: &Event, record: Option<RecordRef>) -> Arc<Message> {
     let json = event.to_json(app, caller);
-    Event::KIND.build_message(
-        &caller.principal.tenant,
-        Action::Create,
-        event.source,
-        Some(event.kind.clone()),
-        event.time(),
-        json,
-    )
+    Event::KIND.creation_message(&caller.principal.tenant, event.source, event.kind.clone(), event.time(), json, record)
 }
 
 #[cfg(test)]

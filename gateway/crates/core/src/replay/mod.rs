@@ -13,20 +13,25 @@
 //!
 //! - [`Replay`] produces the results, and the caller sends them on.
 //! - [`Replays`] delivers them to consumers and outputs, at their pace and across restarts.
+//! - [`run_refills`] replays what a receiver lacks because its queue was full.
 
 mod background;
+mod batch_sender;
 mod delivery;
 mod history_page;
 mod history_reader;
 mod pace;
 mod plan;
 mod progress;
+mod refill;
 mod registry;
+mod round;
 mod steps;
 mod stored;
 
 pub use self::background::run_at_low_priority;
-pub use self::plan::{ReplaySpec, ReplaySubject, period_to_fill};
+pub use self::plan::{ALL_TIMES, ReplaySpec, ReplaySubject};
 pub use self::progress::{Progress, ReplayPhase, ReplayStatus};
+pub use self::refill::run_refills;
 pub use self::registry::Replays;
 pub use self::steps::{Replay, RunningStep, StepLimits};

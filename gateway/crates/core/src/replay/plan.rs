@@ -2,14 +2,15 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_engine::backlog::{MissedPeriod, TopicKey};
-use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, SubscriptionSelector};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, ReplayPurpose, SubscriptionSelector};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_plugin::{PluginInstance, World};
 use tidegate_server::access::{Principal, Role};
@@ -24,8 +25,10 @@ use crate::subscriptions::subscription_index::{SubscriptionIndex, build_selector
 
 /// With processors, a replay reads this far beyond its period, so that the windows at its end can close.
 pub(super) const LOOKAHEAD_MS: i64 = 3_600_000;
-/// A reading is queued a moment after its own time.
-const ARRIVAL_MARGIN_MS: i64 = 60_000;
+/// The period of a refill, whose rounds choose their own times. It leaves room for arithmetic.
+pub const ALL_TIMES: Range<i64> = i64::MIN / 4..i64::MAX / 4;
+/// How often to check whether the plugins have been loaded.
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a replay was asked for. It is stored, and never changes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,9 +37,6 @@ pub struct ReplaySpec {
     /// In ms since the epoch.
     pub period: Range<i64>,
     pub(super) created_ms: i64,
-    /// Records up to this object id are left out, whatever their times.
-    #[serde(default)]
-    pub after_id: u64,
     /// The start of the links in the bodies.
     pub(super) base_url: String,
     /// Their ids, in ascending order.
@@ -51,6 +51,11 @@ pub struct ReplaySpec {
 }
 
 impl ReplaySpec {
+    /// How many object ids the replay needs: one for the plugin state of each subscription, and at least its own.
+    pub(super) fn owner_count(&self) -> u64 {
+        self.subscriptions.len().max(1) as u64
+    }
+
     /// Where a second replay must start if this one stops at `time_ms`, so that it includes the windows that were open.
     pub(super) fn restart_time(&self, time_ms: i64) -> String {
         format_ms((time_ms.min(self.period.end) - self.processor_delay_ms).max(self.period.start))
@@ -90,7 +95,7 @@ impl ReplaySubject {
     }
 
     /// How long after its own time a result can be emitted. An aggregate has the time at which its window began.
-    fn processor_delay_ms(&self) -> i64 {
+    pub fn processor_delay_ms(&self) -> i64 {
         let delay_ms = |processor: &PluginInstance| {
             let settings: serde_json::Value = serde_json::from_str(processor.settings()).unwrap_or_default();
             let seconds = |name: &str| settings[name].as_u64().and_then(|seconds| u32::try_from(seconds).ok());
@@ -107,6 +112,28 @@ impl ReplaySubject {
         self.plugins().any(PluginInstance::is_loading)
     }
 
+    /// Calls `find` until the plugins of its result have been loaded.
+    pub(super) async fn when_loaded(find: impl Fn() -> Self) -> Self {
+        loop {
+            let subject = find();
+            if !subject.is_loading() {
+                return subject;
+            }
+            tokio::time::sleep(LOAD_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether a plugin is known to give results that depend on earlier messages.
+    pub fn has_state(&self) -> bool {
+        self.processors().next().is_some()
+            || self.plugins().any(|plugin| plugin.uses_store() || plugin.has_instance_state())
+    }
+
+    /// Also true for a script that could keep state in its own variables.
+    pub(super) fn may_have_state(&self) -> bool {
+        self.has_state() || self.plugins().any(PluginInstance::may_remember_messages)
+    }
+
     /// Changes with the selection and with the plugins, whose stored state would then no longer fit.
     pub(super) fn digest(&self) -> String {
         let describe = |subscription: &Arc<Subscription>| {
@@ -118,7 +145,7 @@ impl ReplaySubject {
         sha256_hex(serde_json::json!([selections, plugins]).to_string().as_bytes())
     }
 
-    fn selects(&self, api: Api) -> bool {
+    pub(super) fn selects(&self, api: Api) -> bool {
         self.subscriptions.iter().any(|found| found.frame_types(api, Action::Create, true).next().is_some())
     }
 
@@ -166,11 +193,18 @@ impl ReplaySubject {
         let time_ms = app.clock.now_ms();
         let mut results = vec![Vec::new(); messages.len()];
         if !self.is_loading()
-            && let Ok(mut evaluator) =
-                ReplayEvaluator::new(&app.pipeline, &self.routes, self.selector(app), 0..i64::MAX)
+            && let Ok(mut evaluator) = ReplayEvaluator::new(
+                &app.pipeline,
+                &self.routes,
+                self.selector(app),
+                ALL_TIMES,
+                ReplayPurpose::PresentState,
+            )
         {
             for (message, frames) in messages.into_iter().zip(&mut results) {
-                let _ = evaluator.evaluate(&[PastMessage { time_ms, message }], frames).await;
+                let mut passed = Vec::new();
+                let _ = evaluator.evaluate(&[PastMessage { time_ms, message }], &mut passed).await;
+                frames.extend(passed.into_iter().map(|result| result.message.frame));
             }
         }
         results
@@ -203,17 +237,22 @@ impl ReplaySubject {
         let selection = self.history_selection(app);
         let counted = period.clone();
         let (total, oldest_ms) = app.long_reads.read(move |snapshot| selection.count(snapshot, &counted)).await?;
-        Ok(ReplaySpec {
-            period,
-            created_ms: now_ms,
-            after_id: 0,
-            base_url: caller.base_url.clone(),
+        let notices = self.notices(oldest_ms);
+        Ok(ReplaySpec { period, created_ms: now_ms, total, notices, ..self.plan_refill(&caller.base_url) })
+    }
+
+    /// The specification of a replay that has no period of its own.
+    pub(super) fn plan_refill(&self, base_url: &str) -> ReplaySpec {
+        ReplaySpec {
+            period: ALL_TIMES,
+            created_ms: 0,
+            base_url: base_url.to_owned(),
             subscriptions: self.routes.iter().map(|route| route.id).collect(),
             digest: self.digest(),
             processor_delay_ms: self.processor_delay_ms(),
-            total,
-            notices: self.notices(oldest_ms),
-        })
+            total: 0,
+            notices: Vec::new(),
+        }
     }
 
     fn notices(&self, oldest_ms: Option<i64>) -> Vec<String> {
@@ -235,10 +274,4 @@ impl ReplaySubject {
         }
         notices
     }
-}
-
-/// The period whose replay gives a receiver the messages that it has missed.
-pub fn period_to_fill(subject: &ReplaySubject, missed: MissedPeriod) -> Range<i64> {
-    let margin_ms = ARRIVAL_MARGIN_MS + subject.processor_delay_ms();
-    (missed.from_ms - margin_ms).max(0)..missed.to_ms
 }

@@ -7,6 +7,7 @@ use tidegate_store::chunk::Position;
 
 use super::history_page::position_before;
 use super::plan::ReplaySpec;
+use super::refill::RefillProgress;
 
 /// What a replay has done. It is stored together with the results and the plugins' state.
 #[derive(Clone, Serialize, Deserialize)]
@@ -23,6 +24,9 @@ pub struct Progress {
     pub(super) outcome: Option<Outcome>,
     /// Whether a consumer or an output has also acknowledged the last results.
     pub(super) is_fully_acknowledged: bool,
+    /// Set for a refill, whose other fields are those of its current round.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) refill: Option<RefillProgress>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -91,6 +95,7 @@ impl Progress {
             ignored_faults: 0,
             outcome: None,
             is_fully_acknowledged: false,
+            refill: None,
         }
     }
 

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_base::process::supervisor::supervised;
-use tidegate_engine::backlog::ReplayReceiver;
+use tidegate_engine::backlog::{GapKind, ReplayKind, ReplayReceiver};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 
 use super::delivery::{ReplayDelivery, find_output, refusal};
@@ -31,20 +31,30 @@ pub struct Replays {
 }
 
 impl Replays {
-    /// Continues the stored replays. Call this before consumers can connect, so that they get their messages in order.
+    /// Continues the stored replays and refills. Call this before consumers can connect, so that they get their messages in order.
     ///
     /// # Errors
     /// Fails if the database cannot be read.
     pub async fn resume(app: &Arc<App>) -> sqlx::Result<()> {
         for replay in stored::load_all(&app.store).await? {
-            let StoredReplay { id, topic, consumer, spec, mut progress, first_message, batch } = replay;
+            let StoredReplay { id, topic, consumer, kind, spec, mut progress, batch } = replay;
             let Some(receiver) = ReplayReceiver::find(&app.topics, &topic, &consumer) else { continue };
-            match batch {
-                Some(messages) => receiver.offer(first_message, &messages),
-                None => {
-                    let error = "The stored messages are damaged. Check the disk, and start the replay again.";
-                    progress.outcome = Some(Outcome::Failed(error.to_owned()));
+            let receiver = receiver.with_kind(kind);
+            let is_damaged = batch.is_none();
+            receiver.offer(batch.into_iter().flatten());
+            if kind == ReplayKind::Refill {
+                if is_damaged {
+                    tracing::error!(tenant = %topic.tenant, topic = %topic.name, consumer, "the last batch of a refill is damaged; check the disk");
                 }
+                if progress.refill.is_some_and(|refill| refill.kind == GapKind::Queue && refill.last_part.is_some()) {
+                    receiver.record_refilled(progress.results);
+                }
+                receiver.request_refill(&app.topics);
+                continue;
+            }
+            if is_damaged {
+                let error = "The stored messages are damaged. Check the disk, and start the replay again.";
+                progress.outcome = Some(Outcome::Failed(error.to_owned()));
             }
             Self::activate(app, ReplayDelivery::new(id, receiver, spec, progress));
         }
@@ -52,7 +62,7 @@ impl Replays {
     }
 
     fn activate(app: &Arc<App>, delivery: Arc<ReplayDelivery>) {
-        app.replays.deliveries().insert(delivery.receiver.id, delivery.clone());
+        app.replays.deliveries().insert(delivery.receiver().id, delivery.clone());
         if delivery.is_running() {
             app.tasks.spawn(supervised("replay", delivery.run(app.clone())));
         }
@@ -81,7 +91,7 @@ impl Replays {
             return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
         }
         let running = || deliveries.values().filter(|delivery| delivery.is_running());
-        let of_tenant = running().filter(|delivery| delivery.receiver.topic().tenant == receiver.topic().tenant);
+        let of_tenant = running().filter(|delivery| delivery.receiver().topic().tenant == receiver.topic().tenant);
         let (owner, limit) = if of_tenant.count() >= MAX_PER_TENANT {
             ("tenant", MAX_PER_TENANT)
         } else if running().count() >= MAX_IN_TOTAL {
@@ -104,9 +114,9 @@ impl Replays {
         Box::pin(async move {
             let _guard = app.replays.change_lock.lock().await;
             Self::check_limits(app, &receiver)?;
-            let id = app.ids.allocate(spec.subscriptions.len() as u64, &app.writer).await?;
+            let id = app.ids.allocate(spec.owner_count(), &app.writer).await?;
             let progress = Progress::new(&spec);
-            let statements = vec![stored::delete(receiver.id), stored::insert(id, receiver.id, &spec, &progress)];
+            let statements = vec![stored::delete(&receiver), stored::insert(id, &receiver, &spec, &progress)];
             app.writer.commit_bookkeeping(statements).await?;
             let delivery = ReplayDelivery::new(id, receiver, spec, progress);
             let status = delivery.status(app);
@@ -119,8 +129,8 @@ impl Replays {
     pub async fn delete(app: &App, receiver: &ReplayReceiver) -> Result<bool, ApiError> {
         let _guard = app.replays.change_lock.lock().await;
         let Some(delivery) = app.replays.deliveries().get(&receiver.id).cloned() else { return Ok(false) };
-        app.writer.delete_rows(vec![stored::delete(receiver.id)]).await?;
-        delivery.cancelled.cancel();
+        app.writer.delete_rows(vec![stored::delete(receiver)]).await?;
+        delivery.sender.cancelled.cancel();
         delivery.ended.cancelled().await;
         app.replays.deliveries().remove(&receiver.id);
         Ok(true)
@@ -132,21 +142,16 @@ impl Replays {
         Some(delivery.status(app))
     }
 
-    /// Whether the receiver is getting a replay.
-    pub fn is_running(app: &App, receiver: &ReplayReceiver) -> bool {
-        app.replays.deliveries().get(&receiver.id).is_some_and(|delivery| delivery.is_running())
-    }
-
     /// The latest replay of each receiver, of all tenants.
     pub fn list(app: &App) -> Vec<(ReplayReceiver, ReplayStatus)> {
         let deliveries: Vec<_> = app.replays.deliveries().values().cloned().collect();
-        deliveries.iter().map(|delivery| (delivery.receiver.clone(), delivery.status(app))).collect()
+        deliveries.iter().map(|delivery| (delivery.receiver().clone(), delivery.status(app))).collect()
     }
 
     /// Leaves out the replays to deleted consumers. A trigger has deleted their rows.
     fn deliveries(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ReplayDelivery>>> {
         let mut deliveries = self.deliveries.lock();
-        deliveries.retain(|_, delivery| delivery.receiver.exists());
+        deliveries.retain(|_, delivery| delivery.receiver().exists());
         deliveries
     }
 }

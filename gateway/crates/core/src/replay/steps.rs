@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator};
+use tidegate_engine::backlog::ReplayedMessage;
+use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator, ReplayPurpose, ReplayResult};
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{StoreError, damaged_chunks};
@@ -16,6 +16,7 @@ use super::background::run_at_low_priority;
 use super::history_reader::{BatchLimits, HistoryReader, to_messages};
 use super::plan::{LOOKAHEAD_MS, ReplaySpec, ReplaySubject};
 use super::progress::{Outcome, Progress, ReplayStatus};
+use super::round::{LatestRecords, Round};
 use crate::App;
 use crate::error::ApiError;
 
@@ -24,8 +25,6 @@ const STEP_TIME: Duration = Duration::from_secs(1);
 /// Batches start small, and grow until their results have this size, so that large results do not exhaust the memory.
 const BATCH_RESULT_BYTES: usize = 2 << 20;
 const FIRST_BATCH_RECORDS: usize = 8;
-/// How often to check whether the plugins have been loaded.
-const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A step ends once its results approach one of these limits. A batch can exceed them.
 #[derive(Clone, Copy)]
@@ -37,12 +36,15 @@ pub struct StepLimits {
 }
 
 /// Resolves to the replay and the results of its step. The inner error is temporary, and a later step can try again.
-pub type RunningStep = BoxFuture<'static, Result<(Box<Replay>, Result<Vec<Bytes>, ApiError>), ApiError>>;
+pub type RunningStep = BoxFuture<'static, Result<(Box<Replay>, Result<Vec<ReplayedMessage>, ApiError>), ApiError>>;
 
 /// A replay that has been started or resumed.
 pub struct Replay {
     app: Arc<App>,
-    spec: Arc<ReplaySpec>,
+    pub(super) spec: Arc<ReplaySpec>,
+    pub(super) purpose: ReplayPurpose,
+    /// What a round has collected for [`ReplayPurpose::PresentState`].
+    latest: LatestRecords,
     caller: Caller,
     reader: HistoryReader,
     pub(super) evaluator: ReplayEvaluator,
@@ -73,28 +75,53 @@ impl Replay {
         spec: Arc<ReplaySpec>,
         progress: Progress,
     ) -> BoxFuture<'a, Result<Box<Self>, ApiError>> {
+        Self::open_for(app, tenant, spec, progress, ReplayPurpose::Request)
+    }
+
+    pub(super) fn open_for<'a>(
+        app: &'a Arc<App>,
+        tenant: &'a Tenant,
+        spec: Arc<ReplaySpec>,
+        progress: Progress,
+        purpose: ReplayPurpose,
+    ) -> BoxFuture<'a, Result<Box<Self>, ApiError>> {
         Box::pin(async move {
             let find = || ReplaySubject::of_ids(app, tenant, spec.subscriptions.iter().copied());
-            while find().is_loading() {
-                tokio::time::sleep(LOAD_CHECK_INTERVAL).await;
-            }
-            let subject = find();
-            let evaluator =
-                ReplayEvaluator::new(&app.pipeline, &subject.routes, subject.selector(app), spec.period.clone())
-                    .map_err(|error| ApiError::unprocessable(format!("This cannot be replayed: {error}.")))?;
+            let subject = ReplaySubject::when_loaded(find).await;
+            let evaluator = ReplayEvaluator::new(
+                &app.pipeline,
+                &subject.routes,
+                subject.selector(app),
+                spec.period.clone(),
+                purpose,
+            )
+            .map_err(|error| ApiError::unprocessable(format!("This cannot be replayed: {error}.")))?;
             let lookahead_ms = if evaluator.has_processors() { LOOKAHEAD_MS } else { 0 };
             let end_ms = spec.period.end.max(app.clock.now_ms().min(spec.period.end + lookahead_ms));
             Ok(Box::new(Self {
                 app: app.clone(),
                 caller: Caller::internal(tenant, &spec.base_url),
-                reader: HistoryReader::new(subject.history_selection(app), progress.position(), end_ms),
+                reader: HistoryReader::new(
+                    subject.history_selection(app),
+                    progress.position(),
+                    std::iter::once(spec.period.start..end_ms),
+                ),
                 spec,
+                purpose,
+                latest: LatestRecords::default(),
                 evaluator,
                 end_ms,
                 batch_records: FIRST_BATCH_RECORDS,
                 progress,
             }))
         })
+    }
+
+    /// Makes the next steps read a round of a refill, from the position of the progress on.
+    pub(super) fn begin_round(&mut self, round: Round) {
+        self.end_ms = round.end_ms;
+        self.reader = HistoryReader::new(self.reader.selection.clone(), self.progress.position(), round.spans.iter());
+        self.reader.round = Some(round);
     }
 
     /// The status once the receiver has got all results so far.
@@ -106,35 +133,35 @@ impl Replay {
     pub fn step(mut self: Box<Self>, limits: StepLimits) -> RunningStep {
         let app = self.app.clone();
         Box::pin(run_at_low_priority(&app, async move || {
-            let frames = self.collect(limits).await;
-            (self, frames)
+            let messages = self.collect(limits).await;
+            (self, messages)
         }))
     }
 
-    async fn collect(&mut self, limits: StepLimits) -> Result<Vec<Bytes>, ApiError> {
+    async fn collect(&mut self, limits: StepLimits) -> Result<Vec<ReplayedMessage>, ApiError> {
         let started = Instant::now();
-        let mut frames = Vec::new();
+        let mut messages = Vec::new();
         let mut bytes = 0;
         let mut result = self.check_subscriptions();
         // Stop at half the number, so that the last batches do not become tiny.
         while result.is_ok()
             && self.progress.outcome.is_none()
-            && 2 * frames.len() < limits.messages
+            && 2 * messages.len() < limits.messages
             && bytes < limits.bytes
             && started.elapsed() < STEP_TIME
         {
-            let count_before = frames.len();
-            result = self.advance(limits.messages - count_before, &mut frames).await;
-            bytes += frames[count_before..].iter().map(Bytes::len).sum::<usize>();
+            let count_before = messages.len();
+            result = self.advance(limits.messages - count_before, &mut messages).await;
+            bytes += messages[count_before..].iter().map(|message| message.frame.len()).sum::<usize>();
         }
-        self.progress.results += frames.len() as u64;
+        self.progress.results += messages.len() as u64;
         self.progress.ignored_faults += self.evaluator.take_ignored_faults();
         match result {
-            Err(StepError::Temporary(error)) if frames.is_empty() => return Err(error),
+            Err(StepError::Temporary(error)) if messages.is_empty() => return Err(error),
             Err(StepError::Permanent(error)) => self.progress.outcome = Some(Outcome::Failed(error)),
             Ok(()) | Err(StepError::Temporary(_)) => {}
         }
-        Ok(frames)
+        Ok(messages)
     }
 
     fn check_subscriptions(&self) -> Result<(), StepError> {
@@ -149,37 +176,86 @@ impl Replay {
     }
 
     /// Runs the timers that are due next, or else evaluates one batch.
-    async fn advance(&mut self, max_records: usize, frames: &mut Vec<Bytes>) -> Result<(), StepError> {
+    async fn advance(&mut self, max_records: usize, messages: &mut Vec<ReplayedMessage>) -> Result<(), StepError> {
         let next_ms = self.reader.next_time_ms(&self.app)?;
         if next_ms.is_none() && !self.reader.is_at_end() {
             self.progress.set_position(self.reader.position());
             return Ok(());
         }
         // Timers never run ahead of the real clock, because their windows can still get readings.
-        let until_ms = next_ms.unwrap_or_else(|| self.end_ms.min(self.app.clock.now_ms()));
-        if self.evaluator.run_timers(until_ms, frames).await.map_err(|error| self.describe(error))? {
+        let last_timer_ms = self.end_ms.min(self.app.clock.now_ms());
+        let mut until_ms = next_ms.unwrap_or(last_timer_ms);
+        if self.purpose != ReplayPurpose::Request {
+            // The next round continues with these timers, and the live plugins were silent between two spans.
+            until_ms = until_ms.min(last_timer_ms);
+            self.evaluator.skip_to(self.reader.span_start_ms.min(until_ms));
+        }
+        let mut results = Vec::new();
+        let outcome = self.evaluator.run_timers(until_ms, &mut results).await;
+        let has_fired = !matches!(outcome, Ok(false));
+        self.accept(results, outcome.map(drop), messages)?;
+        if has_fired {
             return Ok(());
         }
         if next_ms.is_none() {
+            self.evaluate_latest(messages).await;
             self.progress.outcome = Some(Outcome::Finished(self.damage_notices()));
             return Ok(());
         }
-        let mut records = self.reader.take(&BatchLimits {
-            records: max_records.min(self.batch_records),
+        let records = self.reader.take(&BatchLimits {
+            records: max_records.max(self.min_batch_records()).min(self.batch_records),
             end_ms: self.evaluator.next_tick_ms().unwrap_or(i64::MAX),
             has_one_timestamp_per_device: self.evaluator.has_processors(),
         });
         let read = records.iter().filter(|record| record.position.time_ms < self.spec.period.end).count();
-        records.retain(|record| record.position.id > self.spec.after_id);
-        let messages = to_messages(&self.app, &self.caller, &records);
-        let count_before = frames.len();
-        self.evaluator.evaluate(&messages, frames).await.map_err(|error| self.describe(error))?;
-        let largest = frames[count_before..].iter().map(Bytes::len).max().unwrap_or(1);
+        let mut results = Vec::new();
+        let mut outcome = Ok(());
+        if let Some(round) = self.reader.round.as_ref().filter(|_| self.purpose == ReplayPurpose::PresentState) {
+            for record in records.into_iter().filter(|record| round.lacks_record(record.position.id)) {
+                self.latest.add(record);
+            }
+        } else {
+            outcome = self.evaluator.evaluate(&to_messages(&self.app, &self.caller, &records), &mut results).await;
+        }
+        let largest = results.iter().map(|result| result.message.frame.len()).max().unwrap_or(1);
+        self.accept(results, outcome, messages)?;
         let max_growth = ReplayEvaluator::MAX_BATCH_MESSAGES.min(2 * self.batch_records);
         self.batch_records = (BATCH_RESULT_BYTES / largest).clamp(1, max_growth);
         self.progress.read += read as u64;
         self.progress.set_position(self.reader.position());
         Ok(())
+    }
+
+    /// A round begins with batches of one message, but its plugins must not warm up that slowly.
+    fn min_batch_records(&self) -> usize {
+        if self.reader.round.is_some() && self.progress.results == 0 { ReplayEvaluator::MAX_BATCH_MESSAGES } else { 1 }
+    }
+
+    /// Adds the results that the receiver gets to `messages`. A refill goes on after an error, and its count of results
+    /// shows what is lacking.
+    fn accept(
+        &self,
+        results: Vec<ReplayResult>,
+        outcome: Result<(), EvaluationError>,
+        messages: &mut Vec<ReplayedMessage>,
+    ) -> Result<(), StepError> {
+        let round = self.reader.round.as_ref();
+        let wanted = results.into_iter().filter(|result| round.is_none_or(|round| round.lacks(result)));
+        messages.extend(wanted.map(|result| result.message));
+        if round.is_some() { Ok(()) } else { outcome.map_err(|error| self.describe(error)) }
+    }
+
+    /// Adds the results of the latest records that a round has collected.
+    async fn evaluate_latest(&mut self, messages: &mut Vec<ReplayedMessage>) {
+        let records = std::mem::take(&mut self.latest).into_sorted();
+        for of_time in records.chunk_by(|record, next| record.position.time_ms == next.position.time_ms) {
+            for batch in of_time.chunks(ReplayEvaluator::MAX_BATCH_MESSAGES) {
+                let mut results = Vec::new();
+                // The count of results shows what is lacking.
+                let _ = self.evaluator.evaluate(&to_messages(&self.app, &self.caller, batch), &mut results).await;
+                messages.extend(results.into_iter().map(|result| result.message));
+            }
+        }
     }
 
     fn describe(&self, error: EvaluationError) -> StepError {

@@ -74,7 +74,7 @@ mod tests {
         let kind = None;
         let time = "".into();
         let body = bytes::Bytes::new();
-        Message { tenant: "t".into(), api: api.into(), action, source: source.into(), kind, time, body }
+        Message { tenant: "t".into(), api: api.into(), action, source: source.into(), kind, time, body, record: None }
     }
 
     #[test]

@@ -312,7 +312,16 @@ mod tests {
         let tenant = tenant.into();
         let api = api.into();
         let source = source_id(source);
-        Message { tenant, api, action: Action::Create, source, kind: None, time: "".into(), body: Bytes::new() }
+        Message {
+            tenant,
+            api,
+            action: Action::Create,
+            source,
+            kind: None,
+            time: "".into(),
+            body: Bytes::new(),
+            record: None,
+        }
     }
 
     fn subscription(id: u64, source: Option<u64>, apis: &[&str]) -> Subscription {

@@ -20,7 +20,7 @@ use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliverySt
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
-use super::topic_log::{TopicLog, count_lost, entries_between, needed_below, position};
+use super::topic_log::{TopicLog, count_lost, needed_below, position};
 use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId, MessageOrigin};
@@ -72,13 +72,17 @@ impl ConsumerConnection {
     ) -> Option<Result<Self, JoinError>> {
         let mut log = topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
-        let ConsumerState { cursor, gaps, replayed, connected, stats, .. } = consumers.get_mut(&request.consumer)?;
+        let ConsumerState { cursor, gaps, replayed, connected, stats, wants_refill, bypass, .. } =
+            consumers.get_mut(&request.consumer)?;
+        if *wants_refill {
+            topics.0.refill_requested.notify_one();
+        }
         let connected = connected.get_or_insert_with(|| {
             let mut group = ConsumerGroup::new(request.kind, limits, cursor.hi);
             if !request.is_pipelined {
                 group.disable_pipelining(stats.redeliveries.delayed());
             }
-            for entry in needed_below(entries, cursor, cursor.hi) {
+            for entry in needed_below(entries, cursor, bypass, cursor.hi) {
                 group.offer(entry.message_ref(origin_of(topic)));
             }
             ConnectedGroup {
@@ -171,14 +175,14 @@ impl ConsumerConnection {
     pub(crate) fn claim(&self, mut max_messages: usize, max_bytes: usize) -> Vec<u64> {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, delivered, .. } = &mut *log;
-        let state = consumers.get_mut(&self.consumer).filter(|_| !self.unsubscribed.is_cancelled());
-        let Some(ConsumerState { connected: Some(connected), cursor, stats, gaps, .. }) = state else {
+        let Some(ConsumerState { connected: Some(connected), cursor, stats, gaps, bypass, .. }) = self.state(consumers)
+        else {
             return Vec::new();
         };
-        let entries = &*entries;
+        let (entries, bypass) = (&*entries, &*bypass);
         let origin = origin_of(&self.topic);
         connected.group.read_successors(|slot, ids| {
-            let mut candidates = entries_between(entries, *ids.start(), ids.end() + 1);
+            let mut candidates = bypass.queued(entries, *ids.start(), ids.end() + 1);
             let successor = candidates.find(|entry| entry.slot == slot && cursor.needs(entry.id, slot));
             successor.map(|entry| entry.message_ref(origin))
         });
@@ -192,7 +196,7 @@ impl ConsumerConnection {
             max_messages = max_messages.min(is_idle.into());
         }
         *self.next_claim_at.lock() = stats.redeliveries.next_due().into_iter().chain(isolation_end).min();
-        let messages_from = |next| entries_between(entries, next, u64::MAX).map(move |entry| entry.message_ref(origin));
+        let messages_from = |next| bypass.queued(entries, next, u64::MAX).map(move |entry| entry.message_ref(origin));
         let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
         if is_idle && !claimed.is_empty() {
             connected.silent_since.insert(self.member, tokio::time::Instant::now());
@@ -212,9 +216,11 @@ impl ConsumerConnection {
     pub(crate) fn unacknowledged(&self, max_messages: usize) -> (usize, usize) {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
-        let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
+        let Some(ConsumerState { connected: Some(connected), bypass, .. }) = self.state(consumers) else {
+            return (0, 0);
+        };
         let open = connected.group.open_messages().map(|(_, len)| len);
-        let unread = entries_between(entries, connected.group.next_id(), u64::MAX).map(|entry| entry.len);
+        let unread = bypass.queued(entries, connected.group.next_id(), u64::MAX).map(|entry| entry.len);
         let replayed = connected.pending_replayed.iter().map(|message| message.len);
         let gaps = connected.pending_gaps.iter().map(|_| 0);
         let sizes = open.chain(unread).chain(replayed).chain(gaps).map(|len| len as usize);
@@ -452,12 +458,16 @@ impl ConsumerConnection {
     }
 
     /// Returns `None` once the consumer is unsubscribed, even if a new consumer has taken its name.
+    fn state<'a>(&self, consumers: &'a mut Consumers) -> Option<&'a mut ConsumerState> {
+        consumers.get_mut(&self.consumer).filter(|_| !self.unsubscribed.is_cancelled())
+    }
+
     pub(super) fn connected_state<'a>(
         &self,
         consumers: &'a mut Consumers,
     ) -> Option<(&'a mut ConnectedGroup, &'a mut DeliveryStats, &'a Gaps)> {
-        let ConsumerState { connected, stats, gaps, .. } = consumers.get_mut(&self.consumer)?;
-        connected.as_mut().filter(|_| !self.unsubscribed.is_cancelled()).map(|connected| (connected, stats, &*gaps))
+        let ConsumerState { connected, stats, gaps, .. } = self.state(consumers)?;
+        connected.as_mut().map(|connected| (connected, stats, &*gaps))
     }
 }
 

@@ -7,13 +7,14 @@ use tidegate_base::fast_hash::FastHashMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::bypass::Bypass;
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
-use super::missed_period::MissedPeriod;
 use super::redeliveries::{Redeliveries, ResentMessage};
 use super::replayed_messages::ReplayedMessages;
+use super::topic_log::TopicEntry;
 use crate::backlog::rate_meter::RateMeter;
-use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef, Slot};
+use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 
 /// How soon the readers of a topic need a new message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,9 @@ pub(super) struct ConsumerState {
     pub(super) cursor_row_due_ms: i64,
     pub(super) gaps: Gaps,
     pub(super) replayed: ReplayedMessages,
-    pub(super) missed_period: Option<MissedPeriod>,
+    pub(super) bypass: Bypass,
+    /// Whether the consumer may have a gap that no refill has seen.
+    pub(super) wants_refill: bool,
     /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
     pub(super) done_bytes: u64,
     /// The consumer lagged and was parked. No messages are kept for it until it connects again.
@@ -153,7 +156,8 @@ impl ConsumerState {
             cursor_row_due_ms: 0,
             gaps: Gaps::default(),
             replayed: ReplayedMessages::default(),
-            missed_period: None,
+            bypass: Bypass::default(),
+            wants_refill: false,
             done_bytes,
             parked: false,
             stats,
@@ -161,9 +165,22 @@ impl ConsumerState {
         }
     }
 
-    /// Whether message `id` is in this consumer's backlog.
-    pub(super) fn needs(&self, id: u64, slot: Slot) -> bool {
-        !self.parked && self.cursor.needs(id, slot)
+    /// Whether a message is in this consumer's backlog.
+    pub(super) fn needs(&self, entry: &TopicEntry) -> bool {
+        !self.parked && self.cursor.needs(entry.id, entry.slot) && !self.bypass.skips(entry)
+    }
+
+    /// Lets the group read on after messages have moved into a gap, or have failed to.
+    pub(super) fn end_trimming(&mut self, moved: &[u64]) {
+        if let Some(connected) = &mut self.connected
+            && connected.group.withhold_from(None).is_some()
+        {
+            // Newest first, so that no discarded message makes way for another one.
+            for id in moved.iter().rev() {
+                connected.group.discard(*id);
+            }
+            connected.group_changed.send_replace(());
+        }
     }
 
     pub(super) fn group(&self) -> Option<&ConsumerGroup> {

@@ -1,7 +1,7 @@
 //! What is stored with a held message in `msg.held`, and the part of it that stays in memory.
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::message::ApiName;
+use tidegate_base::message::{ApiName, RecordRef};
 use tidegate_store::{Statement, Value};
 
 const ALARMS_API: &str = "alarms";
@@ -24,6 +24,9 @@ pub struct HeldMetadata {
     pub(crate) kind: Option<Box<str>>,
     /// The time of the message.
     pub(crate) time: Box<str>,
+    /// What history has of the original message. A refill leaves that record out while the message is held.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) record: Option<RecordRef>,
     /// The backlog time of the message's arrival. Version 0.5.0 did not store it.
     pub(crate) arrived_ms: Option<i64>,
     /// The results of transforms that must not be called for the message again.

@@ -1,6 +1,7 @@
 //! What an operator can do to a consumer's deliveries: skip its oldest message, and send a dead letter again.
 
 use bytes::Bytes;
+use tidegate_base::message::RecordRef;
 use tokio::sync::oneshot;
 
 use super::redeliveries::ResentMessage;
@@ -37,6 +38,11 @@ impl Topic {
         self.log().consumers.get(consumer).map_or(0, |consumer| consumer.stats.newest_acknowledged)
     }
 
+    /// The record of a replayed message that the consumer has not acknowledged.
+    pub(crate) fn replayed_record(&self, consumer: &str, id: u64) -> Option<RecordRef> {
+        self.log().consumers.get(consumer)?.replayed.get(id)?.record
+    }
+
     /// Makes the consumer's connections drop its oldest message, which has this id.
     pub(crate) fn skip_oldest(&self, consumer: &str, id: u64) {
         if let Some(consumer) = self.log().consumers.get_mut(consumer) {
@@ -54,10 +60,11 @@ impl Topic {
         frame: Bytes,
     ) -> Result<PendingResend<'a>, ResendError> {
         let mut log = self.log();
-        let is_in_topic = log.position(id).is_some();
+        let entry = log.entry(id);
         let state = log.consumers.get_mut(consumer).ok_or(ResendError::NotConnected)?;
+        let is_queued = entry.is_some_and(|entry| state.needs(&entry));
         let connected = state.connected.as_mut().ok_or(ResendError::NotConnected)?;
-        if (is_in_topic && state.cursor.needs(id, slot)) || state.gaps.contains(id) || state.replayed.contains(id) {
+        if is_queued || state.gaps.contains(id) || state.replayed.contains(id) {
             return Err(ResendError::StillQueued);
         }
         let (sender, reply) = oneshot::channel();

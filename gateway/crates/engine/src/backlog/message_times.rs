@@ -64,11 +64,6 @@ impl MessageTimes {
         STEP_MS + self.merged_step_ms
     }
 
-    /// A lower bound on the creation time of message `id`.
-    pub(super) fn earliest_time_of(&self, id: u64) -> Option<i64> {
-        Some(self.time_of(id)? - self.max_error_ms())
-    }
-
     /// An upper bound on the creation time of message `id`. `None` if the id is newer than all recorded ones.
     pub(super) fn time_of(&self, id: u64) -> Option<i64> {
         self.steps.get(self.steps.partition_point(|(last_id, _)| *last_id < id)).map(|(_, ms)| *ms)
@@ -139,8 +134,8 @@ mod tests {
         }
         assert!(times.max_error_ms() < 20_000, "{}", times.max_error_ms());
         for id in ids.step_by(97) {
-            let bounds = times.earliest_time_of(id)..=times.time_of(id);
-            assert!(bounds.contains(&Some(id.cast_signed() * STEP_MS)), "{id}: {bounds:?}");
+            let bounds = times.time_of(id).map(|latest| latest - times.max_error_ms()..=latest).unwrap();
+            assert!(bounds.contains(&(id.cast_signed() * STEP_MS)), "{id}: {bounds:?}");
         }
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! - A message is stored once per topic, and only while a consumer needs it or it is held. Expiry and eviction delete
 //!   the oldest messages of a topic for all of its consumers at once.
+//! - A consumer does not need the messages that it gets from history instead; see `bypass.rs`.
 //! - All persistent topics share one increasing sequence of message ids. A committed id is never reused.
 //! - Memory is updated only after a commit, so consumers never see a message that could be rolled back.
 //! - A cursor moves in the same transaction that deletes the messages it was the last to need. Rows orphaned by
@@ -27,6 +28,7 @@
 //!   `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
 //!   ten seconds, but only behind messages that are deleted.
 //! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
+//! - `history_gap`, and the columns `record…` of `msg`: see `history_gap.rs`.
 //! - `topic_setting` and `tenant_setting`: overrides of the defaults, where NULL inherits. A topic without an
 //!   `origin` is Cumulocity's, unless an output owns it.
 //! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
@@ -36,6 +38,7 @@
 
 mod backlog_clock;
 mod body_cache;
+mod bypass;
 mod consumer_connection;
 mod consumer_state;
 mod dropped_deliveries;
@@ -44,17 +47,18 @@ mod gap_messages;
 mod held_access;
 mod held_messages;
 mod held_metadata;
+mod history_gap;
 mod hung_clients;
 mod idle_topics;
 mod interventions;
 mod ledger;
 mod message_times;
 mod missed_messages;
-mod missed_period;
 mod paged_list;
 mod peek;
 mod quota_enforcement;
 pub(crate) mod quota_errors;
+mod range_set;
 mod rate_meter;
 mod redeliveries;
 mod replay_receiver;
@@ -62,7 +66,6 @@ mod replayed_messages;
 mod shared_quota;
 mod staged_batch;
 mod statistics;
-mod time_offsets;
 mod topic;
 mod topic_key;
 mod topic_log;
@@ -73,6 +76,7 @@ mod watchers;
 use std::sync::Arc;
 
 pub use body_cache::BodyCache;
+pub use bypass::{CatchingUp, GapAction, GapStep};
 use bytes::Bytes;
 pub use consumer_connection::AttachRequest;
 pub(crate) use consumer_connection::ConsumerConnection;
@@ -83,16 +87,19 @@ pub(crate) use gap_messages::{gap_id, is_gap};
 pub use held_messages::HeldStatistics;
 pub(crate) use held_messages::{HeldQueueKey, SlotStatus};
 pub(crate) use held_metadata::{HeldMetadata, HeldResult, SetAside};
+pub(crate) use history_gap::request_refused_statement;
+pub use history_gap::{GapKind, GapRecords, HistoryGap};
 pub use hung_clients::HangWatch;
 pub use ledger::{BacklogLimits, Ledger};
-pub use missed_period::MissedPeriod;
 pub(crate) use quota_enforcement::StageError;
 pub(crate) use quota_errors::FullTopics;
 pub use quota_errors::{MissedTopics, QuotaExceeded};
+pub use range_set::RangeSet;
 pub use replay_receiver::{ReplayBatch, ReplayReceiver};
-pub use replayed_messages::ReplayedMessage;
+pub use replayed_messages::{ReplayKind, ReplayedMessage};
 pub(crate) use staged_batch::StagedBatch;
 pub use statistics::{ConsumerStatistics, TopicStatistics};
+use tidegate_base::message::RecordRef;
 pub use topic::Topic;
 pub use topic_key::{TopicKey, owning_output};
 pub use topic_registry::TopicRegistry;
@@ -112,8 +119,8 @@ pub struct TopicMessage {
     /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
     /// message, this is the untransformed original.
     pub body: Bytes,
-    /// The time of its data, if a replay can send the message again.
-    pub time_ms: Option<i64>,
+    /// Set if history can give the message back.
+    pub record: Option<RecordRef>,
     /// Set if the message is held for later evaluation.
     pub held: Option<HeldMetadata>,
     /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this
@@ -130,11 +137,13 @@ pub(crate) struct HeldRelease {
     pub(crate) body: Option<Bytes>,
     /// Set if `body` is a processor's result on which a later plugin has failed.
     pub(crate) held: Option<HeldMetadata>,
+    /// See [`TopicMessage::record`].
+    pub(crate) record: Option<RecordRef>,
 }
 
 impl HeldRelease {
     /// Deletes the message.
     pub(crate) fn without_result(id: u64) -> Self {
-        Self { id, body: None, held: None }
+        Self { id, body: None, held: None, record: None }
     }
 }

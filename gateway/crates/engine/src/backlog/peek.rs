@@ -44,7 +44,7 @@ impl Topic {
     fn select_ids(&self, log: &TopicLog, consumer: Option<&str>, limit: usize) -> Option<Vec<u64>> {
         let Some(consumer) = consumer else {
             let newest = log.entries.iter().rev().take(MAX_EXAMINED_ENTRIES);
-            return Some(take_ids(newest.filter(|entry| entry.refs > 0 || self.key.non_persistent), limit));
+            return Some(take_ids(newest.filter(|entry| entry.refs() > 0 || self.key.non_persistent), limit));
         };
         let consumer = log.consumers.get(consumer)?;
         // Only the connections of a non-persistent topic know what they have acknowledged.
@@ -55,7 +55,7 @@ impl Topic {
         if consumer.parked {
             return Some(Vec::new());
         }
-        Some(take_ids(needed_below(&log.entries, &consumer.cursor, u64::MAX), limit))
+        Some(take_ids(needed_below(&log.entries, &consumer.cursor, &consumer.bypass, u64::MAX), limit))
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::QuotaExceeded;
 use super::consumer_state::ConsumerState;
-use super::topic_log::TopicLog;
+use super::topic_log::{TopicEntry, TopicLog};
 use super::topic_settings::OnFull;
 use crate::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 
@@ -26,9 +26,9 @@ pub(super) enum ReclaimError {
     NeedsNewBatch,
 }
 
-/// Whether `needed_bytes` fit without evicting or parking.
+/// Whether `needed_bytes` fit without evicting or parking. A topic that refills is trimmed after the commit.
 pub(super) fn fits_quota(log: &TopicLog, update: Option<&TopicUpdate>, needed_bytes: u64) -> bool {
-    used_bytes(log, update) + needed_bytes <= log.quota_bytes()
+    log.policy.on_full == OnFull::Refill || used_bytes(log, update) + needed_bytes <= log.quota_bytes()
 }
 
 /// The topic's size, including the changes staged in `update`.
@@ -46,11 +46,11 @@ pub(super) fn plan_reclaim(
     let quota = log.quota_bytes();
     let (used, evicted_below) = (used_bytes(log, update), update.map_or(0, |update| update.evicted_below));
     let shortfall = (used + needed_bytes).saturating_sub(quota);
-    if shortfall == 0 {
+    if fits_quota(log, update, needed_bytes) {
         return Ok(ReclaimPlan::default());
     }
     match log.policy.on_full {
-        OnFull::EvictOldest | OnFull::Refill if needed_bytes <= quota => {
+        OnFull::EvictOldest if needed_bytes <= quota => {
             if let Some(plan) = plan_eviction(log, evicted_below, shortfall) {
                 return Ok(plan);
             }
@@ -71,7 +71,7 @@ pub(super) fn plan_reclaim(
 
 /// Selects just enough of the oldest messages, starting at `evicted_below`. Returns `None` if evicting all of them is
 /// not enough.
-fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<ReclaimPlan> {
+pub(super) fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<ReclaimPlan> {
     let mut freed_bytes = 0;
     let last = log.stored_messages().skip_while(|(id, _)| *id < evicted_below).find(|(_, len)| {
         freed_bytes += u64::from(*len);
@@ -87,13 +87,12 @@ fn plan_parking(log: &TopicLog, shortfall: u64) -> Option<ReclaimPlan> {
         log.consumers.iter().filter_map(|(name, consumer)| Some((log.oldest_needed_by(consumer)?, name, consumer)));
     let mut lagging: Vec<(u64, &Box<str>, &ConsumerState)> = lagging.collect();
     lagging.sort_unstable_by_key(|(oldest, name, _)| (*oldest, *name));
-    let mut refs: Vec<u16> = log.entries.iter().map(|entry| entry.refs).collect();
+    let mut refs: Vec<u16> = log.entries.iter().map(TopicEntry::refs).collect();
     let mut plan = ReclaimPlan::default();
     let mut freed = 0;
     for (_, name, consumer) in lagging {
         plan.parked.push(name.clone());
-        for (entry, refs) in log.entries.iter().zip(&mut refs).filter(|(entry, _)| consumer.needs(entry.id, entry.slot))
-        {
+        for (entry, refs) in log.entries.iter().zip(&mut refs).filter(|(entry, _)| consumer.needs(entry)) {
             *refs -= 1;
             freed += if *refs == 0 { u64::from(entry.len) } else { 0 };
         }

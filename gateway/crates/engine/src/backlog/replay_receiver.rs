@@ -1,25 +1,25 @@
-//! How a replay hands its messages to one consumer, and learns that they are acknowledged.
+//! How a replay or a refill hands its messages to one consumer, and learns that they are acknowledged.
 
-use std::ops::Range;
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_store::{Statement, Value};
 
+use super::bypass::CatchingUp;
 use super::consumer_state::ConsumerState;
-use super::missed_period::MissedPeriod;
-use super::replayed_messages::ReplayedMessage;
+use super::replayed_messages::{ReplayKind, ReplayedMessage};
 use super::topic::Topic;
 use super::topic_key::TopicKey;
+use super::topic_log::{TopicLog, entries_between};
 use super::topic_registry::TopicRegistry;
 
 /// A batch that a consumer gets once its [`crate::writer::Change`] is committed.
 #[derive(Clone)]
 pub struct ReplayBatch {
-    /// The row in the table `replay` that gets the id of the first message.
-    pub replay_id: u64,
-    /// The consumer that gets the messages.
+    /// The consumer that gets the messages. Its row in the table `replay` gets the id of the first one.
     pub receiver: ReplayReceiver,
-    /// Numbered from 0.
+    /// They get consecutive ids.
     pub messages: Arc<[ReplayedMessage]>,
 }
 
@@ -31,8 +31,8 @@ impl ReplayBatch {
     }
 
     pub(super) fn first_id_statement(&self, first_id: u64) -> Statement {
-        let values = vec![Value::Int(first_id.cast_signed()), Value::Int(self.replay_id.cast_signed())];
-        Statement { sql: "UPDATE replay SET first_message = ? WHERE id = ?", values }
+        let values = vec![Value::Int(first_id.cast_signed()), Value::Int(self.receiver.row_key())];
+        Statement { sql: "UPDATE replay SET first_message = ? WHERE consumer = ?", values }
     }
 }
 
@@ -44,21 +44,65 @@ impl ConsumerState {
         }
         self.stats.redeliveries.remove(id);
         if let Some(connected) = &mut self.connected {
-            connected.pending_replayed.pop_front_if(|pending| pending.id == id);
+            if let Ok(index) = connected.pending_replayed.binary_search_by_key(&id, |pending| pending.id) {
+                connected.pending_replayed.remove(index);
+            }
             connected.group.remove(id);
             connected.group_changed.send_replace(());
         }
+    }
+
+    /// Has the consumer's gaps examined, now or when a client connects.
+    pub(super) fn request_refill(&mut self, topics: &TopicRegistry) {
+        if !std::mem::replace(&mut self.wants_refill, true) && self.connected.is_some() {
+            topics.0.refill_requested.notify_one();
+        }
+    }
+
+    pub(super) fn catching_up(&self) -> Option<CatchingUp> {
+        let remaining = &self.bypass.remaining;
+        let messages = remaining.messages + self.replayed.count(ReplayKind::Refill) as u64;
+        (!remaining.arrivals.is_empty()).then(|| CatchingUp { messages, arrivals: remaining.arrivals.clone() })
+    }
+}
+
+impl TopicRegistry {
+    /// Resolves when [`TopicRegistry::refill_requests`] may have a new element.
+    pub async fn wait_for_refill_request(&self) {
+        self.0.refill_requested.notified().await;
+    }
+
+    /// The connected consumers whose gaps have to be examined.
+    #[must_use]
+    pub fn refill_requests(&self) -> Vec<ReplayReceiver> {
+        let mut receivers = Vec::new();
+        for topic in self.all() {
+            for (name, consumer) in &topic.log().consumers {
+                if consumer.wants_refill && consumer.connected.is_some() {
+                    let id = consumer.id.cast_unsigned();
+                    receivers.push(ReplayReceiver {
+                        topic: topic.clone(),
+                        name: name.clone(),
+                        id,
+                        kind: ReplayKind::Refill,
+                    });
+                }
+            }
+        }
+        receivers
     }
 }
 
 /// A consumer of a persistent topic, or an output, as a replay sees it.
 #[derive(Clone)]
 pub struct ReplayReceiver {
-    topic: Arc<Topic>,
+    pub(super) topic: Arc<Topic>,
     /// The consumer's name.
     pub name: Box<str>,
     /// The id of the consumer's row, which is never reused.
     pub id: u64,
+    /// Whose messages this handle offers and counts.
+    kind: ReplayKind,
 }
 
 impl ReplayReceiver {
@@ -66,7 +110,13 @@ impl ReplayReceiver {
     pub fn find(topics: &TopicRegistry, key: &TopicKey, name: &str) -> Option<Self> {
         let topic = topics.get(key)?;
         let id = topic.consumer_row_id(name)?;
-        Some(Self { topic, name: name.into(), id })
+        Some(Self { topic, name: name.into(), id, kind: ReplayKind::Manual })
+    }
+
+    /// The same consumer, with the messages of this kind of replay.
+    #[must_use]
+    pub fn with_kind(self, kind: ReplayKind) -> Self {
+        Self { kind, ..self }
     }
 
     /// The consumer's topic.
@@ -74,10 +124,23 @@ impl ReplayReceiver {
         self.topic.key()
     }
 
+    /// The column `consumer` of the table `replay`.
+    pub fn row_key(&self) -> i64 {
+        match self.kind {
+            ReplayKind::Manual => self.id.cast_signed(),
+            ReplayKind::Refill => -self.id.cast_signed(),
+        }
+    }
+
     /// Returns `None` once the consumer is deleted, even if another one has taken its name.
     fn with_state<T>(&self, access: impl FnOnce(&mut ConsumerState) -> T) -> Option<T> {
         let mut log = self.topic.log();
         log.consumers.get_mut(&self.name).filter(|state| state.id.cast_unsigned() == self.id).map(access)
+    }
+
+    fn with_log<T>(&self, access: impl FnOnce(&TopicLog, &ConsumerState) -> Option<T>) -> Option<T> {
+        let log = self.topic.log();
+        access(&log, log.consumers.get(&self.name).filter(|state| state.id.cast_unsigned() == self.id)?)
     }
 
     /// Whether the consumer has not been deleted.
@@ -90,13 +153,16 @@ impl ReplayReceiver {
         self.with_state(|state| state.connected.is_some()).unwrap_or_default()
     }
 
-    /// Gives the consumer a batch. It must have none, and its topic must have all older messages.
-    pub fn offer(&self, first_id: u64, messages: &[ReplayedMessage]) {
+    /// Gives the consumer messages with their ids. Its topic must have all older messages.
+    pub fn offer(&self, messages: impl Iterator<Item = (u64, ReplayedMessage)>) {
         self.with_state(|state| {
-            let with_id = |message: &ReplayedMessage| (first_id + u64::from(message.number), message.clone());
-            state.replayed.messages = messages.iter().map(with_id).collect();
-            if let Some(connected) = &mut state.connected {
-                connected.pending_replayed = state.replayed.message_refs().collect();
+            for (id, message) in messages {
+                if let Some(connected) = &mut state.connected {
+                    connected.pending_replayed.push_back(message.message_ref(id, self.kind));
+                }
+                state.replayed.insert(id, self.kind, message);
+            }
+            if let Some(connected) = &state.connected {
                 connected.group_changed.send_replace(());
             }
         });
@@ -104,17 +170,29 @@ impl ReplayReceiver {
 
     /// The number of messages that the consumer has not acknowledged.
     pub fn pending_count(&self) -> usize {
-        self.with_state(|state| state.replayed.messages.len()).unwrap_or_default()
+        self.with_state(|state| state.replayed.count(self.kind)).unwrap_or_default()
     }
 
-    /// The messages that the consumer has not acknowledged.
-    pub fn pending(&self) -> Vec<ReplayedMessage> {
-        self.with_state(|state| state.replayed.messages.values().cloned().collect()).unwrap_or_default()
+    /// The messages that the consumer has not acknowledged, with their ids.
+    pub fn pending(&self) -> Vec<(u64, ReplayedMessage)> {
+        let copy = |(id, message): (u64, &ReplayedMessage)| (id, message.clone());
+        self.with_state(|state| state.replayed.of_kind(self.kind).map(copy).collect()).unwrap_or_default()
+    }
+
+    /// If all pending messages belong to sources that wait for a retry, returns their total size.
+    pub fn blocked_bytes(&self) -> Option<usize> {
+        self.with_log(|_, state| {
+            let blocked: HashSet<_> = state.group()?.delayed_slots().collect();
+            let pending = state.replayed.of_kind(self.kind).map(|(id, message)| message.message_ref(id, self.kind));
+            pending.map(|message| blocked.contains(&message.slot).then_some(message.len as usize)).sum()
+        })
     }
 
     /// Resolves once the consumer has acknowledged its batch. It may never do so if the consumer is deleted.
     pub async fn wait_until_acknowledged(&self) {
-        let emptied = |state: &mut ConsumerState| (!state.replayed.is_empty()).then(|| state.replayed.emptied.clone());
+        let emptied = |state: &mut ConsumerState| {
+            (state.replayed.count(self.kind) > 0).then(|| state.replayed.emptied(self.kind))
+        };
         while let Some(emptied) = self.with_state(emptied).flatten() {
             emptied.notified().await;
         }
@@ -123,23 +201,11 @@ impl ReplayReceiver {
     /// Takes back the messages that the consumer has not acknowledged.
     pub fn withdraw(&self) {
         self.with_state(|state| {
-            while let Some(&id) = state.replayed.messages.keys().next() {
+            let ids: Vec<_> = state.replayed.of_kind(self.kind).map(|(id, _)| id).collect();
+            for id in ids {
                 state.withdraw_replayed(id);
             }
         });
-    }
-
-    /// The period of the messages that the consumer has missed, unless it is long before `now_ms`.
-    pub fn missed_period(&self, now_ms: i64) -> Option<MissedPeriod> {
-        self.with_state(|state| state.missed_period).flatten().filter(|period| period.is_recent(now_ms))
-    }
-
-    /// Counts the messages that were queued in `times` as missed, because the endpoint has lost them. Returns the
-    /// statement that stores this.
-    pub fn add_missed_period(&self, times: Range<i64>) -> Statement {
-        let period = MissedPeriod::new(times.start, times.end, self.topic.log().time_offsets);
-        let merged = self.with_state(|state| *state.missed_period.insert(period.including(state.missed_period)));
-        merged.unwrap_or(period).save_statement(self.id.cast_signed())
     }
 
     /// An upper bound on the ids of the messages that the consumer has acknowledged.
@@ -149,14 +215,47 @@ impl ReplayReceiver {
 
     /// The id of the first message behind those that the consumer has acknowledged.
     pub fn next_waiting_id(&self) -> Option<u64> {
-        let acknowledged_id = self.last_acknowledged_id();
-        let log = self.topic.log();
-        log.entries.get(log.entries.partition_point(|entry| entry.id <= acknowledged_id)).map(|entry| entry.id)
+        self.with_log(|log, state| {
+            state.bypass.queued(&log.entries, state.cursor.hi, u64::MAX).next().map(|entry| entry.id)
+        })
     }
 
-    /// Forgets `period`, unless the consumer has missed further messages since. Returns the statement that stores this.
-    pub fn forget_missed_period(&self, period: MissedPeriod) -> Statement {
-        self.with_state(|state| state.missed_period.take_if(|current| *current == period));
-        period.clear_statement(self.id.cast_signed())
+    /// The time to live of the topic's messages, if they have one.
+    pub fn time_to_live(&self) -> Option<Duration> {
+        self.topic.log().policy.ttl_seconds.map(Duration::from_secs)
+    }
+
+    /// Has the consumer's gaps examined, now or when a client connects.
+    pub fn request_refill(&self, topics: &TopicRegistry) {
+        self.with_state(|state| state.request_refill(topics));
+    }
+
+    /// Returns whether a refill has been requested since the last call.
+    pub fn take_refill_request(&self) -> bool {
+        self.with_state(|state| std::mem::take(&mut state.wants_refill)).unwrap_or_default()
+    }
+
+    /// Whether the consumer gets its new readings from history.
+    pub fn is_bypassed(&self) -> bool {
+        self.with_state(|state| state.bypass.is_open()).unwrap_or_default()
+    }
+
+    /// Whether the clients have begun to read all messages that come before the gap.
+    pub fn has_reached_gap(&self) -> bool {
+        let has_reached = |log: &TopicLog, state: &ConsumerState| {
+            let next = entries_between(&log.entries, state.group()?.next_id(), u64::MAX).next();
+            Some(next.zip(state.bypass.first_id()).is_none_or(|(next, first_id)| next.id >= first_id))
+        };
+        self.with_log(has_reached).unwrap_or_default()
+    }
+
+    /// The messages of a full queue that the consumer has yet to get from history.
+    pub fn catching_up(&self) -> Option<CatchingUp> {
+        self.with_state(|state| state.catching_up()).flatten()
+    }
+
+    /// Records that a refill that continues after a restart has already produced this many messages of the gap.
+    pub fn record_refilled(&self, messages: u64) {
+        self.with_state(|state| state.bypass.record_refilled(messages));
     }
 }

@@ -1,4 +1,4 @@
-//! The messages of a replay that one consumer has not acknowledged.
+//! The messages of a replay or a refill that one consumer has not acknowledged.
 //!
 //! They are not in the topic, so the other consumers never see them, they do not count towards the quota, and they do
 //! not expire. They take their ids from the sequence of all messages, and are delivered in the order of those ids,
@@ -8,24 +8,48 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidegate_base::message::RecordRef;
 use tokio::sync::Notify;
 
 use crate::consumer::{MessageOrigin, MessageRef, slot_of_frame};
 
-/// A message in a batch of a replay.
+/// Who has started a replay. A consumer can get one of each kind at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplayKind {
+    /// A person.
+    Manual,
+    /// The gateway, to fill a gap.
+    Refill,
+}
+
+/// A result of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayedMessage {
-    /// Its position in the batch. Its id is that of the batch's first message plus this.
-    pub number: u32,
     /// The stored form.
     pub frame: Bytes,
+    /// The record or the timer that it was made from.
+    pub record: Option<RecordRef>,
 }
 
 /// The replayed messages of one consumer, by id.
 #[derive(Default)]
 pub(super) struct ReplayedMessages {
-    pub(super) messages: BTreeMap<u64, ReplayedMessage>,
-    pub(super) emptied: Arc<Notify>,
+    messages: BTreeMap<u64, (ReplayKind, ReplayedMessage)>,
+    /// These two have an element for each kind.
+    counts: [usize; 2],
+    emptied: [Arc<Notify>; 2],
+}
+
+impl ReplayedMessage {
+    pub(super) fn message_ref(&self, id: u64, kind: ReplayKind) -> MessageRef {
+        let origin = match kind {
+            ReplayKind::Manual => MessageOrigin::Replay,
+            // Live messages must not overtake the refilled ones of their source.
+            ReplayKind::Refill => MessageOrigin::Other,
+        };
+        let len = u32::try_from(self.frame.len()).unwrap_or(u32::MAX);
+        MessageRef { id, slot: slot_of_frame(&self.frame), len, origin }
+    }
 }
 
 impl ReplayedMessages {
@@ -37,31 +61,51 @@ impl ReplayedMessages {
         self.messages.contains_key(&id)
     }
 
+    pub(super) fn count(&self, kind: ReplayKind) -> usize {
+        self.counts[kind as usize]
+    }
+
+    /// Notified when the last message of this kind is removed.
+    pub(super) fn emptied(&self, kind: ReplayKind) -> Arc<Notify> {
+        self.emptied[kind as usize].clone()
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&ReplayedMessage> {
+        self.messages.get(&id).map(|(_, message)| message)
+    }
+
     pub(super) fn frame(&self, id: u64) -> Option<(u64, Bytes)> {
-        Some((id, self.messages.get(&id)?.frame.clone()))
+        Some((id, self.get(id)?.frame.clone()))
+    }
+
+    /// Oldest first.
+    pub(super) fn of_kind(&self, kind: ReplayKind) -> impl Iterator<Item = (u64, &ReplayedMessage)> {
+        self.messages.iter().filter(move |(_, (own, _))| *own == kind).map(|(id, (_, message))| (*id, message))
     }
 
     /// Oldest first.
     pub(super) fn frames(&self) -> impl Iterator<Item = (u64, Bytes)> {
-        self.messages.iter().map(|(id, message)| (*id, message.frame.clone()))
+        self.messages.iter().map(|(id, (_, message))| (*id, message.frame.clone()))
     }
 
     /// Oldest first.
     pub(super) fn message_refs(&self) -> impl Iterator<Item = MessageRef> {
-        self.messages.iter().map(|(id, ReplayedMessage { frame, .. })| MessageRef {
-            id: *id,
-            slot: slot_of_frame(frame),
-            len: u32::try_from(frame.len()).unwrap_or(u32::MAX),
-            origin: MessageOrigin::Replay,
-        })
+        self.messages.iter().map(|(id, (kind, message))| message.message_ref(*id, *kind))
+    }
+
+    pub(super) fn insert(&mut self, id: u64, kind: ReplayKind, message: ReplayedMessage) {
+        if self.messages.insert(id, (kind, message)).is_none() {
+            self.counts[kind as usize] += 1;
+        }
     }
 
     /// Returns false if this is no replayed message.
     pub(super) fn remove(&mut self, id: u64) -> bool {
-        let has_removed = self.messages.remove(&id).is_some();
-        if has_removed && self.messages.is_empty() {
-            self.emptied.notify_one();
+        let Some((kind, _)) = self.messages.remove(&id) else { return false };
+        self.counts[kind as usize] -= 1;
+        if self.count(kind) == 0 {
+            self.emptied[kind as usize].notify_one();
         }
-        has_removed
+        true
     }
 }

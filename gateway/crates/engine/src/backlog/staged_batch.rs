@@ -1,7 +1,6 @@
 //! A batch being prepared for commit: the messages that it appends, its changes to topics and consumers, and the
 //! resulting rows.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,19 +9,20 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_store::{CursorRow, Statement, Transaction, Value};
 
 use super::backlog_clock::BacklogTimeCheckpoint;
+use super::bypass::{BypassUpdate, GapStep, StagedRecords};
 use super::consumer_state::ConsumerState;
 use super::gap_messages::{Gap, Gaps};
 use super::held_metadata::HoldState;
+use super::history_gap::HistoryGap;
 use super::missed_messages::{MissReason, MissedMessages};
-use super::missed_period::MissedPeriod;
 use super::paged_list::PagedList;
 use super::quota_errors::{MissedTopics, QuotaExceeded};
 use super::replay_receiver::ReplayBatch;
-use super::time_offsets::TimeOffsets;
 use super::topic::Topic;
 use super::topic_key::TopicKey;
-use super::topic_log::{TopicLog, entries_between};
+use super::topic_log::{TopicEntry, TopicLog};
 use super::topic_registry::TopicRegistry;
+use super::topic_settings::QueueOrigin;
 use super::{TopicMessage, gap_messages};
 use crate::backlog::topic_log::ParkMode;
 use crate::consumer::{Cursor, Slot};
@@ -36,6 +36,8 @@ const CURSOR_ROW_INTERVAL_MS: i64 = 10_000;
 pub(crate) struct StagedBatch {
     /// The rows to write.
     pub(crate) transaction: Transaction,
+    /// When the batch was begun, in ms since the epoch.
+    pub(super) wall_ms: i64,
     pub(super) appended: Vec<AppendedMessage>,
     pub(super) non_persistent: Vec<(Arc<Topic>, TopicMessage)>,
     /// Messages that no consumer needs, and that only watchers get.
@@ -58,10 +60,13 @@ pub(crate) struct StagedBatch {
     pub(super) gap_id: Option<u64>,
     /// They get the ids after those of `appended` and `gap_id`.
     pub(crate) replay_batches: Vec<ReplayBatch>,
-    /// By topic id. `seal` adds the offsets of the topic's older messages to those of the batch.
-    pub(super) time_offsets: BTreeMap<i64, (Arc<Topic>, TimeOffsets)>,
-    /// The periods that have grown, with their topics and consumers.
-    pub(super) missed_periods: Vec<(Arc<Topic>, Box<str>, MissedPeriod)>,
+    pub(crate) gap_steps: Vec<GapStep>,
+    /// By consumer row id.
+    pub(super) bypass_updates: FastHashMap<i64, BypassUpdate>,
+    /// Whether a row names the next message id, which a restart must then not fall behind.
+    pub(super) names_next_id: bool,
+    /// The consumers that may have lost an open alarm, with their topics.
+    pub(super) dropping_consumers: Vec<(Arc<Topic>, Box<str>)>,
     /// The losses that the commit causes.
     pub(crate) losses: Vec<Loss>,
 }
@@ -72,6 +77,7 @@ pub(super) struct AppendedMessage {
     pub(super) slot: Slot,
     pub(super) body: Bytes,
     pub(super) held: Option<HoldState>,
+    pub(super) is_refillable: bool,
     /// When the message may have begun to wait for a deferred commit.
     pub(super) deferred_since: Option<Instant>,
 }
@@ -88,7 +94,7 @@ pub(super) struct ConsumerUpdate {
     has_acks: bool,
     cursor_row_due_ms: i64,
     /// The consumer's gaps after the commit.
-    gaps: Gaps,
+    pub(super) gaps: Gaps,
     /// A gap that is withheld from the connections until the commit ends.
     withdrawn: Option<u64>,
 }
@@ -117,31 +123,18 @@ impl StagedBatch {
         self.appended.len() as u64 + u64::from(self.gap_id.is_some())
     }
 
+    /// The caller must not hold the lock of the topic, unless the batch has an update for it.
     pub(super) fn topic_update(&mut self, topic: &Arc<Topic>) -> &mut TopicUpdate {
         self.topic_updates.entry(topic.id).or_insert_with(|| TopicUpdate::new(topic))
     }
 
-    pub(super) fn add_time_offsets(&mut self, topic: &Arc<Topic>, offsets: TimeOffsets) {
-        let (_, staged) = self.time_offsets.entry(topic.id).or_insert_with(|| (topic.clone(), offsets));
-        *staged = staged.merge(offsets);
-    }
-
-    fn seal_time_offsets(&mut self, topics: &TopicRegistry) {
-        for (topic, offsets) in self.time_offsets.values_mut() {
-            let (stored, oldest_id) = {
-                let log = topic.log();
-                (log.time_offsets, log.oldest_id())
-            };
-            let oldest_ms = oldest_id.and_then(|id| topics.times().earliest_time_of(id));
-            *offsets = stored.update(*offsets, topics.to_wall_ms(oldest_ms.unwrap_or(self.transaction.now_ms)));
-            if *offsets != stored {
-                self.transaction.statements.push(offsets.save_statement(topic.id));
-            }
-        }
-    }
-
     /// Returns the consumer's staged changes, starting from its current state.
-    fn consumer_update(&mut self, topic: &Arc<Topic>, name: &str, consumer: &ConsumerState) -> &mut ConsumerUpdate {
+    pub(super) fn consumer_update(
+        &mut self,
+        topic: &Arc<Topic>,
+        name: &str,
+        consumer: &ConsumerState,
+    ) -> &mut ConsumerUpdate {
         self.consumer_updates.entry(consumer.id).or_insert_with(|| ConsumerUpdate {
             topic: topic.clone(),
             consumer: name.into(),
@@ -167,15 +160,15 @@ impl StagedBatch {
     pub(crate) fn acknowledge(&mut self, topic: &Arc<Topic>, name: &str, mut ids: Vec<u64>) {
         ids.sort_unstable();
         ids.dedup();
+        self.topic_update(topic);
         let log = topic.log();
         let Some(consumer) = log.consumers.get(name) else { return };
-        self.topic_update(topic);
         let consumer_update = self.consumer_update(topic, name, consumer);
         let has_gap_acks = consumer_update.gaps.acknowledge(&mut ids);
-        let with_slot = |id: u64| Some((id, log.entries.at(log.position(id)?).slot));
+        let with_slot = |id: u64| Some((id, log.entry(id).filter(|entry| !consumer.bypass.skips(entry))?.slot));
         let is_needed = |(id, slot): &(u64, Slot)| consumer_update.cursor.needs(*id, *slot);
         let messages: Vec<_> = ids.into_iter().filter_map(with_slot).filter(is_needed).collect();
-        let between = |from, to| entries_between(&log.entries, from, to).map(|entry| (entry.id, entry.slot));
+        let between = |from, to| consumer.bypass.queued(&log.entries, from, to).map(|entry| (entry.id, entry.slot));
         consumer_update.cursor.acknowledge(&messages, between);
         consumer_update.has_acks |= has_gap_acks || !messages.is_empty();
         consumer_update.acknowledged.extend(messages.into_iter().map(|(id, _)| id));
@@ -198,7 +191,7 @@ impl StagedBatch {
             let mode = if consumer.group().is_some() { ParkMode::SkipAhead } else { ParkMode::UntilReconnect };
             self.topic_update(topic).parked += usize::from(mode == ParkMode::UntilReconnect);
             let consumer_update = self.consumer_update(topic, &name, consumer);
-            consumer_update.missed.extend(log.missed_below(&consumer.cursor, next_id, MissReason::Parked));
+            consumer_update.missed.extend(log.missed_below(consumer, &consumer.cursor, next_id, MissReason::Parked));
             consumer_update.cursor = Cursor::starting_at(next_id);
             consumer_update.parked = Some(mode);
         }
@@ -210,7 +203,6 @@ impl StagedBatch {
         for (topic, messages) in std::mem::take(&mut self.skipped).into_values() {
             self.topic_update(&topic).skipped = messages;
         }
-        self.seal_time_offsets(topics);
         let topic_updates = std::mem::take(&mut self.topic_updates);
         topic_updates
             .values()
@@ -232,7 +224,7 @@ impl StagedBatch {
             }
             let freed_before = self.transaction.freed.len();
             for id in consumer_update.acknowledged.iter().filter(|id| **id >= deleted_below) {
-                let Some(refs) = log.position(*id).map(|index| log.entries.at(index).refs) else { continue };
+                let Some(refs) = log.entry(*id).map(TopicEntry::refs) else { continue };
                 if refs == 1 || refs == *ack_counts.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
                     self.transaction.freed.push(*id);
                 }
@@ -256,7 +248,7 @@ impl StagedBatch {
         self.topic_updates = topic_updates;
     }
 
-    /// Records the loss and its period for each consumer of the topic that missed messages, and a gap if gap messages are enabled.
+    /// Records the loss of each consumer of the topic that missed messages, and a gap if gap messages are enabled.
     fn stage_gaps(&mut self, update: &TopicUpdate, topics: &TopicRegistry, next_id: u64) {
         let topic = &update.topic;
         let mut log = topic.log();
@@ -271,7 +263,7 @@ impl StagedBatch {
         let parked_gap = Gap { reason: MissReason::Parked, missed: update.messages, first_ms: now_ms, last_ms: now_ms };
         let skipped =
             (update.skipped > 0).then_some(Gap { reason: MissReason::Full, missed: update.skipped, ..parked_gap });
-        let offsets = self.time_offsets.get(&topic.id).map_or(log.time_offsets, |(_, offsets)| *offsets);
+        let resends_alarms = log.policy.origin == QueueOrigin::Tidegate;
         for (name, consumer) in &mut log.consumers {
             let consumer_update = self.consumer_updates.get(&consumer.id);
             let is_parked = consumer.parked
@@ -285,12 +277,12 @@ impl StagedBatch {
             let gaps: Vec<_> = gaps.chain(skipped).collect();
             self.losses.extend(gaps.iter().map(|gap| gap.to_loss(topic.key(), name)));
             let Some(gap) = gaps.into_iter().reduce(Gap::merge) else { continue };
-            let first_ms = gap.first_ms - topics.times().max_error_ms();
-            let period = MissedPeriod::new(first_ms, gap.last_ms, offsets).including(consumer.missed_period);
-            if consumer.missed_period.map(MissedPeriod::stored_part) != Some(period.stored_part()) {
-                self.transaction.statements.push(period.save_statement(consumer.id));
+            if resends_alarms {
+                let arrivals = gap.first_ms - topics.times().max_error_ms()..=gap.last_ms;
+                let dropped = HistoryGap { messages: gap.missed, arrivals, ..HistoryGap::default() };
+                self.transaction.statements.push(dropped.drop_statement(consumer.id.cast_unsigned()));
+                self.dropping_consumers.push((topic.clone(), name.clone()));
             }
-            self.missed_periods.push((topic.clone(), name.clone(), period));
             if !sends_gaps {
                 continue;
             }
@@ -328,11 +320,15 @@ impl StagedBatch {
                 .get(&consumer.id)
                 .map_or(&consumer.cursor, |consumer_update| &consumer_update.cursor);
             let expired = MissedMessages::merge(
-                log.missed_below(cursor, update.expired_below, MissReason::Expired),
+                log.missed_below(consumer, cursor, update.expired_below, MissReason::Expired),
                 held_expired,
             );
-            let evicted =
-                log.missed_below(&cursor.skip_below(update.expired_below), deleted_below, MissReason::Evicted);
+            let evicted = log.missed_below(
+                consumer,
+                &cursor.skip_below(update.expired_below),
+                deleted_below,
+                MissReason::Evicted,
+            );
             let evicted = MissedMessages::merge(evicted, held_evicted);
             if expired.or(evicted).is_some() {
                 let cursor = cursor.skip_below(deleted_below);
@@ -408,13 +404,16 @@ pub(crate) struct TopicUpdate {
     pub(super) drops_messages: bool,
     /// Number of messages skipped because the topic is full.
     pub(super) skipped: u64,
+    pub(super) records: StagedRecords,
 }
 
 impl TopicUpdate {
     fn new(topic: &Arc<Topic>) -> Self {
+        let records = StagedRecords::new(&topic.log());
         let topic = topic.clone();
         Self {
             topic,
+            records,
             messages: 0,
             bytes: 0,
             expired_below: 0,

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use tidegate_base::message::Tenant;
 
+use super::bypass::CatchingUp;
 use super::consumer_state::ConsumerState;
 use super::first_consumer::FIRST_CONSUMER;
 use super::held_messages::{HeldStatistics, HeldTotals};
@@ -50,6 +51,8 @@ pub struct TopicStatistics {
     pub drops: DropStatistics,
     /// Whether the topic keeps its messages for a first consumer that has not connected yet.
     pub awaits_first_consumer: bool,
+    /// What that first consumer will get from history.
+    pub first_catching_up: Option<CatchingUp>,
     /// Sorted by name.
     pub consumers: Vec<ConsumerStatistics>,
 }
@@ -83,6 +86,8 @@ pub struct ConsumerStatistics {
     pub parked: bool,
     /// Set if the client closed its connection because a message was too large: the size of the largest message.
     pub oversized_bytes: Option<u64>,
+    /// Set while the consumer has to get messages from history, which the backlog does not include.
+    pub catching_up: Option<CatchingUp>,
 }
 
 /// A consumer's unacknowledged messages: their number, total size and oldest id.
@@ -161,6 +166,7 @@ impl TopicRegistry {
                 last_ack_ms: consumer.stats.last_ack_ms,
                 parked: consumer.parked,
                 oversized_bytes: consumer.stats.oversized_bytes,
+                catching_up: consumer.catching_up(),
             }
         };
         let real_consumers = log.consumers.iter().filter(|(name, _)| &***name != FIRST_CONSUMER);
@@ -191,6 +197,7 @@ impl TopicRegistry {
             rate_out: log.delivered.rate(now),
             drops: log.drops,
             awaits_first_consumer: log.awaits_first_consumer(),
+            first_catching_up: log.consumers.get(FIRST_CONSUMER).and_then(ConsumerState::catching_up),
             consumers,
         }
     }
@@ -205,7 +212,7 @@ impl ConsumerState {
         let group = self.group().filter(|_| is_non_persistent);
         let from = group.map_or(self.cursor.hi, ConsumerGroup::next_id);
         let start = log.entries.partition_point(|entry| entry.id < from);
-        let unread = (log.entries.len() - start) as u64;
+        let unread = (log.entries.len() - start - self.bypass.count_skipped(&log.entries, from)) as u64;
         match group {
             Some(group) => ConsumerBacklog {
                 messages: unread + group.open_messages().count() as u64,
@@ -218,7 +225,8 @@ impl ConsumerState {
                     .or(log.entries.get(start).map(|entry| entry.id)),
             },
             None => ConsumerBacklog {
-                messages: unread + needed_below(&log.entries, &self.cursor, self.cursor.hi).count() as u64,
+                messages: unread
+                    + needed_below(&log.entries, &self.cursor, &self.bypass, self.cursor.hi).count() as u64,
                 bytes: log.appended_bytes - self.done_bytes,
                 oldest_id: log.oldest_needed_by(self),
             },

@@ -13,7 +13,6 @@ use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
 use super::paged_list::PagedList;
-use super::time_offsets::TimeOffsets;
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
 use super::topic_settings::{OnFull, TopicPolicy};
 use crate::backlog::rate_meter::RateMeter;
@@ -36,6 +35,7 @@ impl Topic {
             policy,
             shared_quota_bytes: u64::MAX,
             entries: PagedList::default(),
+            refillable_bytes: 0,
             max_len: 0,
             held: HeldQueues::default(),
             non_persistent_bodies: VecDeque::new(),
@@ -46,7 +46,7 @@ impl Topic {
             delivered: RateMeter::new(now),
             consumers: FastHashMap::default(),
             drops: DropStatistics::default(),
-            time_offsets: TimeOffsets::default(),
+            newest_record: 0,
             parked_count: 0,
             departed: BTreeMap::new(),
         };
@@ -77,7 +77,7 @@ impl Topic {
     /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.
     pub(super) fn push_non_persistent(&self, id: u64, slot: Slot, body: Bytes, on_loss: impl FnMut(&str, u64)) {
         let mut log = self.log();
-        log.push(TopicEntry { id, len: body_len(&body), refs: 0, slot });
+        log.push(TopicEntry::new(id, body_len(&body), slot, false));
         log.appended.add(1, Instant::now());
         log.non_persistent_bodies.push_back(body);
         let lost = log.shrink_non_persistent(on_loss);
@@ -105,8 +105,9 @@ impl Topic {
         while log.entries.front().is_some_and(|entry| entry.id < below)
             && let Some(entry) = log.entries.pop_front()
         {
-            log.messages -= u64::from(entry.refs > 0);
+            log.messages -= u64::from(entry.refs() > 0);
             log.bytes -= u64::from(entry.len);
+            log.refillable_bytes -= entry.refillable_bytes();
         }
         log.trim();
         let expired = log.held.ids_below(held_below);

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use tidegate_base::telemetry::messages_dropped;
 
+use super::bypass::Bypass;
 use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
 use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
 use super::paged_list::{PagedList, Record};
-use super::time_offsets::TimeOffsets;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{Cursor, MessageOrigin, MessageRef, Slot};
@@ -18,12 +18,18 @@ use crate::consumer::{Cursor, MessageOrigin, MessageRef, Slot};
 /// than a commit has messages.
 pub(super) const NON_PERSISTENT_ID_BITS: u32 = 20;
 
-/// A message that `refs` consumers still need.
+/// Marks a message that history can give back. It shares a field with the count, so that an entry has 16 bytes.
+const REFILLABLE: u16 = 1 << 15;
+/// Entries that no consumer needs are removed from the middle of the list once they exceed the others by this number.
+const MAX_EXCESS_ENTRIES: usize = 1024;
+
+/// A message in a topic.
 #[derive(Clone, Copy)]
 pub(super) struct TopicEntry {
     pub(super) id: u64,
     pub(super) len: u32,
-    pub(super) refs: u16,
+    /// The number of consumers that still need it, and [`REFILLABLE`].
+    state: u16,
     pub(super) slot: Slot,
 }
 
@@ -32,10 +38,12 @@ pub(super) struct TopicLog {
     pub(super) policy: TopicPolicy,
     /// The topic's share of the limit on all backlogs; see [`super::shared_quota`].
     pub(super) shared_quota_bytes: u64,
-    /// Sorted by id. Unreferenced entries stay until they reach the front.
+    /// Sorted by id. Unreferenced entries stay for a while; see [`TopicLog::trim`].
     pub(super) entries: PagedList<TopicEntry>,
     /// The size of the largest message since the topic was last empty.
     pub(super) max_len: u32,
+    /// The size of the messages that history can give back.
+    pub(super) refillable_bytes: u64,
     /// Messages that await evaluation.
     pub(super) held: HeldQueues,
     /// The bodies of `entries`. Only used by non-persistent topics.
@@ -49,7 +57,8 @@ pub(super) struct TopicLog {
     pub(super) appended: RateMeter,
     pub(super) delivered: RateMeter,
     pub(super) drops: DropStatistics,
-    pub(super) time_offsets: TimeOffsets,
+    /// The highest id among the records of its messages so far, or else of all history when the topic was loaded.
+    pub(super) newest_record: u64,
     pub(super) consumers: Consumers,
     /// Number of parked consumers.
     pub(super) parked_count: usize,
@@ -62,17 +71,40 @@ const MAX_DEPARTED_CONSUMERS: usize = 1000;
 
 impl Record for TopicEntry {
     fn to_bits(self) -> u128 {
-        let Self { id, len, refs, slot } = self;
-        u128::from(id) | (u128::from(len) << 64) | (u128::from(refs) << 96) | (u128::from(slot) << 112)
+        let Self { id, len, state, slot } = self;
+        u128::from(id) | (u128::from(len) << 64) | (u128::from(state) << 96) | (u128::from(slot) << 112)
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "each cast selects one field")]
     fn from_bits(bits: u128) -> Self {
-        Self { id: bits as u64, len: (bits >> 64) as u32, refs: (bits >> 96) as u16, slot: (bits >> 112) as Slot }
+        Self { id: bits as u64, len: (bits >> 64) as u32, state: (bits >> 96) as u16, slot: (bits >> 112) as Slot }
     }
 }
 
 impl TopicEntry {
+    pub(super) fn new(id: u64, len: u32, slot: Slot, is_refillable: bool) -> Self {
+        Self { id, len, slot, state: if is_refillable { REFILLABLE } else { 0 } }
+    }
+
+    /// The number of consumers that still need the message.
+    pub(super) fn refs(self) -> u16 {
+        self.state & !REFILLABLE
+    }
+
+    pub(super) fn with_refs(self, refs: usize) -> Self {
+        let refs = u16::try_from(refs).unwrap_or(u16::MAX).min(!REFILLABLE);
+        Self { state: (self.state & REFILLABLE) | refs, ..self }
+    }
+
+    /// Whether history can give the message back.
+    pub(super) fn is_refillable(self) -> bool {
+        self.state & REFILLABLE != 0
+    }
+
+    pub(super) fn refillable_bytes(self) -> u64 {
+        if self.is_refillable() { self.len.into() } else { 0 }
+    }
+
     pub(super) fn message_ref(self, origin: MessageOrigin) -> MessageRef {
         MessageRef { id: self.id, slot: self.slot, len: self.len, origin }
     }
@@ -102,11 +134,12 @@ pub(super) fn entries_between(entries: &PagedList<TopicEntry>, from: u64, to: u6
 pub(super) fn needed_below(
     entries: &PagedList<TopicEntry>,
     cursor: &Cursor,
+    bypass: &Bypass,
     below: u64,
 ) -> impl Iterator<Item = TopicEntry> {
     let first_unlisted = cursor.first_unlisted().min(below);
     let holes = cursor.holes.iter().take_while(move |id| **id < first_unlisted);
-    let later = entries_between(entries, first_unlisted, below).filter(move |entry| cursor.needs(entry.id, entry.slot));
+    let later = bypass.queued(entries, first_unlisted, below).filter(move |entry| cursor.needs(entry.id, entry.slot));
     holes.filter_map(move |id| entries.get(position(entries, *id)?)).chain(later)
 }
 
@@ -126,8 +159,13 @@ impl TopicLog {
         position(&self.entries, id)
     }
 
+    pub(super) fn entry(&self, id: u64) -> Option<TopicEntry> {
+        self.entries.get(self.position(id)?)
+    }
+
     /// Appends a message, which must be newer than all others.
     pub(super) fn push(&mut self, entry: TopicEntry) {
+        self.refillable_bytes += entry.refillable_bytes();
         self.count_message(entry.len);
         self.appended_bytes += u64::from(entry.len);
         self.entries.push_back(entry);
@@ -160,7 +198,7 @@ impl TopicLog {
     /// Id and length of each message in the backlog, including held ones, oldest first.
     pub(super) fn stored_messages(&self) -> impl Iterator<Item = (u64, u32)> {
         let mut deliverable =
-            self.entries.iter().filter(|entry| entry.refs > 0).map(|entry| (entry.id, entry.len)).peekable();
+            self.entries.iter().filter(|entry| entry.refs() > 0).map(|entry| (entry.id, entry.len)).peekable();
         let mut held = self.held.iter().map(|entry| (entry.id, entry.len)).peekable();
         std::iter::from_fn(move || match (deliverable.peek(), held.peek()) {
             (Some((deliverable_id, _)), Some((held_id, _))) if held_id < deliverable_id => held.next(),
@@ -171,7 +209,7 @@ impl TopicLog {
 
     /// The messages in the backlog that are not held, oldest first.
     pub(super) fn deliverable_ids(&self) -> impl Iterator<Item = u64> {
-        self.entries.iter().filter(|entry| entry.refs > 0).map(|entry| entry.id)
+        self.entries.iter().filter(|entry| entry.refs() > 0).map(|entry| entry.id)
     }
 
     /// The messages to which the time to live applies, oldest first.
@@ -192,8 +230,14 @@ impl TopicLog {
 
     /// The messages that a consumer at `cursor` misses if all those below `below` are dropped, or `None` if there are
     /// none.
-    pub(super) fn missed_below(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
-        needed_below(&self.entries, cursor, below).fold(
+    pub(super) fn missed_below(
+        &self,
+        consumer: &ConsumerState,
+        cursor: &Cursor,
+        below: u64,
+        reason: MissReason,
+    ) -> Option<MissedMessages> {
+        needed_below(&self.entries, cursor, &consumer.bypass, below).fold(
             None,
             |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
                 let missed =
@@ -266,7 +310,7 @@ impl TopicLog {
 
     /// The oldest message in a consumer's backlog.
     pub(super) fn oldest_needed_by(&self, consumer: &ConsumerState) -> Option<u64> {
-        let oldest = needed_below(&self.entries, &consumer.cursor, u64::MAX).next();
+        let oldest = needed_below(&self.entries, &consumer.cursor, &consumer.bypass, u64::MAX).next();
         oldest.filter(|_| !consumer.parked).map(|entry| entry.id)
     }
 
@@ -275,7 +319,7 @@ impl TopicLog {
         let mut unreferenced = PagedList::new(self.entries.file());
         let Some(consumer) = self.consumers.get(consumer) else { return unreferenced };
         let mut needed = PagedList::new(self.entries.file());
-        needed.extend(self.entries.iter().filter(|entry| consumer.needs(entry.id, entry.slot)).map(|entry| entry.id));
+        needed.extend(self.entries.iter().filter(|entry| consumer.needs(entry)).map(|entry| entry.id));
         unreferenced.extend(needed.drain().filter(|id| self.release(*id)));
         unreferenced
     }
@@ -306,20 +350,27 @@ impl TopicLog {
     pub(super) fn release(&mut self, id: u64) -> bool {
         let Some(position) = self.position(id) else { return false };
         let entry = self.entries.at_mut(position);
-        entry.refs = entry.refs.saturating_sub(1);
-        if entry.refs > 0 {
+        *entry = entry.with_refs(entry.refs().saturating_sub(1).into());
+        if entry.refs() > 0 {
             return false;
         }
         self.messages -= 1;
+        self.refillable_bytes -= entry.refillable_bytes();
         self.bytes -= u64::from(std::mem::take(&mut entry.len));
         self.trim();
         true
     }
 
-    /// Removes unreferenced entries from the front.
+    /// Removes unreferenced entries from the front. An absent consumer can hold the front for ever, so the others are
+    /// removed too once they are the majority.
     pub(super) fn trim(&mut self) {
-        while self.entries.front().is_some_and(|entry| entry.refs == 0) {
+        while self.entries.front().is_some_and(|entry| entry.refs() == 0) {
             self.entries.pop_front();
+        }
+        if self.entries.len() > 2 * self.messages as usize + MAX_EXCESS_ENTRIES {
+            let mut needed = PagedList::new(self.entries.file());
+            needed.extend(self.entries.drain().filter(|entry| entry.refs() > 0));
+            self.entries = needed;
         }
     }
 }

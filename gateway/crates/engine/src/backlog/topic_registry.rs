@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
+use tokio::sync::Notify;
 
 use super::backlog_clock::{BacklogClock, BacklogTimeCheckpoint, TimeSample};
 use super::consumer_state::Demand;
@@ -43,6 +44,8 @@ pub(super) struct RegistryState {
     pub(super) last_disk_bytes: AtomicU64,
     /// The part of it that belonged to topics that yield their space.
     pub(super) last_yielding_bytes: AtomicU64,
+    /// See [`TopicRegistry::wait_for_refill_request`].
+    pub(super) refill_requested: Notify,
     watchers: TopicWatchers,
     page_file: PageFile,
     losses: Losses,
@@ -68,6 +71,7 @@ impl TopicRegistry {
             clock,
             last_disk_bytes: AtomicU64::new(0),
             last_yielding_bytes: AtomicU64::new(0),
+            refill_requested: Notify::new(),
             watchers: TopicWatchers::default(),
             page_file,
             losses: Losses::default(),

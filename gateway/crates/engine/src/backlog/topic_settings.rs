@@ -57,7 +57,7 @@ pub enum OnFull {
     EvictOldest,
     /// Park the slowest consumer and drop its backlog.
     Park,
-    /// Delete the oldest messages, and send them from history later.
+    /// Drop the newest messages that history has, and send them from there later.
     Refill,
 }
 

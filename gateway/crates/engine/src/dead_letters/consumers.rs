@@ -87,7 +87,7 @@ impl ConsumerDeadLetters {
              WHERE EXISTS (SELECT 1 FROM consumer_dead_letter AS letter WHERE letter.consumer = consumer.id)",
         );
         let rows: Vec<(u64, String, String, String, u64, u64)> = query.fetch_all(&readers).await?;
-        let store = DeadLetterStore::new(OwnerKind::Consumer, config, readers, writer, clock);
+        let store = DeadLetterStore::new(OwnerKind::Consumer, config, readers, writer, topics.clone(), clock);
         let all = Self { store, topics, bodies, lists: Arc::default() };
         for (id, tenant, name, consumer, last_delivered, dropped) in rows {
             let key = TopicKey { tenant: tenant.as_str().into(), name: name.into(), non_persistent: false };

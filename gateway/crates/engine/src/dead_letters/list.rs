@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
+use tidegate_base::message::RecordRef;
 use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
 
-use crate::backlog::TopicKey;
-use crate::losses::{Loss, LossReason};
+use super::overflow::{DroppedLetter, Overflow, loss_of};
+use crate::backlog::{GapKind, ReplayReceiver, TopicKey, TopicRegistry, request_refused_statement};
 use crate::writer::{Change, WriteError, Writer};
 
 /// The size of a typical error text and of the index entry.
@@ -28,6 +29,7 @@ pub(crate) enum OwnerKind {
 struct Queries {
     sizes: &'static str,
     read: &'static str,
+    records: &'static str,
     insert: &'static str,
     update_error: &'static str,
     delete: &'static str,
@@ -48,14 +50,22 @@ macro_rules! queries {
                 $owner,
                 " = ? AND message >= ? ORDER BY message LIMIT ?"
             ),
+            records: concat!(
+                "SELECT time, record, record_time FROM ",
+                $table,
+                " WHERE ",
+                $owner,
+                " = ? AND message IN (SELECT value FROM json_each(?))"
+            ),
             // The owner may have been deleted in the meantime.
             insert: concat!(
                 "INSERT OR REPLACE INTO ",
                 $table,
                 "(",
                 $owner,
-                ", message, time, error, frame) ",
-                "SELECT id, ?2, ?3, ?4, ?5 FROM ",
+                ", message, time, error, frame, record, record_time) ",
+                "SELECT id, ?2, ?3, ?4, ?5, ifnull(?6, (SELECT record FROM msg WHERE id = ?2)), ",
+                "ifnull(?7, (SELECT record_time FROM msg WHERE id = ?2)) FROM ",
                 $owner,
                 " WHERE id = ?1"
             ),
@@ -77,6 +87,7 @@ macro_rules! queries {
 pub(crate) struct DeadLetterStore {
     pub(crate) readers: SqlitePool,
     pub(crate) writer: Writer,
+    topics: TopicRegistry,
     clock: Clock,
     queries: &'static Queries,
     max_count: usize,
@@ -102,7 +113,7 @@ pub struct DeadLetterTotals {
     pub count: u64,
     /// The total length of their frames.
     pub bytes: u64,
-    /// How many entries the full list has dropped since it was last cleared.
+    /// How many entries the full list has dropped since it was last cleared, or a retry has last succeeded.
     pub dropped: u64,
 }
 
@@ -128,7 +139,7 @@ pub struct DeadLetters {
     consumer: Box<str>,
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
-    change_lock: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<Overflow>,
     /// Held during a retry, so that concurrent requests do not send an entry twice.
     pub retry_lock: tokio::sync::Mutex<()>,
     /// The id of the newest message that the receiver has accepted.
@@ -145,13 +156,20 @@ struct DeadLetterIndex {
 }
 
 impl DeadLetterStore {
-    pub(crate) fn new(kind: OwnerKind, config: &Config, readers: SqlitePool, writer: Writer, clock: Clock) -> Self {
+    pub(crate) fn new(
+        kind: OwnerKind,
+        config: &Config,
+        readers: SqlitePool,
+        writer: Writer,
+        topics: TopicRegistry,
+        clock: Clock,
+    ) -> Self {
         let queries = match kind {
             OwnerKind::Output => &queries!("dead_letter", "push"),
             OwnerKind::Consumer => &queries!("consumer_dead_letter", "consumer"),
         };
         let max_count = config.push.dead_letters;
-        Self { readers, writer, clock, queries, max_count, max_bytes: config.push.dead_letter_bytes }
+        Self { readers, writer, topics, clock, queries, max_count, max_bytes: config.push.dead_letter_bytes }
     }
 
     /// Creates the empty list of a new owner.
@@ -208,7 +226,7 @@ impl DeadLetters {
 
     /// Stores a refused message.
     pub(crate) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
-        let _guard = self.change_lock.lock().await;
+        let mut overflow = self.change_lock.lock().await;
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
         let evicted = self.oldest_to_evict(message_id, frame.len() as u64);
         if evicted.last().is_some_and(|newest| *newest >= last_delivered) {
@@ -216,6 +234,8 @@ impl DeadLetters {
             return Err(SetAsideError::Full);
         }
         let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
+        let topic = self.store.topics.get(&self.topic);
+        let replayed = topic.and_then(|topic| topic.replayed_record(&self.consumer, message_id));
         statements.push(Statement {
             sql: self.store.queries.insert,
             values: vec![
@@ -224,14 +244,21 @@ impl DeadLetters {
                 self.now(),
                 Value::Text(error.into()),
                 Value::Blob(frame.clone()),
+                replayed.map_or(Value::Null, |record| int(record.id)),
+                replayed.map_or(Value::Null, |record| Value::Int(record.time_ms)),
             ],
         });
         statements.push(Statement {
             sql: self.store.queries.update_counters,
             values: vec![int(last_delivered), int(evicted.len() as u64), int(self.owner_id)],
         });
-        let losses = self.loss_of(&evicted).await.into_iter().collect();
+        let dropped = self.read_dropped(&evicted).await?;
+        let dropped_before = self.index.lock().dropped;
+        let mut grown = overflow.clone();
+        let lost = grown.add(self.receiver().as_ref(), dropped_before, &dropped, &mut statements);
+        let losses = Vec::from_iter(loss_of(&self.topic, &self.consumer, &lost));
         self.store.writer.commit(Change { losses, ..Change::writing_rows(statements) }).await?;
+        *overflow = grown;
         let mut index = self.index.lock();
         index.is_full = false;
         index.dropped += evicted.len() as u64;
@@ -242,16 +269,26 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// The loss of these entries, with the times of their refusals.
-    async fn loss_of(&self, ids: &[u64]) -> Option<Loss> {
-        let time_of = async |id: u64| {
-            let entry = self.get(id).await.ok().flatten();
-            entry.map_or_else(|| self.store.clock.now_ms(), |entry| entry.time_ms)
+    fn receiver(&self) -> Option<ReplayReceiver> {
+        ReplayReceiver::find(&self.store.topics, &self.topic, &self.consumer)
+    }
+
+    async fn read_dropped(&self, ids: &[u64]) -> Result<Vec<DroppedLetter>, WriteError> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let ids = serde_json::to_string(ids).expect("invariant: numbers always serialize");
+        let query = sqlx::query_as(self.store.queries.records).bind(self.owner_id.cast_signed()).bind(ids);
+        let rows: Vec<(i64, Option<u64>, Option<i64>)> =
+            query.fetch_all(&self.store.readers).await.map_err(|error| {
+                tracing::warn!(%error, "cannot read dead letters");
+                WriteError::Failed
+            })?;
+        let to_letter = |(refused_ms, id, time_ms): (i64, Option<u64>, Option<i64>)| DroppedLetter {
+            refused_ms,
+            record: id.zip(time_ms).map(|(id, time_ms)| RecordRef { id, time_ms }),
         };
-        let first_ms = time_of(*ids.first()?).await;
-        let last_ms = time_of(*ids.last()?).await;
-        let period = first_ms.min(last_ms)..=first_ms.max(last_ms);
-        Some(Loss::of_consumer(&self.topic, &self.consumer, LossReason::DeadLettersFull, ids.len() as u64, period))
+        Ok(rows.into_iter().map(to_letter).collect())
     }
 
     /// The entries that must go to make room for a message, oldest first. An empty list takes a message of any size.
@@ -309,20 +346,44 @@ impl DeadLetters {
 
     /// Deletes an entry. Returns false if it does not exist.
     pub async fn delete(&self, message_id: u64) -> Result<bool, WriteError> {
-        let _guard = self.change_lock.lock().await;
-        self.store.writer.delete_rows(vec![self.delete_statement(message_id)]).await?;
+        self.remove(message_id, false).await
+    }
+
+    /// Deletes an entry that the receiver has now accepted, and has the dropped entries sent from history.
+    pub async fn delete_accepted(&self, message_id: u64) -> Result<(), WriteError> {
+        self.remove(message_id, true).await.map(drop)
+    }
+
+    async fn remove(&self, message_id: u64, is_accepted: bool) -> Result<bool, WriteError> {
+        let mut overflow = self.change_lock.lock().await;
+        let DeadLetterTotals { count, dropped, .. } = self.totals();
+        // Nothing would show the dropped entries of an empty list.
+        let refilled = self.receiver().filter(|_| dropped > 0 && (is_accepted || count <= 1));
+        let mut statements = vec![self.delete_statement(message_id)];
+        if let Some(receiver) = &refilled {
+            statements.push(request_refused_statement(receiver.id));
+            statements.push(Statement { sql: self.store.queries.reset_dropped, values: vec![int(self.owner_id)] });
+        }
+        self.store.writer.delete_rows(statements).await?;
+        if let Some(receiver) = &refilled {
+            *overflow = Overflow::default();
+            self.index.lock().dropped = 0;
+            receiver.request_refill(&self.store.topics);
+        }
         let mut index = self.index.lock();
         let existed = index.sizes.remove(&message_id).is_some();
         index.is_full &= !existed;
         Ok(existed)
     }
 
-    /// Deletes all entries and resets the count of dropped ones. Returns the number of deleted entries.
+    /// Deletes all entries, and forgets the dropped ones. Returns the number of deleted entries.
     pub async fn clear(&self) -> Result<usize, WriteError> {
-        let _guard = self.change_lock.lock().await;
+        let mut overflow = self.change_lock.lock().await;
         let statements = [self.store.queries.delete_all, self.store.queries.reset_dropped];
-        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.owner_id)] });
-        self.store.writer.delete_rows(statements.into()).await?;
+        let mut statements = Vec::from(statements.map(|sql| Statement { sql, values: vec![int(self.owner_id)] }));
+        statements.extend(self.receiver().map(|receiver| GapKind::Refused.delete_statement(receiver.id, 0..=u32::MAX)));
+        self.store.writer.delete_rows(statements).await?;
+        *overflow = Overflow::default();
         Ok(std::mem::take(&mut *self.index.lock()).sizes.len())
     }
 

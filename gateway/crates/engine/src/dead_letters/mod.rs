@@ -4,10 +4,12 @@
 //! again, and a second refusal replaces the row.
 //!
 //! A full list drops its oldest entry only if the receiver has accepted a later message. A receiver that refuses
-//! everything is misconfigured, and the messages are then safer in the backlog.
+//! everything is misconfigured, and the messages are then safer in the backlog. `overflow.rs` says what becomes of a
+//! dropped entry.
 
 mod consumers;
 mod list;
+mod overflow;
 
 pub use self::consumers::{ConsumerDeadLetters, ConsumerList, RetryFailure, SkipError};
 pub use self::list::{DeadLetter, DeadLetterTotals, DeadLetters, SetAsideError};

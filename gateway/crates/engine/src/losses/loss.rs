@@ -103,10 +103,10 @@ pub enum LossReason {
     Lag,
     /// A full list of dead letters dropped its oldest entries.
     DeadLettersFull,
-    /// A full queue dropped them, and history cannot give them back.
+    /// They had to come from history, which no longer has them, or the plugins now give other results.
     NotInHistory,
-    /// A full queue dropped them, and the plugins that produced them have changed since.
-    PluginsChanged,
+    /// A full queue dropped them, and the output got the present state instead.
+    Superseded,
     /// A plugin failed on them, and they were not kept.
     PluginFault,
     /// They exceeded a limit on the size of a message.
@@ -132,8 +132,8 @@ impl LossReason {
             Self::Full => "the queue was full and took no new messages",
             Self::Lag => "the client read too slowly for a queue in memory",
             Self::DeadLettersFull => "the list of dead letters was full",
-            Self::NotInHistory => "the queue was full, and history cannot replace what it dropped",
-            Self::PluginsChanged => "the queue was full, and its plugins have changed since",
+            Self::NotInHistory => "history no longer had them for a refill, or the plugins have changed",
+            Self::Superseded => "the queue was full, and the output got the present state instead",
             Self::PluginFault => "a plugin failed, and such messages are dropped",
             Self::TooLarge => "a limit on the size of a message was exceeded",
             Self::Refused => "the receiver refused the data",

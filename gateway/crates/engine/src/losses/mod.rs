@@ -100,9 +100,16 @@ impl Losses {
         let Some(entry) = record.tenants.get_mut(&queue.tenant).and_then(|entries| entries.get_mut(&key)) else {
             return;
         };
-        entry.settled = entry.total.min(entry.settled + count);
+        entry.settled = entry.total.min(entry.settled.saturating_add(count));
         record.remove_if_empty(&queue.tenant, &key);
         self.mark_unsaved(&mut record, queue.tenant.clone(), key);
+    }
+
+    /// Takes back what a consumer's queue has dropped, because history replaces it after all.
+    pub fn retract_drops(&self, queue: &TopicKey, consumer: &str) {
+        for reason in [LossReason::Expired, LossReason::Evicted, LossReason::Parked, LossReason::Full] {
+            self.retract(queue, consumer, reason, u64::MAX);
+        }
     }
 
     /// The losses of one tenant or of all, the most recent first.

@@ -43,7 +43,7 @@ use super::status::OutputStatus;
 use super::target_options::OutputTarget;
 use super::transport::{DeliveryOptions, OutputNotifier, OutputTransport, RefusalPolicy, Transport};
 use crate::audit;
-use crate::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
+use crate::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey, TopicRegistry};
 use crate::consumer::ConsumerKind;
 use crate::dead_letters::{DeadLetterStore, DeadLetters, OwnerKind};
 use crate::writer::{AttachError, WriteError, Writer};
@@ -99,6 +99,7 @@ impl OutputManager {
         readers: SqlitePool,
         sources: Arc<dyn SourceDirectory>,
         writer: Writer,
+        topics: TopicRegistry,
         bodies: BodyCache,
         clock: Clock,
         stopping: CancellationToken,
@@ -118,7 +119,14 @@ impl OutputManager {
                 links: OnceLock::new(),
             },
             sources,
-            dead_letters: DeadLetterStore::new(OwnerKind::Output, config, readers, writer.clone(), clock.clone()),
+            dead_letters: DeadLetterStore::new(
+                OwnerKind::Output,
+                config,
+                readers,
+                writer.clone(),
+                topics,
+                clock.clone(),
+            ),
             loops: Arc::new(LoopDetector::new()),
             gateway_ids: Arc::default(),
             changed: Notify::new(),
@@ -212,12 +220,18 @@ impl OutputManager {
         if self.consumers().len() >= self.0.max_consumers {
             return Err(CreateOutputError::TooMany(self.0.max_consumers));
         }
+        let _guard = self.0.update_lock.lock().await;
         let connection = self.attach(&topic, &consumer).await?;
         let settings = OutputSettings { target, paused };
         let dead_letters = self.0.dead_letters.create(id, &topic, &consumer);
         let output = self.new_consumer(id, self.0.clock.now_ms(), &connection, settings, dead_letters);
         self.0.writer.commit_rows(vec![insert_statement(&output)]).await?;
         Ok(self.spawn(output, connection))
+    }
+
+    /// Waits until no output is being created or edited.
+    pub async fn wait_for_changes(&self) {
+        drop(self.0.update_lock.lock().await);
     }
 
     /// Replaces the settings of an output. It keeps its position and its dead letters.

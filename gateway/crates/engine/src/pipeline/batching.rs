@@ -5,12 +5,13 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_store::WriteEffect;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::evaluation::{Evaluation, NewlyHeld, Transactions};
 use super::release_held::{PendingReleases, ReleaseRequest};
@@ -20,6 +21,8 @@ use crate::writer::{Change, CommitReply, WriteError};
 
 /// With this many requests queued, a batch starts without waiting for the previous commit.
 const EARLY_BATCH_REQUESTS: usize = 32;
+/// Limit on [`super::Pipeline::pause`]. It is enough for a few flushes of a slow disk.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Processes a tenant's queue until it is closed, alternating between batches of requests, releases and timers.
 ///
@@ -102,6 +105,10 @@ impl PipelineState {
                 drop(reply.send(admission.enter(self.apply_route_change(change)).await));
             }
             SubscriptionChange::ResetState((reset, reply)) => drop(reply.send(self.apply_reset(reset).await)),
+            SubscriptionChange::Pause(has_stopped, released) => {
+                let _ = has_stopped.send(());
+                let _ = timeout(MAX_PAUSE, released).await;
+            }
         }
     }
 

@@ -223,6 +223,7 @@ impl PipelineState {
             api: message.api.clone(),
             kind: message.kind.clone(),
             time: message.time.clone(),
+            record: routed.original.record,
             arrived_ms: Some(routed.arrived_ms.unwrap_or_else(|| self.topics.now_ms())),
             results: remembered.to_store(routed),
             error: routed.error(),

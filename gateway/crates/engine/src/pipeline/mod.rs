@@ -37,7 +37,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use release_held::ReleaseRequest;
 pub use release_held::{DISCARDED_REASON, ReleaseSummary};
-pub use replay::{EvaluationError, PastMessage, ReplayEvaluator};
+pub use replay::{EvaluationError, PastMessage, ReplayEvaluator, ReplayPurpose, ReplayResult};
 use route_change::QueuedRouteChange;
 pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 use state_reset::QueuedReset;
@@ -155,6 +155,8 @@ struct TenantQueue {
 enum SubscriptionChange {
     Route(QueuedRouteChange),
     ResetState(QueuedReset),
+    /// Reports that the queue has stopped, and waits until the receiver resolves.
+    Pause(oneshot::Sender<()>, oneshot::Receiver<()>),
 }
 
 impl TenantQueue {
@@ -304,6 +306,17 @@ impl Pipeline {
         let request = PipelineRequest { change: Change::expediting(), ..PipelineRequest::default() };
         let (reply, _) = oneshot::channel();
         self.queue(tenant).push(QueuedRequest { request, reply }).await;
+    }
+
+    /// Stops the tenant's messages from reaching the writer until the result is dropped, but only for a moment. A caller
+    /// that depends on the pause must also have the writer check that nothing has arrived.
+    pub async fn pause(&self, tenant: &Tenant) -> impl Send + use<> {
+        let (has_stopped, stopped) = oneshot::channel();
+        let (guard, released) = oneshot::channel::<()>();
+        // A queue that has been closed passes nothing on either.
+        let _ = self.queue(tenant).changes.send(SubscriptionChange::Pause(has_stopped, released)).await;
+        let _ = stopped.await;
+        guard
     }
 
     /// Number of queued requests of each tenant.

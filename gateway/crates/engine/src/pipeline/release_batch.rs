@@ -117,6 +117,7 @@ impl PipelineState {
             if result.outcome == RouteOutcome::Passed {
                 // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
                 release.body = Some(result.encode());
+                release.record = result.original.record;
             } else if result.is_set_aside() {
                 let (failed, _) = result.retry_start();
                 let mut metadata = self.held_metadata(result, remembered);

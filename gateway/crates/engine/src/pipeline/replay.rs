@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use sqlx::SqlitePool;
 use tidegate_base::message::{Message, SourceId};
 use tidegate_base::notification_frame::encode_replayed_message;
@@ -21,8 +20,9 @@ use super::evaluation::{Evaluation, ReplayContext, Transactions};
 use super::state_joining::StateJoiner;
 use super::timers::{MIN_TICK, timer_event};
 use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage, SubscriptionSelector};
-use crate::backlog::{HeldResult, TopicKey, TopicMessage, TopicRegistry};
+use crate::backlog::{HeldResult, ReplayedMessage, TopicKey, TopicMessage, TopicRegistry};
 use crate::routing_table::SubscriptionRoute;
+use crate::subscription_extension::OnFault;
 use crate::subscription_state::{ReplayState, SubscriptionState};
 use crate::writer::WriteError;
 
@@ -37,6 +37,25 @@ pub struct PastMessage {
     pub time_ms: i64,
     /// The message as it was when it arrived.
     pub message: Arc<Message>,
+}
+
+/// A message that the plugins have made of history.
+pub struct ReplayResult {
+    /// The subscription whose plugins have run.
+    pub subscription: u64,
+    /// The message for the receiver.
+    pub message: ReplayedMessage,
+}
+
+/// What the results of an evaluator are for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ReplayPurpose {
+    /// A person has asked for them, and gets the error of a fault.
+    Request,
+    /// They fill a gap. Nobody could act on an error, so a message on which a plugin fails has no result.
+    Refill,
+    /// Like `Refill`, but they describe the present, and so are not marked as replayed.
+    PresentState,
 }
 
 /// Why a replay cannot go on.
@@ -70,6 +89,7 @@ pub struct ReplayEvaluator {
     pipeline: Arc<PipelineState>,
     selector: SubscriptionSelector,
     period: Range<i64>,
+    purpose: ReplayPurpose,
     /// These maps are by subscription.
     routes: BTreeMap<u64, Arc<SubscriptionRoute>>,
     states: BTreeMap<u64, ReplayState>,
@@ -99,14 +119,15 @@ impl ReplayEvaluator {
         originals: &[Arc<SubscriptionRoute>],
         selector: SubscriptionSelector,
         period: Range<i64>,
+        purpose: ReplayPurpose,
     ) -> Result<Self, EvaluationError> {
         let pipeline = pipeline.0.clone();
         let mut instances = ReplayInstances::new(pipeline.plugins.clone());
         let routes: BTreeMap<_, _> = originals
             .iter()
-            .map(|original| (original.id, Arc::new(copy_route(original, &pipeline.topics, &mut instances))))
+            .map(|original| (original.id, Arc::new(copy_route(original, &pipeline.topics, &mut instances, purpose))))
             .collect();
-        if instances.count() > MAX_INSTANCES {
+        if purpose == ReplayPurpose::Request && instances.count() > MAX_INSTANCES {
             return Err(EvaluationError::TooManyInstances);
         }
         let new_state = |id: &u64| (*id, ReplayState::in_memory(*id, pipeline.replay_states.clone()));
@@ -114,6 +135,7 @@ impl ReplayEvaluator {
         Ok(Self {
             selector,
             period,
+            purpose,
             current_states: current_states(&states),
             states,
             routes_with_processors: routes.values().filter(|route| route.has_processors()).cloned().collect(),
@@ -159,16 +181,25 @@ impl ReplayEvaluator {
         due.min().map(|due_ms| due_ms.max(self.earliest_tick_ms))
     }
 
+    /// Lets the timers that are due before `time_ms` run only once, at that time.
+    pub fn skip_to(&mut self, time_ms: i64) {
+        self.earliest_tick_ms = self.earliest_tick_ms.max(time_ms);
+    }
+
     /// Returns how many faults `onFault` has skipped or passed since the last call.
     pub fn take_ignored_faults(&mut self) -> u64 {
         std::mem::take(&mut self.ignored_faults)
     }
 
-    /// Runs the next timers, and adds their results to `frames`. Returns false if none is due by `until_ms`.
+    /// Runs the next timers, and adds their results to `results`. Returns false if none is due by `until_ms`.
     ///
     /// # Errors
     /// See [`EvaluationError`].
-    pub async fn run_timers(&mut self, until_ms: i64, frames: &mut Vec<Bytes>) -> Result<bool, EvaluationError> {
+    pub async fn run_timers(
+        &mut self,
+        until_ms: i64,
+        results: &mut Vec<ReplayResult>,
+    ) -> Result<bool, EvaluationError> {
         let Some(tick_ms) = self.next_tick_ms().filter(|tick_ms| *tick_ms <= until_ms) else { return Ok(false) };
         self.earliest_tick_ms = tick_ms + MIN_TICK.as_millis() as i64;
         let mut routed = Vec::new();
@@ -177,17 +208,21 @@ impl ReplayEvaluator {
             // A second timer of the source waits, because the first one's messages may change it.
             let mut sources = HashSet::new();
             due.retain(|(_, source)| sources.insert(source.clone()));
-            routed.extend(due.iter().map(|timer| timer_event(0, route, timer)));
+            routed.extend(due.iter().map(|timer| timer_event(0, route, timer, tick_ms)));
         }
-        self.run(routed, vec![tick_ms], frames).await?;
+        self.run(routed, vec![tick_ms], results).await?;
         Ok(true)
     }
 
-    /// Evaluates messages that are in the order of their times, and adds the results to `frames`.
+    /// Evaluates messages that are in the order of their times, and adds the results to `results`.
     ///
     /// # Errors
     /// See [`EvaluationError`].
-    pub async fn evaluate(&mut self, batch: &[PastMessage], frames: &mut Vec<Bytes>) -> Result<(), EvaluationError> {
+    pub async fn evaluate(
+        &mut self,
+        batch: &[PastMessage],
+        results: &mut Vec<ReplayResult>,
+    ) -> Result<(), EvaluationError> {
         let mut times_ms = Vec::new();
         let mut routed = Vec::with_capacity(batch.len());
         let mut routed_bytes = 0;
@@ -213,14 +248,14 @@ impl ReplayEvaluator {
             // This drops the keys that have expired.
             self.current_states[&routed.route.id].take_due(times_ms[0], 0);
         }
-        self.run(routed, times_ms, frames).await
+        self.run(routed, times_ms, results).await
     }
 
     async fn run(
         &mut self,
         routed: Vec<RoutedMessage>,
         times_ms: Vec<i64>,
-        frames: &mut Vec<Bytes>,
+        results: &mut Vec<ReplayResult>,
     ) -> Result<(), EvaluationError> {
         self.clock_ms = times_ms.last().copied().unwrap_or(self.clock_ms);
         let context = ReplayContext { states: self.current_states.clone(), times_ms: times_ms.into() };
@@ -237,7 +272,7 @@ impl ReplayEvaluator {
             passed.retain(|routed| routed.request_index < first_unfinished);
         }
         passed.retain(|routed| self.is_in_period(routed, context.times_ms[routed.request_index]));
-        self.encode(&passed, frames);
+        self.encode(&passed, results);
         outcome
     }
 
@@ -304,27 +339,29 @@ impl ReplayEvaluator {
         time_ms >= self.period.start && time_ms.min(clock_ms) < self.period.end
     }
 
-    fn encode(&self, passed: &[RoutedMessage], frames: &mut Vec<Bytes>) {
+    fn encode(&self, passed: &[RoutedMessage], results: &mut Vec<ReplayResult>) {
         let mut messages = Vec::with_capacity(passed.len());
+        let mut subscriptions = Vec::with_capacity(passed.len());
         let mut joiner = StateJoiner::default();
         for routed in passed {
             give_way();
-            let body = encode_replayed_message(&routed.message, &routed.kind, routed.content_type.as_deref());
-            let message = TopicMessage {
-                topic: routed.route.topic.clone(),
-                slot: 0,
-                body,
-                time_ms: None,
-                held: None,
-                missed: None,
+            let body = match self.purpose {
+                ReplayPurpose::PresentState => routed.encode(),
+                _ => encode_replayed_message(&routed.message, &routed.kind, routed.content_type.as_deref()),
             };
+            let topic = routed.route.topic.clone();
+            let message =
+                TopicMessage { topic, slot: 0, body, record: routed.original.record, held: None, missed: None };
             if routed.route.extension.joins_states {
                 joiner.add(routed, message, &mut messages, |frame| frame.len() < self.pipeline.limits.frame_bytes);
             } else {
                 messages.push(message);
             }
+            subscriptions.resize(messages.len(), routed.route.id);
         }
-        frames.extend(messages.into_iter().map(|message| message.body));
+        for (TopicMessage { body, record, .. }, subscription) in messages.into_iter().zip(subscriptions) {
+            results.push(ReplayResult { subscription, message: ReplayedMessage { frame: body, record } });
+        }
     }
 }
 
@@ -332,6 +369,7 @@ fn copy_route(
     original: &SubscriptionRoute,
     topics: &TopicRegistry,
     instances: &mut ReplayInstances,
+    purpose: ReplayPurpose,
 ) -> SubscriptionRoute {
     // No topic has this name, so live consumers do not count the replay's drops as theirs.
     let name = format!("replay of {}", original.topic.name).into();
@@ -339,7 +377,11 @@ fn copy_route(
     let mut copy_all = |originals: &[PluginInstance]| originals.iter().map(|plugin| instances.copy(plugin)).collect();
     let mut route = original.without_canary(None);
     // The default depends on the topic.
-    route.extension.on_fault = Some(original.on_fault(topics));
+    route.extension.on_fault = Some(match original.on_fault(topics) {
+        // The topic holds such a message itself.
+        OnFault::Hold if purpose != ReplayPurpose::Request => OnFault::SetAside,
+        on_fault => on_fault,
+    });
     SubscriptionRoute {
         topic,
         filters: copy_all(&original.filters),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidegate_base::message::{Action, ApiName, Message, Tenant};
+use tidegate_base::message::{Action, ApiName, Message, RecordRef, Tenant};
 use tokio::time::Instant;
 
 use super::evaluation::{Evaluation, Transactions};
@@ -72,7 +72,8 @@ impl PipelineState {
 
     /// Returns the indexes of the timers on which a plugin failed, or `None` if the commit failed.
     async fn wake_and_commit(&self, route: &Arc<SubscriptionRoute>, timers: &[StateKey]) -> Option<HashSet<usize>> {
-        let routed = timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key)).collect();
+        let now_ms = self.topics.wall_ms();
+        let routed = timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key, now_ms)).collect();
         let mut evaluation = Evaluation::new(routed, Transactions::single());
         self.run_transforms(&mut evaluation).await;
         mark_overtaken_in_batch(&mut evaluation.routed);
@@ -95,7 +96,12 @@ impl PipelineState {
 }
 
 /// Represents a timer as an empty message that enters the route at its processor.
-pub(super) fn timer_event(index: usize, route: &Arc<SubscriptionRoute>, (step, source): &StateKey) -> RoutedMessage {
+pub(super) fn timer_event(
+    index: usize,
+    route: &Arc<SubscriptionRoute>,
+    (step, source): &StateKey,
+    time_ms: i64,
+) -> RoutedMessage {
     let message = Message {
         tenant: route.topic.tenant.clone(),
         api: ApiName::new("", 0),
@@ -104,6 +110,7 @@ pub(super) fn timer_event(index: usize, route: &Arc<SubscriptionRoute>, (step, s
         kind: None,
         time: "".into(),
         body: Bytes::new(),
+        record: Some(RecordRef { id: RecordRef::TIMER_ID, time_ms }),
     };
     let routed = RoutedMessage::new(index, Arc::new(message), route.clone(), "".into());
     RoutedMessage { wake_step: Some(*step), step: route.filters.len(), ..routed }

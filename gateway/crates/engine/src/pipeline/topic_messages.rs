@@ -5,10 +5,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidegate_base::message::{Action, Message};
+use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use tidegate_base::telemetry::messages_dropped;
-use tidegate_base::time::timestamps;
 
 use super::evaluation::{Evaluation, NewlyHeld};
 use super::remembered_results::RememberedResults;
@@ -131,8 +130,8 @@ impl PipelineState {
         };
         let topic = routed.route.topic.clone();
         self.check_frame(&topic, &body)?;
-        let time_ms = replayable_time_ms(&routed.original);
-        Ok(Some(TopicMessage { topic, slot: consumer::slot_of(&message.source), body, time_ms, held, missed: None }))
+        let record = routed.original.record;
+        Ok(Some(TopicMessage { topic, slot: consumer::slot_of(&message.source), body, record, held, missed: None }))
     }
 
     fn check_frame(&self, topic: &TopicKey, body: &Bytes) -> Result<(), WriteError> {
@@ -147,13 +146,6 @@ impl PipelineState {
 
 /// A message, the type that it is stored under, and its stored form.
 type CachedStoredForm = (Arc<Message>, Cow<'static, str>, Bytes);
-
-/// The time of a message that history keeps.
-fn replayable_time_ms(message: &Message) -> Option<i64> {
-    let is_kept =
-        message.action == Action::Create && ["measurements", "events", "states"].contains(&message.api.as_str());
-    is_kept.then(|| timestamps::parse(&message.time).ok())?
-}
 
 #[cfg(test)]
 mod tests {
@@ -173,6 +165,7 @@ mod tests {
             kind: None,
             time: "".into(),
             body: Bytes::new(),
+            record: None,
         };
         RoutedMessage {
             outcome,

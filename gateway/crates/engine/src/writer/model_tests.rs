@@ -309,7 +309,12 @@ impl ModelTest {
         let now_ms = self.fixture().clock.now_ms();
         let mut held_releases = Vec::new();
         for (id, len) in self.topics[topic].held.clone().into_keys().zip(releases) {
-            held_releases.push(HeldRelease { id, body: len.map(|len| vec![b'y'; len].into()), held: None });
+            held_releases.push(HeldRelease {
+                id,
+                body: len.map(|len| vec![b'y'; len].into()),
+                held: None,
+                record: None,
+            });
             self.topics[topic].held.remove(&id);
             if let Some(len) = len {
                 self.topics[topic].append(&mut self.next_id, len, now_ms);

@@ -84,7 +84,7 @@ pub(super) fn message(topic: &Arc<TopicKey>, len: usize) -> TopicMessage {
         topic: topic.clone(),
         slot: 7,
         body: Bytes::from(vec![b'x'; len]),
-        time_ms: None,
+        record: None,
         held: None,
         missed: None,
     }
@@ -93,6 +93,7 @@ pub(super) fn message(topic: &Arc<TopicKey>, len: usize) -> TopicMessage {
 pub(super) fn held(subscription: u64) -> HeldMetadata {
     HeldMetadata {
         results: Vec::new(),
+        record: None,
         subscription,
         step: 0,
         processors: 0,

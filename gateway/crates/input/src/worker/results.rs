@@ -96,6 +96,7 @@ impl DecodedResults {
                 kind: None,
                 time: Box::default(),
                 body: Bytes::new(),
+                record: None,
             })
         };
         if app.subscription_index.wants_states(tenant)

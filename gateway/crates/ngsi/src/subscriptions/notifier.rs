@@ -99,6 +99,7 @@ impl SubscriptionNotifier {
             kind: None,
             time: "".into(),
             body,
+            record: None,
         });
         let to_failure = |fault: &PluginFault| {
             let is_permanent = !matches!(

@@ -212,5 +212,6 @@ fn build_message(subscription: &NgsiSubscription, entity: &Entity, action: Actio
         kind: entity.types.first().cloned(),
         time: "".into(),
         body: body.into(),
+        record: None,
     })
 }

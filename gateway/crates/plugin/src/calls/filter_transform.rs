@@ -273,6 +273,7 @@ mod tests {
             kind: Some("a".into()),
             time: "2026-11-30T00:00:00Z".into(),
             body: Bytes::from_static(b"{}"),
+            record: None,
         }
     }
 

@@ -260,6 +260,7 @@ fn to_message(
         kind: kind.map(Into::into),
         time: time.unwrap_or_default().into(),
         body: Bytes::new(),
+        record: None,
     };
     message.body = check_output(ReturnedBody::Text(body), None, &message, limits)?.bytes;
     Ok(Arc::new(message))

@@ -116,6 +116,7 @@ mod tests {
             kind: Some(kind.into()),
             time: "".into(),
             body: bytes::Bytes::new(),
+            record: None,
         };
         for kind in 0..100 {
             let message = message(&kind.to_string());

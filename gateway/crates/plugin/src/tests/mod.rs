@@ -83,6 +83,7 @@ fn message(kind: &str, body: &str) -> Arc<Message> {
         kind: (!kind.is_empty()).then(|| kind.into()),
         time: "2026-11-30T00:00:00Z".into(),
         body: Bytes::copy_from_slice(body.as_bytes()),
+        record: None,
     })
 }
 

@@ -271,7 +271,7 @@ async fn third_parameter_keeps_state_per_source() {
     let script = script(&plugins, World::Filter, text).await.unwrap();
     let from = |source: &str| {
         let Message { tenant, api, action, kind, time, body, .. } = (*message("t", "{}")).clone();
-        Arc::new(Message { tenant, api, action, kind, time, body, source: source.into() })
+        Arc::new(Message { tenant, api, action, kind, time, body, source: source.into(), record: None })
     };
     let batch = || ["1", "2", "1", "1", "2"].map(from).to_vec();
     let first = configure(&plugins, &script, r#"{"every":2}"#).await;

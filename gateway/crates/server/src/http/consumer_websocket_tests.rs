@@ -62,8 +62,7 @@ impl TestBacklog {
 
     async fn append(&self) {
         let body = Bytes::from_static(b"/t/events/1\nCREATE\n\n{}");
-        let message =
-            TopicMessage { topic: self.topic.clone(), slot: 0, body, time_ms: None, held: None, missed: None };
+        let message = TopicMessage { topic: self.topic.clone(), slot: 0, body, record: None, held: None, missed: None };
         self.writer.commit(Change { messages: vec![message], ..Change::default() }).await.unwrap();
     }
 

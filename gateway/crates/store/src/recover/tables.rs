@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 97] = [
+pub(super) const TABLES: [TableSpec; 98] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -244,6 +244,10 @@ pub(super) const TABLES: [TableSpec; 97] = [
     },
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
+    TableSpec {
+        advice: "Replay the period of the outage to the consumers and outputs that were catching up.",
+        ..table("history_gap", "gaps to refill from history", "json_valid(records)")
+    },
     TableSpec {
         recognizes: |values| starts_with(&values[1], "{\"kind\":"),
         ..table("loss", "records of lost messages", "json_valid(subject) AND count > 0")

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::RecordRef;
 use tidegate_base::typed_measurement::TypedMeasurement;
 
 use super::bulk_insert::BulkInsert;
@@ -23,7 +24,8 @@ const SMALL_APPEND_BYTES: usize = 4 << 10;
 
 static INSERT_MEASUREMENTS: BulkInsert<6> =
     BulkInsert::new("measurement", ["id", "tenant", "source", "type", "time", "body"]);
-static INSERT_MESSAGES: BulkInsert<6> = BulkInsert::new("msg", ["id", "topic", "slot", "ts", "body", "held"]);
+static INSERT_MESSAGES: BulkInsert<9> =
+    BulkInsert::new("msg", ["id", "topic", "slot", "ts", "body", "held", "record", "record_time", "record_span"]);
 
 /// A value bound to a [`Statement`].
 #[derive(Clone, Debug)]
@@ -81,6 +83,8 @@ pub struct MessageSummary {
     pub len: u32,
     /// The hash of the source.
     pub slot: u16,
+    /// Whether the message names a record of the history.
+    pub has_record: bool,
 }
 
 /// A row of `measurement` or `event`.
@@ -121,6 +125,17 @@ pub struct MessageRow {
     pub body: Bytes,
     /// For a held message, the data needed to evaluate it later.
     pub held: Option<String>,
+    /// Set if history can give the message back.
+    pub record: Option<MessageRecord>,
+}
+
+/// The part of history that a message stands for; see `tidegate_engine::backlog::HistoryGap`.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageRecord {
+    /// What the message was made from.
+    pub record: RecordRef,
+    /// The number of earlier ids that it covers. `None` if the previous message has the same record.
+    pub span: Option<u64>,
 }
 
 /// A consumer's position in its topic; see `tidegate_engine::consumer::Cursor`.
@@ -268,6 +283,7 @@ impl Transaction {
             let (id, source) = (id.cast_signed(), source.cast_signed());
             insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body, created_ms))?;
         }
+        let optional = |number: Option<i64>| number.map_or(ValueRef::Null, ValueRef::Integer);
         INSERT_MESSAGES.run(connection, &self.messages, |row| {
             [
                 ValueRef::Integer(row.id.cast_signed()),
@@ -276,6 +292,9 @@ impl Transaction {
                 ValueRef::Integer(self.now_ms),
                 ValueRef::Blob(&row.body),
                 row.held.as_deref().map_or(ValueRef::Null, ValueRef::from),
+                optional(row.record.map(|stored| stored.record.id.cast_signed())),
+                optional(row.record.map(|stored| stored.record.time_ms)),
+                optional(row.record.and_then(|stored| stored.span).map(u64::cast_signed)),
             ]
         })?;
         let mut update = connection.prepare_cached(

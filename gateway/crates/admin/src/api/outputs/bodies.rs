@@ -15,6 +15,8 @@ use super::OUTPUTS_PATH;
 use super::queues::spec::OutputQueueSpec;
 use super::skips::SkippedMessages;
 use crate::AdminState;
+use crate::api::topics::responses::CatchingUpMessages;
+use tidegate_engine::backlog::ReplayReceiver;
 
 /// Without `subscription`, the output has its own queue, and needs `push.format` or one of the queue's fields, such as
 /// `apis`.
@@ -106,6 +108,9 @@ pub struct OutputResponse {
     /// The messages that the output's own plugins hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_messages: Option<u64>,
+    /// Present while the output has to get messages from history, because its queue was full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catching_up: Option<CatchingUpMessages>,
     #[serde(flatten, skip_deserializing)]
     #[schemars(skip)]
     queue: Option<OutputQueueSpec>,
@@ -135,6 +140,9 @@ impl OutputResponse {
             last_error: failures.last_error,
             owns_queue: queue.is_some(),
             held_messages: queue.is_some().then(|| app.topics.held_statistics(&output.topic, output.id).messages),
+            catching_up: ReplayReceiver::find(&app.topics, &output.topic, &output.consumer)
+                .and_then(|receiver| receiver.catching_up())
+                .map(Into::into),
             queue,
         }
     }

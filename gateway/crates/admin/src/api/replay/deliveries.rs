@@ -7,10 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::spec;
-use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
-use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays, period_to_fill};
+use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, Replays};
 use tidegate_core::site;
 use tidegate_engine::audit;
 use tidegate_engine::backlog::ReplayReceiver;
@@ -48,35 +47,12 @@ pub struct ReceiverReplay {
     /// The latest replay, unless it has been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<ReplayStatus>,
-    /// The period to replay for the messages that have expired or were dropped before the receiver got them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gap: Option<GapPeriod>,
     /// Why the receiver takes no replay, if it takes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
     /// The site's time zone, in which a request's dates and times without an offset are read.
     #[serde(default, rename = "timeZone")]
     pub time_zone: String,
-}
-
-/// A period.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct GapPeriod {
-    /// The start.
-    #[schemars(extend("format" = "date-time"))]
-    pub from: String,
-    /// The end.
-    #[schemars(extend("format" = "date-time"))]
-    pub to: String,
-}
-
-/// The gap of a receiver, if a replay can fill it.
-pub(crate) fn fillable_gap(app: &AdminState, receiver: &ReplayReceiver) -> Option<GapPeriod> {
-    let missed = receiver.missed_period(app.clock.now_ms())?;
-    Replays::check_receiver(app, receiver).ok()?;
-    let period = period_to_fill(&ReplaySubject::of_topic(app, receiver.topic()), missed);
-    Some(GapPeriod { from: format_ms(period.start), to: format_ms(period.end) })
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -107,8 +83,8 @@ fn audit_kind(receiver: &Receiver) -> &'static str {
 }
 
 fn describe_get() -> Operation {
-    Operation::new(TAG, "Get the progress of the replay, and the period of missed messages")
-        .response(200, "The replay and the gap.", schema::<ReceiverReplay>())
+    Operation::new(TAG, "Get the progress of the replay")
+        .response(200, "The latest replay.", schema::<ReceiverReplay>())
         .errors(&[404, 422])
 }
 
@@ -120,7 +96,6 @@ async fn get(
     let receiver = replay_receiver(&app, &Receiver::find(&app, &caller, &path)?)?;
     Ok(ok(&ReceiverReplay {
         replay: Replays::status(&app, &receiver),
-        gap: fillable_gap(&app, &receiver),
         refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
         time_zone: site::time_zone(&app, &caller.principal.tenant).await?.iana_name().unwrap_or("UTC").to_owned(),
     }))

@@ -140,7 +140,7 @@ impl ResponseParts {
         let first_id = self.status.sent + 1;
         let render = async move || {
             let mut lines = Vec::new();
-            for (id, stored) in (first_id..).zip(frames) {
+            for (id, stored) in (first_id..).zip(frames.into_iter().map(|message| message.frame)) {
                 give_way();
                 let message = ClaimedMessage { id, stored, delivery_count: 1 };
                 let json = PlainMessage::new(&message, &tenant, &*inventory).to_json();

@@ -2,7 +2,7 @@
 //!
 //! A topic does not have to exist to have settings, so quotas can be set before the first consumer connects.
 
-mod responses;
+pub(crate) mod responses;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::{
-    ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
+    CatchingUp, ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
 };
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -258,6 +258,29 @@ pub struct TopicConsumer {
     /// The number of messages that its clients have given up. An output's are not counted here. Absent if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<u64>,
+    /// Present while the consumer has to get messages from history, because its queue was full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catching_up: Option<CatchingUpMessages>,
+}
+
+/// The messages that a receiver has yet to get from history.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct CatchingUpMessages {
+    /// Their number. The backlog does not include them.
+    pub messages: u64,
+    /// When the first message of the gap arrived.
+    #[schemars(extend("format" = "date-time"))]
+    pub from: String,
+    /// When the last one arrived.
+    #[schemars(extend("format" = "date-time"))]
+    pub to: String,
+}
+
+impl From<CatchingUp> for CatchingUpMessages {
+    fn from(CatchingUp { messages, arrivals }: CatchingUp) -> Self {
+        Self { messages, from: timestamps::format_ms(*arrivals.start()), to: timestamps::format_ms(*arrivals.end()) }
+    }
 }
 
 impl TopicConsumer {
@@ -277,6 +300,7 @@ impl TopicConsumer {
             parked: consumer.parked,
             refused_bytes: consumer.oversized_bytes,
             push: is_output,
+            catching_up: consumer.catching_up.clone().map(Into::into),
             dead_letters,
         }
     }

@@ -24,7 +24,7 @@ use super::loss_checks::check_losses;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
-use super::replay_checks::{check_replays, describe_gaps};
+use super::replay_checks::{check_refills, check_replays};
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
@@ -114,11 +114,9 @@ pub(super) fn collect_status(
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new(Component::Endpoints, check_withdrawals(&withdrawals, principal)));
-    sections
-        .push(StatusSection::new(Component::Replays, check_replays(app, tenant_filter, &endpoints.outputs, &names)));
-    for gap in describe_gaps(app, &endpoints.outputs, &names) {
-        sections.push(StatusSection::new(Component::Replays, (gap, Vec::<StatusProblem>::new())));
-    }
+    let (running, mut replay_problems) = check_replays(app, tenant_filter, &endpoints.outputs, &names);
+    replay_problems.extend(check_refills(app, &topic_stats, &names));
+    sections.push(StatusSection::new(Component::Replays, (running, replay_problems)));
     sections.push(StatusSection::new(
         Component::Plugins,
         check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names),

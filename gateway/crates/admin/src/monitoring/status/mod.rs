@@ -39,7 +39,6 @@ use self::formatting::{abbreviate_list, percent, tenant_suffix};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;
 pub use self::remedies::SILENT_SITE_REMEDY;
-pub(crate) use self::replay_checks::has_filled_gap;
 pub(crate) use self::report::{ProblemViewer, STATISTICS_READERS, TenantProblem, report, routes, tenant_problems};
 pub use self::report::{STATUS_PATH, Status, StatusPart};
 pub(crate) use self::section::REFUSAL_WARNING_PERIOD;

@@ -71,8 +71,12 @@ pub(super) fn check_withdrawals(
 
 /// The state and the text for a list of dead letters, which `command` prints.
 pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(Condition, String)> {
+    let overflow = match totals.dropped {
+        0 => String::new(),
+        dropped => format!(", and {dropped} older that did not fit, which a successful retry gets from history"),
+    };
     let text = format!(
-        "{} ({}); see `tidegate {command}`, then `retry` or `discard` them",
+        "{} ({}){overflow}; see `tidegate {command}`, then `retry` or `discard` them",
         pluralize(usize::try_from(totals.count).unwrap_or(usize::MAX), "dead letter"),
         format_bytes(totals.bytes)
     );

@@ -1,14 +1,15 @@
-//! The lines of the status about replays, and about the gaps that a replay could fill.
+//! The lines of the status about replays and refills.
 
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Condition, ItemKind, Subject};
-use tidegate_core::replay::{ReplayPhase, ReplayStatus, Replays};
-use tidegate_engine::backlog::{ReplayReceiver, TopicKey};
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::replay::{ReplayPhase, ReplayStatus, ReplaySubject, Replays};
+use tidegate_engine::backlog::{CatchingUp, ReplayReceiver, TopicKey, TopicStatistics};
 
 use super::display_names::{DisplayNames, consumer_subject};
-use super::section::{MAX_LISTED_ITEMS, StatusProblem};
+use super::pluralize;
+use super::section::StatusProblem;
 use crate::AdminState;
-use crate::api::replay::deliveries::{GapPeriod, fillable_gap};
 use crate::monitoring::endpoint_health::OutputHealth;
 
 /// The command for the replay to a receiver, without options.
@@ -53,28 +54,36 @@ pub(super) fn check_replays(
     (running.join("; "), problems)
 }
 
-/// Gives the commands that fill the gaps of outputs. A gap is no problem of its own: its cause has been reported, and
-/// the user may not want it filled.
-pub(super) fn describe_gaps(app: &AdminState, outputs: &[OutputHealth], names: &DisplayNames<'_>) -> Vec<String> {
-    let describe = |output: &OutputHealth| {
-        let receiver = ReplayReceiver::find(&app.topics, &output.topic, &output.consumer)?;
-        let GapPeriod { from, to } = fillable_gap(app, &receiver)?;
-        let name = names.qualify(&output.topic.tenant, &format!("output {}", output.consumer));
-        let command = command(&receiver, outputs);
-        Some(format!("{name} has missed messages, which `{command} --from {from} --to {to}` sends from history"))
+/// What a receiver has yet to get from history. It needs nobody's help, so the text suggests no command.
+fn describe_catching_up(app: &AdminState, topic: &TopicKey, catching_up: &CatchingUp) -> String {
+    let CatchingUp { messages, arrivals } = catching_up;
+    let caveat = if ReplaySubject::of_topic(app, topic).has_state() {
+        "; its plugins keep state, so their results may differ from the live ones"
+    } else {
+        ""
     };
-    let mut gaps: Vec<_> = outputs.iter().filter_map(describe).collect();
-    if gaps.len() > MAX_LISTED_ITEMS {
-        let more = gaps.drain(MAX_LISTED_ITEMS..).count();
-        gaps.push(format!("and {more} more"));
-    }
-    gaps
+    format!(
+        "the queue is full, so {} from {} to {} will come from history{caveat}",
+        pluralize(usize::try_from(*messages).unwrap_or(usize::MAX), "message"),
+        format_ms(*arrivals.start()),
+        format_ms(*arrivals.end())
+    )
 }
 
-/// Whether the queue belongs to an output that fills its gaps by itself, and has done so.
-pub(crate) fn has_filled_gap(app: &AdminState, queue: &TopicKey) -> bool {
-    let outputs = app.outputs.list(&queue.tenant);
-    let link = outputs.iter().find(|output| *output.topic == *queue && output.settings().target.is_site_link());
-    let receiver = link.and_then(|link| ReplayReceiver::find(&app.topics, &link.topic, &link.consumer));
-    receiver.is_some_and(|receiver| receiver.missed_period(app.clock.now_ms()).is_none())
+/// The receivers that are catching up from history. `topics` are those that the viewer may see.
+pub(super) fn check_refills(
+    app: &AdminState,
+    topics: &[TopicStatistics],
+    names: &DisplayNames<'_>,
+) -> Vec<StatusProblem> {
+    let mut problems = Vec::new();
+    for topic in topics {
+        for consumer in &topic.consumers {
+            if let Some(catching_up) = &consumer.catching_up {
+                let text = describe_catching_up(app, &topic.key, catching_up);
+                problems.push(names.consumer_problem(&topic.key, &consumer.name, Condition::Behind, &text));
+            }
+        }
+    }
+    problems
 }

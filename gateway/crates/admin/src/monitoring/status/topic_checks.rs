@@ -29,7 +29,8 @@ fn is_limited_by_store(topic: &TopicStatistics) -> bool {
 fn is_filling(topic: &TopicStatistics) -> bool {
     // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
     let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
-    (refuses_when_full || is_limited_by_store(topic)) && percent(topic.bytes, topic.quota_bytes) >= NEARLY_FULL_PERCENT
+    let drops_early = topic.policy.on_full != OnFull::Refill && is_limited_by_store(topic);
+    (refuses_when_full || drops_early) && percent(topic.bytes, topic.quota_bytes) >= NEARLY_FULL_PERCENT
 }
 
 /// The state of a topic's most severe problem, if it has one.
@@ -84,7 +85,7 @@ pub(super) fn check_topics<'a>(
                 "{}: {} for {}, and no consumer has connected yet; start one, or run `tidegate subscription delete \
                  --queue {}`",
                 names.topic(&topic.key),
-                format_pending(topic.messages),
+                format_pending(topic.messages + topic.first_catching_up.as_ref().map_or(0, |gap| gap.messages)),
                 format_duration(age_ms / 1000),
                 topic.key.name
             );
@@ -269,6 +270,7 @@ mod tests {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
             policy: TopicPolicy { on_full, ..TopicPolicy::cumulocity(1_000, 36 * 3_600) },
             awaits_first_consumer: false,
+            first_catching_up: None,
             quota_bytes: 1_000,
             messages: 5,
             bytes: 800,
@@ -299,6 +301,7 @@ mod tests {
             last_ack_ms: None,
             parked: false,
             oversized_bytes: None,
+            catching_up: None,
         }
     }
 

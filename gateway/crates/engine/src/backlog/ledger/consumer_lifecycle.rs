@@ -128,6 +128,7 @@ impl Ledger {
             .await?;
         let topic = self.topics.get(key).unwrap_or_else(|| {
             let topic = Arc::new(Topic::new(row.get(0), key.clone(), self.topics.configured_policy(key)));
+            topic.log().newest_record = self.newest_record;
             self.topics.insert(topic.clone());
             topic
         });

@@ -38,12 +38,15 @@ impl Ledger {
             }
             let end = self.topics.times().first_id_after(end_ms);
             let expired = log.expiring_ids().take_while(|id| *id < end).take(budget);
-            if let Some((count, last_id)) = (1..).zip(expired).last() {
+            let last_expired = (1..).zip(expired).last();
+            let expires_held = log.policy.expires_held;
+            drop(log);
+            if let Some((count, last_id)) = last_expired {
                 budget -= count;
                 fault_points::point("sweep");
                 let update = staged.topic_update(&topic);
                 (update.expired_below, update.drops_messages) = (last_id + 1, true);
-                if log.policy.expires_held {
+                if expires_held {
                     update.held_expired_below = update.expired_below;
                 }
             }

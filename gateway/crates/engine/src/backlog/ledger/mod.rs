@@ -4,22 +4,24 @@ mod consumer_lifecycle;
 mod expiry;
 mod retractions;
 mod startup;
+mod trimming;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tidegate_base::message::{RecordRef, Tenant};
 use tidegate_store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
 
 use super::backlog_clock::BacklogTimeCheckpoint;
+use super::bypass::BypassUpdate;
 use super::held_messages::HeldEntry;
 use super::missed_messages::MissReason;
 use super::paged_list::PagedList;
 use super::quota_enforcement::{ReclaimError, StageError};
 use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
-use super::time_offsets::TimeOffsets;
 use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, TopicLog, body_len};
 use super::topic_registry::TopicRegistry;
@@ -50,6 +52,10 @@ pub struct Ledger {
     shared_quota: SharedQuota,
     /// Whether the last batch has made a topic give way to other data, so that the next one may have to continue.
     is_shrinking: bool,
+    /// The topics that refill and may be above their quota, by row id.
+    overfull: BTreeMap<i64, Arc<Topic>>,
+    /// The highest id of a record in history.
+    newest_record: u64,
 }
 
 /// Size and age limits of backlogs.
@@ -105,7 +111,7 @@ impl Ledger {
             freed: garbage.clone(),
             ..Transaction::default()
         };
-        StagedBatch { transaction, garbage, ..StagedBatch::default() }
+        StagedBatch { transaction, wall_ms: self.topics.wall_ms(), garbage, ..StagedBatch::default() }
     }
 
     /// How long an idle writer may wait before it commits to delete garbage or expired messages. `None` if there is
@@ -113,7 +119,7 @@ impl Ledger {
     #[must_use]
     pub(crate) fn next_cleanup_in(&self) -> Option<Duration> {
         let until_sweep = self.next_sweep_ms.saturating_sub(self.topics.now_ms()).max(0).cast_unsigned();
-        match (self.garbage.is_empty() && !self.is_shrinking, self.may_expire) {
+        match (self.garbage.is_empty() && !self.is_shrinking && self.overfull.is_empty(), self.may_expire) {
             (false, _) => Some(Duration::ZERO),
             (true, true) => Some(Duration::from_millis(until_sweep)),
             (true, false) => None,
@@ -131,7 +137,6 @@ impl Ledger {
         messages: &[TopicMessage],
         skip_full: bool,
     ) -> Result<(), StageError> {
-        self.stage_time_offsets(staged, messages);
         // Fast path without allocations: the messages of most requests go to one topic, and fit.
         if let [first, rest @ ..] = messages
             && !first.topic.non_persistent
@@ -140,8 +145,8 @@ impl Ledger {
             && let bytes = messages.iter().map(|message| message.body.len() as u64).sum()
             && quota_enforcement::fits_quota(&topic.log(), staged.topic_updates.get(&topic.id), bytes)
         {
-            for TopicMessage { slot, body, held, .. } in messages {
-                self.stage_message(staged, topic.clone(), *slot, body.clone(), held.as_ref());
+            for TopicMessage { slot, body, held, record, .. } in messages {
+                self.stage_message(staged, topic.clone(), *slot, body.clone(), held.as_ref(), *record);
             }
             return Ok(());
         }
@@ -184,27 +189,23 @@ impl Ledger {
             staged.unconsumed.extend(unconsumed.map(|message| (message.topic.clone(), message.body.clone())));
         }
         staged.reports.append(&mut reports);
-        for (topic, TopicMessage { slot, body, held, .. }) in targets {
+        for (topic, TopicMessage { slot, body, held, record, .. }) in targets {
             if full_topics.contains(&topic.id) {
                 staged.skipped.entry(topic.id).or_insert((topic, 0)).1 += 1;
             } else {
-                self.stage_message(staged, topic, *slot, body.clone(), held.as_ref());
+                self.stage_message(staged, topic, *slot, body.clone(), held.as_ref(), *record);
             }
         }
         Ok(())
     }
 
-    fn stage_time_offsets(&self, staged: &mut StagedBatch, messages: &[TopicMessage]) {
-        let now_ms = self.topics.wall_ms();
-        let mut previous = None;
-        for TopicMessage { topic: key, time_ms, .. } in messages.iter().filter(|message| !message.topic.non_persistent)
+    /// Keeps the records up to `last_id` out of the tenant's later gaps, because no subscription was to get them.
+    pub(crate) fn skip_records(&self, staged: &mut StagedBatch, tenant: &Tenant, last_id: u64) {
+        for topic in
+            self.topics.all().iter().filter(|topic| topic.key().tenant == *tenant && !topic.key().non_persistent)
         {
-            let Some(offsets) = time_ms.and_then(|time_ms| TimeOffsets::of_message(time_ms, now_ms)) else { continue };
-            if previous.replace((key, offsets)) != Some((key, offsets))
-                && let Some(topic) = self.topics.get(key)
-            {
-                staged.add_time_offsets(&topic, offsets);
-            }
+            let newest_record = &mut staged.topic_update(topic).records.newest_record;
+            *newest_record = last_id.max(*newest_record);
         }
     }
 
@@ -216,12 +217,15 @@ impl Ledger {
         slot: Slot,
         body: Bytes,
         held: Option<&HeldMetadata>,
+        record: Option<RecordRef>,
     ) {
         let has_consumers = staged.has_active_consumers(&topic);
+        let arrival_ms = staged.wall_ms;
         let update = staged.topic_update(&topic);
+        let record = record.filter(|_| held.is_none()).and_then(|record| update.records.add(record, arrival_ms));
         // Parked consumers miss a held message only when it is released.
         update.messages += u64::from(held.is_none() || !has_consumers);
-        if has_consumers {
+        if has_consumers && !(record.is_some() && update.records.is_bypassed_by_all) {
             update.bytes += body.len() as u64;
             let id = self.next_id + staged.appended.len() as u64;
             let held_json = held.map(HeldMetadata::to_json);
@@ -231,9 +235,11 @@ impl Ledger {
                 slot,
                 body: body.clone(),
                 held: held_json,
+                record,
             });
             let held = held.map(HeldMetadata::state);
-            staged.appended.push(AppendedMessage { topic, id, slot, body, held, deferred_since: None });
+            let is_refillable = record.is_some();
+            staged.appended.push(AppendedMessage { topic, id, slot, body, held, is_refillable, deferred_since: None });
         } else if held.is_none() && self.topics.watchers().is_watched(topic.key()) {
             staged.unconsumed.push((topic.key().clone(), body));
         }
@@ -244,22 +250,13 @@ impl Ledger {
     pub(crate) fn release(&mut self, topic: &Arc<Topic>, releases: Vec<HeldRelease>) -> StagedBatch {
         let mut staged = self.stage();
         let mut released = Vec::with_capacity(releases.len());
-        // A released message is queued anew, and so is late by the time for which it was held.
-        let held_since_ms =
-            releases.iter().map(|release| release.id).min().and_then(|id| self.topics.times().time_of(id));
-        let now_ms = staged.transaction.now_ms;
-        let delay_ms = now_ms - held_since_ms.unwrap_or(now_ms).min(now_ms);
-        let wall_ms = self.topics.wall_ms();
-        if let Some(offsets) = TimeOffsets::of_message(wall_ms - delay_ms, wall_ms) {
-            staged.add_time_offsets(topic, offsets);
-        }
-        for HeldRelease { id, body, held } in releases {
+        for HeldRelease { id, body, held, record } in releases {
             let Some(slot) = topic.log().held.get(id).map(|entry| entry.slot) else { continue };
             if released.last() != Some(&id) {
                 released.push(id);
             }
             if let Some(body) = body {
-                self.stage_message(&mut staged, topic.clone(), slot, body, held.as_ref());
+                self.stage_message(&mut staged, topic.clone(), slot, body, held.as_ref(), record);
             }
         }
         if !released.is_empty() {
@@ -289,6 +286,7 @@ impl Ledger {
     fn shrink_oversized(&mut self, staged: &mut StagedBatch) {
         self.is_shrinking = false;
         for topic in std::mem::take(&mut self.shared_quota.oversized) {
+            self.check_fill(&topic);
             let plan = quota_enforcement::plan_reclaim(&topic.log(), staged.topic_updates.get(&topic.id), 0);
             let Ok(plan) = plan else { continue };
             if plan != ReclaimPlan::default() {
@@ -301,7 +299,10 @@ impl Ledger {
 
     fn finish_batch(&self, staged: &mut StagedBatch) {
         let now_ms = staged.transaction.now_ms;
-        staged.seal(&self.topics, self.next_id + staged.appended.len() as u64);
+        let after_appended = self.next_id + staged.appended.len() as u64;
+        staged.seal_bypasses(&self.topics, after_appended, self.newest_record_after(staged));
+        staged.seal(&self.topics, after_appended);
+        staged.transaction.statements.extend(staged.names_next_id.then(|| id_watermark_statement(after_appended)));
         staged.transaction.statements.extend(staged.gap_id.map(|id| id_watermark_statement(id + 1)));
         let mut next_id = self.next_id + staged.id_count();
         for batch in &staged.replay_batches {
@@ -316,10 +317,17 @@ impl Ledger {
         staged.clock_checkpoint = checkpoint;
     }
 
+    fn newest_record_after(&self, staged: &StagedBatch) -> u64 {
+        let Transaction { measurements, events, .. } = &staged.transaction;
+        let queued = staged.topic_updates.values().map(|update| update.records.newest_record);
+        measurements.iter().chain(events).map(|row| row.id).chain(queued).fold(self.newest_record, u64::max)
+    }
+
     /// Applies a committed batch to memory and wakes the consumers.
     pub(crate) fn apply(&mut self, staged: StagedBatch) {
         self.notify_watchers(&staged);
         self.next_id += staged.id_count();
+        self.newest_record = self.newest_record_after(&staged);
         self.shared_quota.record_growth(staged.transaction.row_bytes());
         for (missed, rejection) in staged.reports {
             missed.push(rejection);
@@ -343,9 +351,10 @@ impl Ledger {
             self.record_dropped_deliveries(&consumer_update, &mut log);
             self.garbage.extend(consumer_update.apply(&mut log, below).drain());
         }
-        for update in staged.topic_updates.into_values() {
+        for update in staged.topic_updates.values() {
             update.topic.delete_below(update.deleted_below(), update.held_deleted_below());
             let mut log = update.topic.log();
+            log.newest_record = update.records.newest_record;
             let consumers = log.consumers.len() as u64;
             let parked = log.parked_count as u64;
             log.drops.record(MissReason::Parked, update.messages * parked);
@@ -356,16 +365,20 @@ impl Ledger {
         }
         append_to_topics(&staged.appended);
         for batch in staged.replay_batches {
-            batch.receiver.offer(self.next_id, &batch.messages);
+            batch.receiver.offer((self.next_id..).zip(batch.messages.iter().cloned()));
             self.next_id += batch.id_count();
         }
-        for (topic, offsets) in staged.time_offsets.into_values() {
-            topic.log().time_offsets = offsets;
+        for update in staged.bypass_updates.into_values() {
+            let trimmed = (!update.moved.is_empty()).then(|| update.topic.clone());
+            update.apply(&self.topics);
+            trimmed.inspect(|topic| self.check_fill(topic));
         }
-        for (topic, name, period) in staged.missed_periods {
+        for update in staged.topic_updates.values().filter(|update| update.bytes > 0) {
+            self.check_fill(&update.topic);
+        }
+        for (topic, name) in staged.dropping_consumers {
             if let Some(consumer) = topic.log().consumers.get_mut(&name) {
-                // The receiver may have added a period of its own since this one was staged.
-                consumer.missed_period = Some(period.including(consumer.missed_period));
+                consumer.request_refill(&self.topics);
             }
         }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
@@ -390,6 +403,7 @@ impl Ledger {
     pub(crate) fn roll_back(&mut self, staged: StagedBatch) {
         self.garbage.extend(staged.garbage);
         staged.consumer_updates.into_values().for_each(ConsumerUpdate::roll_back);
+        staged.bypass_updates.into_values().for_each(BypassUpdate::roll_back);
     }
 
     /// Stores and activates settings. Lowering a quota does not delete messages.
@@ -428,13 +442,23 @@ fn append_to_topics(appended: &[AppendedMessage]) {
 
 /// Returns the id of the newest message that is not held.
 fn append_to_log(log: &mut TopicLog, messages: &[AppendedMessage], now: Instant) -> Option<u64> {
-    let refs = u16::try_from(log.consumers.len() - log.parked_count).unwrap_or(u16::MAX);
+    let active = log.consumers.len() - log.parked_count;
+    let refillable_bytes: u64 =
+        messages.iter().filter(|message| message.is_refillable).map(|message| message.body.len() as u64).sum();
+    let mut bypassing = 0;
+    if refillable_bytes > 0 {
+        for consumer in log.consumers.values_mut().filter(|consumer| !consumer.parked && consumer.bypass.is_open()) {
+            consumer.done_bytes += refillable_bytes;
+            bypassing += 1;
+        }
+    }
     for message in messages {
-        let AppendedMessage { id, slot, held, .. } = *message;
+        let AppendedMessage { id, slot, held, is_refillable, .. } = *message;
+        let refs = if is_refillable { active - bypassing } else { active };
         let len = body_len(&message.body);
         match held {
             Some(state) => log.push_held(HeldEntry { id, len, slot, state }),
-            None => log.push(TopicEntry { id, len, refs, slot }),
+            None => log.push(TopicEntry::new(id, len, slot, is_refillable).with_refs(refs)),
         }
     }
     let deliverable = || messages.iter().filter(|message| message.held.is_none());

@@ -3,7 +3,7 @@
 use super::Ledger;
 use crate::backlog::consumer_state::ConsumerState;
 use crate::backlog::staged_batch::ConsumerUpdate;
-use crate::backlog::topic_log::{TopicLog, entries_between};
+use crate::backlog::topic_log::TopicLog;
 
 impl Ledger {
     /// Remembers the claimed messages that a committed update drops, and retracts the loss of those that are
@@ -13,14 +13,16 @@ impl Ledger {
             return;
         }
         let TopicLog { entries, consumers, .. } = log;
-        let Some(ConsumerState { cursor, connected: Some(connected), .. }) = consumers.get_mut(&update.consumer) else {
+        let Some(ConsumerState { cursor, bypass, connected: Some(connected), .. }) =
+            consumers.get_mut(&update.consumer)
+        else {
             return;
         };
         let mut committed_acks = update.acknowledged.clone();
         committed_acks.sort_unstable();
         for missed in &update.missed {
             let dropped =
-                entries_between(entries, missed.first_id, missed.last_id + 1).map(|entry| (entry.id, entry.slot));
+                bypass.queued(entries, missed.first_id, missed.last_id + 1).map(|entry| (entry.id, entry.slot));
             let counted =
                 dropped.filter(|(id, slot)| cursor.needs(*id, *slot) && committed_acks.binary_search(id).is_err());
             let acknowledged = connected.dropped.record(counted, &connected.group, missed.reason);

@@ -1,6 +1,6 @@
 //! Loads the topics, the consumers and the ids of stored messages at startup.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
@@ -14,10 +14,9 @@ use super::{BacklogLimits, Ledger};
 use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::backlog::held_messages::HeldEntry;
 use crate::backlog::held_metadata::{HeldMetadata, HoldState};
-use crate::backlog::missed_period::MissedPeriod;
+use crate::backlog::history_gap::{GapKind, HistoryGap};
 use crate::backlog::paged_list::{PageFile, PagedList};
 use crate::backlog::shared_quota::SharedQuota;
-use crate::backlog::time_offsets::TimeOffsets;
 use crate::backlog::topic::Topic;
 use crate::backlog::topic_key::TopicKey;
 use crate::backlog::topic_log::TopicEntry;
@@ -42,8 +41,13 @@ impl Ledger {
             let page_file = PageFile::new(write_connection.directory().into());
             let topics = TopicRegistry::new(registry, clock, page_file.clone());
             topics.losses().load(write_connection).await?;
-            let topics_by_row_id = load_topics(write_connection, &topics).await?;
-            let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id, topics.wall_ms()).await?;
+            // Every later record gets a higher id.
+            let newest_record: u64 = sqlx::query_scalar("SELECT v - 1 FROM meta WHERE k = 'object_id'")
+                .fetch_one(write_connection.connection())
+                .await?;
+            let topics_by_row_id = load_topics(write_connection, &topics, newest_record).await?;
+            let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
+            load_history_gaps(write_connection, &topics_by_row_id).await?;
             let mut garbage = PagedList::new(Some(page_file));
             next_id_floor =
                 next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
@@ -65,8 +69,11 @@ impl Ledger {
                 may_expire: true,
                 shared_quota: SharedQuota::new(limits.yields_to_history),
                 is_shrinking: false,
+                overfull: BTreeMap::new(),
+                newest_record,
             };
             ledger.update_shared_quota(write_connection);
+            topics_by_row_id.values().for_each(|topic| ledger.check_fill(topic));
             Ok(ledger)
         })
     }
@@ -75,8 +82,9 @@ impl Ledger {
 async fn load_topics(
     write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
+    newest_record: u64,
 ) -> Result<FastHashMap<i64, Arc<Topic>>, StoreError> {
-    let sql = "SELECT id, tenant, name, behind, ahead, offsets_until FROM topic";
+    let sql = "SELECT id, tenant, name FROM topic";
     let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
     let mut topics_by_row_id = FastHashMap::default();
     for row in rows {
@@ -84,8 +92,7 @@ async fn load_topics(
         let key = TopicKey { tenant, name, non_persistent: false };
         let policy = topics.configured_policy(&key);
         let topic = Arc::new(Topic::new(row.try_get(0)?, Arc::new(key), policy));
-        topic.log().time_offsets =
-            TimeOffsets { behind_ms: row.try_get(3)?, ahead_ms: row.try_get(4)?, until_ms: row.try_get(5)? };
+        topic.log().newest_record = newest_record;
         topics_by_row_id.insert(topic.id, topic.clone());
         topics.insert(topic);
     }
@@ -96,9 +103,8 @@ async fn load_topics(
 async fn load_consumers(
     write_connection: &mut WriteConnection,
     topics: &FastHashMap<i64, Arc<Topic>>,
-    now_ms: i64,
 ) -> Result<u64, StoreError> {
-    let sql = "SELECT id, topic, name, hi, holes, settled, parked, missed_from, missed_to, lagging
+    let sql = "SELECT id, topic, name, hi, holes, settled, parked, bypass, lagging
                FROM consumer JOIN cursor ON consumer = id";
     let rows = sqlx::query(sql).fetch_all(write_connection.connection()).await?;
     let mut next_id_floor = 0;
@@ -116,7 +122,10 @@ async fn load_consumers(
         let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
         consumer.stats.last_ack_ms = row.try_get(5)?;
         consumer.parked = row.try_get(6)?;
-        consumer.missed_period = MissedPeriod::from_stored(row.try_get(7)?, row.try_get(8)?, now_ms);
+        if let Some(json) = row.try_get::<Option<&str>, _>(7)? {
+            consumer.bypass = serde_json::from_str(json).map_err(|error| StoreError::Database(error.into()))?;
+            consumer.wants_refill = consumer.bypass.is_open();
+        }
         log.parked_count += usize::from(consumer.parked);
     }
     for (topic, name, id, gap) in gap_messages::load(write_connection).await? {
@@ -126,6 +135,31 @@ async fn load_consumers(
         }
     }
     Ok(next_id_floor)
+}
+
+/// Loads what the consumers have to get from history.
+async fn load_history_gaps(
+    write_connection: &mut WriteConnection,
+    topics: &FastHashMap<i64, Arc<Topic>>,
+) -> Result<(), StoreError> {
+    let sql = "SELECT topic, name, consumer, kind, sum(messages), min(first), max(last)
+               FROM history_gap JOIN consumer ON consumer.id = history_gap.consumer GROUP BY consumer, kind";
+    let rows: Vec<(i64, String, u64, String, u64, i64, i64)> =
+        sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
+    for (topic, name, id, kind, messages, first_ms, last_ms) in rows {
+        let Some(topic) = topics.get(&topic) else { continue };
+        let is_queue = kind == GapKind::Queue.as_str();
+        let growing =
+            if is_queue { GapKind::Queue.load(write_connection.connection(), id, 0..=0, 1).await? } else { None };
+        let mut log = topic.log();
+        let Some(consumer) = log.consumers.get_mut(&*name) else { continue };
+        consumer.wants_refill = true;
+        if is_queue {
+            consumer.bypass.growing = growing.map(|(gap, _)| gap).unwrap_or_default();
+            consumer.bypass.remaining = HistoryGap { messages, arrivals: first_ms..=last_ms, ..HistoryGap::default() };
+        }
+    }
+    Ok(())
 }
 
 /// Loads the message ids and counts their references. Unreferenced messages become garbage. Returns the highest id plus
@@ -138,22 +172,23 @@ async fn load_messages(
 ) -> Result<u64, StoreError> {
     let held = load_held(write_connection).await?;
     let mut last_id = 0u64;
-    write_connection.scan_messages(|MessageSummary { id, topic, time_ms, len, slot }| {
+    write_connection.scan_messages(|MessageSummary { id, topic, time_ms, len, slot, has_record }| {
+        let entry = TopicEntry::new(id, len, slot, has_record);
         last_id = id;
         let Some(topic) = topics_by_row_id.get(&topic) else { return garbage.push_back(id) };
         let mut log = topic.log();
         if let Some(state) = held.get(&id) {
             log.push_held(HeldEntry { id, len, slot, state: *state });
-        } else if log.consumers.values().any(|consumer| consumer.needs(id, slot)) {
+        } else if log.consumers.values().any(|consumer| consumer.needs(&entry)) {
             let mut refs = 0;
             for consumer in log.consumers.values_mut() {
-                if consumer.needs(id, slot) {
+                if consumer.needs(&entry) {
                     refs += 1;
                 } else {
                     consumer.done_bytes += u64::from(len);
                 }
             }
-            log.push(TopicEntry { id, len, refs, slot });
+            log.push(entry.with_refs(refs));
         } else {
             return garbage.push_back(id);
         }

@@ -118,6 +118,10 @@ pub(crate) struct ConsumerGroup {
     open: IdMap<OpenMessage>,
     /// The number of messages that were claimed so far.
     claim_count: u64,
+    /// No message from this id on has been claimed.
+    claimed_below: u64,
+    /// No message from this id on may be claimed for now.
+    withheld_from: Option<u64>,
     /// The messages that wait for their retry.
     delayed: BTreeSet<u64>,
     /// The messages below this id are discarded, also the unread ones that the topic keeps for other consumers.
@@ -176,6 +180,8 @@ impl ConsumerGroup {
             peak_members: 0,
             open: IdMap::new(),
             claim_count: 0,
+            claimed_below: 0,
+            withheld_from: None,
             delayed: BTreeSet::new(),
             discarded_below: 0,
             in_flight_slots: FastHashMap::default(),
@@ -231,6 +237,21 @@ impl ConsumerGroup {
     /// have no other unacknowledged messages below [`ConsumerGroup::next_id`].
     pub(crate) fn open_messages(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         self.open.iter().map(|(id, open)| (id, open.len))
+    }
+
+    /// No message from this id on has been sent to a member.
+    pub(crate) fn claimed_below(&self) -> u64 {
+        self.claimed_below
+    }
+
+    /// Keeps the members from claiming the messages from an id on, or ends that. Returns the previous id.
+    pub(crate) fn withhold_from(&mut self, first_id: Option<u64>) -> Option<u64> {
+        std::mem::replace(&mut self.withheld_from, first_id)
+    }
+
+    /// The slots with a message that waits for its retry.
+    pub(crate) fn delayed_slots(&self) -> impl Iterator<Item = Slot> {
+        self.delayed.iter().filter_map(|id| Some(self.open.get(*id)?.slot))
     }
 
     pub(crate) fn in_flight_count(&self, member: MemberId) -> usize {
@@ -317,6 +338,7 @@ impl ConsumerGroup {
         let Some(Member { ready, in_flight, .. }) = self.members.get_mut(&member) else { return claimed };
         while claimed.len() < max_messages
             && let Some((id, ())) = ready.first()
+            && self.withheld_from.is_none_or(|first_id| id < first_id)
         {
             let open = self.open.get_mut(id).expect("invariant: ready messages are open");
             if !claimed.is_empty() && budget < open.len as usize {
@@ -327,6 +349,7 @@ impl ConsumerGroup {
             open.delivered_to = Some(member);
             open.claim_number = self.claim_count;
             self.claim_count += 1;
+            self.claimed_below = self.claimed_below.max(id + 1);
             *in_flight += 1;
             if self.kind == ConsumerKind::Shared {
                 self.in_flight_slots

@@ -153,10 +153,24 @@ impl CommitLoop {
             } else if cleanup.is_some_and(|due| due <= now) {
                 let deleted = self.try_commit(&[]).await;
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
+                self.trim_topics().await;
             } else if maintenance.is_some_and(|due| due <= now) {
                 self.run_idle_maintenance().await;
             }
         }
+    }
+
+    /// Frees space in the full topics that refill from history. After an error, their next messages cause another try.
+    pub(super) async fn trim_topics(&mut self) {
+        let trimmed = match self.ledger.stage_trimming(&mut self.write_connection).await {
+            Ok(None) => return,
+            Ok(Some(staged)) => {
+                fault_points::point("trim-staged");
+                self.commit_staged(staged, &[], 0).await
+            }
+            Err(error) => Err(error),
+        };
+        self.warn_on_error(trimmed, "cannot free space in a full queue");
     }
 
     /// A gateway that is not ready may get no requests, and rules then act from memory. So no commit might reveal that

@@ -124,6 +124,7 @@ impl CommitLoop {
                 }
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
             }
+            self.trim_topics().await;
         }
         self.write_connection.close().await
     }
@@ -373,6 +374,10 @@ impl CommitLoop {
                     staged.mark_deferred(messages_before, since.into_std());
                 }
                 staged.replay_batches.extend(change.replayed.as_deref().cloned());
+                staged.gap_steps.extend(change.gap_step.as_deref().cloned());
+                if let Some(last) = change.measurements.last().filter(|_| change.is_unforwarded) {
+                    self.ledger.skip_records(staged, &last.tenant, last.id);
+                }
                 let transaction = &mut staged.transaction;
                 // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
                 if change.has_rows() || transaction.messages.len() > messages_before {

@@ -36,7 +36,8 @@ impl SiteLink {
         let has_dropped =
             dropped != compared.dropped && compared.time.is_none_or(|time| time.elapsed() >= self.heartbeat());
         let has_had_outage = self.has_had_outage.swap(false, Ordering::Relaxed);
-        let has_backlog = self.receiver().is_some_and(|receiver| receiver.next_waiting_id().is_some());
+        let has_backlog =
+            self.receiver().is_some_and(|receiver| receiver.next_waiting_id().is_some() || receiver.is_bypassed());
         let is_behind = has_had_outage && (has_backlog || dropped != compared.dropped);
         // The centre would take the next readings for older ones than its current values.
         let now_ms = self.app.clock.now_ms();
@@ -50,10 +51,15 @@ impl SiteLink {
         let request = LinkRequest::Resume { instance: self.instance, output: wire_id(&output) };
         let resumption: Resumption = parse_response(&self.client.send(&request).await?)?;
         let epoch = self.client.epoch();
-        self.find_loss(&resumption, output.created_ms).await?;
+        let repair = self.find_repair(&resumption, output.created_ms, compared.record).await?;
         self.compare_alarms().await?;
         self.compare_values().await?;
-        *compared = ComparedState { epoch, dropped, time: Some(tokio::time::Instant::now()), latest_clock_ms: now_ms };
+        if let Some(repair) = repair {
+            self.repair(repair).await?;
+        }
+        let record = resumption.checkpoint.map(|checkpoint| checkpoint.record);
+        *compared =
+            ComparedState { epoch, dropped, record, time: Some(tokio::time::Instant::now()), latest_clock_ms: now_ms };
         Ok(())
     }
 }

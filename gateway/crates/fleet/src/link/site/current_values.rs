@@ -151,6 +151,7 @@ impl SiteLink {
             kind: Some(STATES.into()),
             time: body.time.clone().into(),
             body: to_json(&fields).into(),
+            record: None,
         };
         let notifications = vec![(self.output, Arc::new(message))];
         PipelineRequest { notifications, ..ProcessingOptions::skipping_full_topics().into_request() }

@@ -10,7 +10,6 @@ use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
 use tidegate_core::devices::settings::DeviceSettings;
-use tidegate_core::replay::Replays;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::transport::OutgoingMessage;
 
@@ -56,7 +55,7 @@ impl SiteLink {
         (is_data && (self.options.sends_series || !is_series())) || message.is_test()
     }
 
-    pub(super) async fn send_data(&self, mut batch: Vec<OutgoingMessage>) -> Result<(), ClientFailure> {
+    pub(super) async fn send_data(&self, batch: Vec<OutgoingMessage>) -> Result<(), ClientFailure> {
         if batch.iter().all(OutgoingMessage::is_test) {
             // A test only logs in.
             return self.client.ping().await;
@@ -66,14 +65,10 @@ impl SiteLink {
         let output = wire_id(&output);
         for _ in 0..MAX_ATTEMPTS {
             let _compared = self.compare_if_needed().await?;
-            if !self.client.can_compare() {
-                // An older centre would take them for live data. The gap stays on record.
-                batch.retain(|message| !message.is_replayed());
-            }
             let items = self.to_items(&batch).await?;
             let last_id = items.last().map_or(0, |item| item.id);
             let can_wait = is_relaxed && !self.has_work_behind(last_id);
-            let checkpoint = self.checkpoint(&batch, last_id).filter(|_| self.client.can_compare());
+            let checkpoint = self.checkpoint(&batch, last_id).await.filter(|_| self.client.can_compare());
             let sent = self.client.try_send(&LinkRequest::Data { output, items, can_wait, checkpoint }).await;
             if sent.as_ref().is_err_and(|failure| {
                 matches!(failure.kind, ClientFailureKind::Timeout | ClientFailureKind::Unreachable)
@@ -99,7 +94,7 @@ impl SiteLink {
     fn has_work_behind(&self, id: u64) -> bool {
         self.delivered.receiver_count() > 0
             || self.queue().is_none_or(|queue| queue.newest_id() != id)
-            || self.receiver().is_some_and(|receiver| Replays::is_running(&self.app, &receiver))
+            || self.receiver().is_some_and(|receiver| receiver.pending_count() > 0)
     }
 
     async fn to_items(&self, batch: &[OutgoingMessage]) -> Result<Vec<DataItem>, ClientFailure> {
@@ -121,11 +116,14 @@ impl SiteLink {
                 body = with_units(&body, &settings);
             }
             let body = RawValue::from_string(body).map_err(|_| invalid())?;
+            // A centre that does not know replayed messages must not take them for live data either.
+            let is_old = message.is_replayed() && !self.client.can_compare();
+            let waited_ms = if is_old { u64::MAX } else { self.app.topics.message_age_ms(id) };
             items.push(DataItem {
                 id,
                 is_replayed: is_history(message),
                 key: if api == Api::Alarms { key_of_message(&message.body) } else { None },
-                waited_seconds: (self.app.topics.message_age_ms(id) / 1000).try_into().unwrap_or(u32::MAX),
+                waited_seconds: (waited_ms / 1000).try_into().unwrap_or(u32::MAX),
                 ..self.new_item(device, address.clone(), api, body)
             });
         }

@@ -108,7 +108,7 @@ impl BatchTransport for LinkTransport {
                 link.describe_devices(),
                 link.send_reports(),
                 link.follow_alarms(),
-                link.fill_gaps()
+                link.follow_drops()
             );
         })
     }

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_core::App;
 use tidegate_core::alarms::alarm::Alarm;
-use tidegate_engine::backlog::{ReplayReceiver, Topic};
+use tidegate_engine::backlog::{ReplayKind, ReplayReceiver, Topic};
 use tidegate_engine::output::formats::tidegate::{LinkOptions, LinkSpec};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
@@ -63,6 +63,8 @@ pub(super) struct ComparedState {
     pub(super) epoch: Option<u64>,
     /// How many messages the queue had dropped.
     pub(super) dropped: u64,
+    /// The newest record that the centre had.
+    pub(super) record: Option<u64>,
     /// When it began, by the monotonic clock.
     pub(super) time: Option<tokio::time::Instant>,
     /// The highest wall-clock time since this comparison. A lower one shows that the clock was set back.
@@ -137,6 +139,7 @@ impl SiteLink {
     pub(super) fn receiver(&self) -> Option<ReplayReceiver> {
         let output = self.app.outputs.get(&self.tenant, self.output)?;
         ReplayReceiver::find(&self.app.topics, &output.topic, &output.consumer)
+            .map(|receiver| receiver.with_kind(ReplayKind::Refill))
     }
 
     /// Whether the output's fields `device` and `series` let the centre see and set this device.

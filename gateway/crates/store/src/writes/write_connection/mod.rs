@@ -362,13 +362,15 @@ impl WriteConnection {
     /// for the start.
     pub fn scan_messages(&self, mut visit: impl FnMut(MessageSummary)) -> Result<(), StoreError> {
         // Fetching a column costs more than computing one.
-        let sql = "SELECT id, topic, ts, (length(body) << 16) | slot FROM msg ORDER BY id";
+        let sql =
+            "SELECT id, topic, ts, (length(body) << 17) | ((record IS NOT NULL) << 16) | slot FROM msg ORDER BY id";
         let mut statement = self.direct_connection.prepare(sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let (id, topic, time_ms, packed): (i64, i64, i64, i64) = row.try_into()?;
-            let len = u32::try_from(packed >> 16).unwrap_or(u32::MAX);
-            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot: (packed & 0xffff) as u16 });
+            let len = u32::try_from(packed >> 17).unwrap_or(u32::MAX);
+            let (slot, has_record) = ((packed & 0xffff) as u16, packed & (1 << 16) != 0);
+            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot, has_record });
         }
         Ok(())
     }

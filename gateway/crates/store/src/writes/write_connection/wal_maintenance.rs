@@ -246,7 +246,7 @@ mod tests {
 
     async fn write_pages(writer: &mut WriteConnection, ids: Range<u64>) {
         let body = Bytes::from(vec![b'x'; 4000]);
-        let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None });
+        let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None, record: None });
         writer.commit(&Transaction { messages: messages.collect(), ..Transaction::default() }).await.unwrap();
     }
 
