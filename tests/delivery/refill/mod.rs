@@ -84,7 +84,7 @@ async fn an_absent_consumer_gets_everything_in_order_and_costs_the_other_one_not
     gateway.post("/alarm/alarms", &alarm(&pump, "fire", "MAJOR")).await.expect(201);
     gateway.restart().await;
 
-    let me = gateway.get(&format!("{QUEUE}/consumers")).await.expect(200).json()["consumers"][0].take();
+    let me = gateway.get(QUEUE).await.expect(200).json()["consumers"][0].take();
     let queued = me["messages"].as_u64().unwrap() - 1;
     assert!(queued < 12 && me["catchingUp"]["messages"] == 100 - queued, "{me}");
     let status = gateway.wait_for_status("replays", "behind").await;
@@ -216,7 +216,7 @@ async fn windows_that_timers_have_closed_are_refilled_once() {
         // The timer sleeps in real time, and a request makes the pipeline look at the clock.
         gateway.post("/alarm/alarms", &alarm(&pump, "tick", "MINOR")).await.expect(201);
         eventually("the window has closed", async || {
-            let me = gateway.get(&format!("{QUEUE}/consumers")).await.expect(200).json()["consumers"][0].take();
+            let me = gateway.get(QUEUE).await.expect(200).json()["consumers"][0].take();
             let total = me["messages"].as_i64().unwrap() + me["catchingUp"]["messages"].as_i64().unwrap_or(0);
             (total == minute + 1).then_some(())
         })
@@ -236,7 +236,7 @@ async fn what_history_no_longer_has_is_counted_and_the_consumer_continues() {
     subscribe(&gateway, "--apis measurements").await;
     connect(&gateway, "hot", "").await.close().await;
     post_levels(&gateway, &pump, 0..30).await;
-    wait_for_json(&gateway, &format!("{QUEUE}/consumers"), "/consumers/0/catchingUp", &json!({})).await;
+    wait_for_json(&gateway, QUEUE, "/consumers/0/catchingUp", &json!({})).await;
     post_levels(&gateway, &valve, 100..107).await;
     gateway.delete(&format!("{MEASUREMENTS}?source={valve}")).await.expect(204);
     let mut client = connect(&gateway, "hot", "").await;
