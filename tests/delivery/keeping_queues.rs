@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::losses::wait_for_losses;
 use super::named_subscriptions::succeed;
 use super::plain_consumers::{connect, named_device, reply};
 use crate::compatibility::ngsi::PUSH_CONFIG;
@@ -36,16 +37,15 @@ async fn queue_ballast(gateway: &Gateway, device: &str, kind: &str, count: u64) 
 }
 
 #[tokio::test]
-async fn only_cumulocitys_queues_commands_and_explicit_times_to_live_expire() {
+async fn only_cumulocitys_queues_and_explicit_times_to_live_expire() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
     let mut gateway = clock.gateway().config(PUSH_CONFIG).start().await;
     let mut endpoint = MockEndpoint::start().await;
     let pump = named_device(&gateway, "pump").await;
     succeed(&gateway, &format!("output create hook --uri {} --format raw --disabled", endpoint.url("/")));
     succeed(&gateway, "subscription create ours");
-    let commands = json!({"device": "pump", "apis": ["measurements", "operations"]});
     let site = json!({
-        "subscriptions": {"file": {"apis": ["measurements"]}, "brief": {"apis": ["measurements"]}, "commands": commands},
+        "subscriptions": {"file": {"apis": ["measurements"]}, "brief": {"apis": ["measurements"]}},
         "topics": {"brief": {"ttlSeconds": 3_600}},
     });
     gateway.put(SITE, &site).await.expect(200);
@@ -55,7 +55,7 @@ async fn only_cumulocitys_queues_commands_and_explicit_times_to_live_expire() {
     gateway.delete(&queue_path("ours")).await.expect(204);
     gateway.measure(&pump, "t", 1).await;
     gateway.restart().await;
-    let expiring = ["foreign", "brief", "commands"];
+    let expiring = ["foreign", "brief"];
     for name in expiring {
         assert_eq!(message_count(&gateway, name).await, 1, "{name}");
     }
@@ -77,6 +77,43 @@ async fn only_cumulocitys_queues_commands_and_explicit_times_to_live_expire() {
     assert_eq!(value_of(&endpoint.next().await.json()), 1);
     // The first consumer learns what it has missed before it connected.
     assert_eq!(connect(&gateway, "brief", "").await.next_json().await.unwrap()["api"], "gap");
+}
+
+#[tokio::test]
+async fn a_command_expires_between_readings_that_stay() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().start().await;
+    let pump = named_device(&gateway, "pump").await;
+    let command = async |gateway: &Gateway, text: &str| {
+        let operation = json!({"deviceId": pump, "c8y_Command": {"text": text}});
+        gateway.post("/devicecontrol/operations", &operation).await.expect(201);
+    };
+    succeed(&gateway, "subscription create all --device pump --apis *");
+    gateway.measure(&pump, "t", 1).await;
+    command(&gateway, "before the restart").await;
+    gateway.restart().await;
+    gateway.measure(&pump, "t", 2).await;
+    command(&gateway, "after the restart").await;
+    // The first reading is in flight, and the other messages wait behind it.
+    let mut client = connect(&gateway, "all", "").await;
+    let mut message = client.next_json().await.unwrap();
+    clock.advance(30 * HOUR_MS);
+    command(&gateway, "fresh").await;
+    clock.advance(7 * HOUR_MS);
+    wait_for_losses(&gateway, json!([["me", "expired", 2]])).await;
+
+    let mut received = Vec::new();
+    while message["api"] != "operations" {
+        reply(&mut client, "ack", &message).await;
+        if message["api"] == "measurements" {
+            received.push(value_of(&message["body"]));
+        }
+        message = client.next_json().await.unwrap();
+    }
+    assert_eq!((received, &message["body"]["c8y_Command"]["text"]), (vec![1, 2], &json!("fresh")));
+    reply(&mut client, "ack", &message).await;
+    gateway.wait_for_backlog("all", "me", 0).await;
+    assert_eq!(queue(&gateway, "all").await["consumers"][0]["bytes"], 0);
 }
 
 #[tokio::test]

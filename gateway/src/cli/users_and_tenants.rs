@@ -432,7 +432,7 @@ async fn stored_tenants(tenants: &TenantTable<'_>) -> anyhow::Result<Vec<TenantS
 /// The gateway or directory that [`TargetArgs`] selects.
 pub(crate) enum ResolvedTarget {
     /// A running gateway, and the caller's tenant.
-    Gateway(GatewayClient, String),
+    Gateway(Box<GatewayClient>, String),
     /// The data directory of a gateway, which must be stopped.
     Directory(PathBuf),
 }
@@ -449,12 +449,12 @@ impl TargetArgs {
             return Ok(ResolvedTarget::Directory(self.data.clone().unwrap_or(data_dir::DEFAULT_DATA_DIR.into())));
         };
         let gateway = ClientArgs { url: url.clone(), user: self.user.clone(), ca: self.ca.clone() };
-        Ok(ResolvedTarget::Gateway(gateway.client()?, gateway.tenant().to_owned()))
+        Ok(ResolvedTarget::Gateway(Box::new(gateway.client()?), gateway.tenant().to_owned()))
     }
 
     async fn open(&self) -> anyhow::Result<OpenTarget> {
         Ok(match self.resolve()? {
-            ResolvedTarget::Gateway(client, tenant) => OpenTarget::Gateway(Box::new(client), tenant),
+            ResolvedTarget::Gateway(client, tenant) => OpenTarget::Gateway(client, tenant),
             ResolvedTarget::Directory(data) => {
                 OpenTarget::Directory(Box::new(OfflineStore::open(&data, self.config.as_deref()).await?))
             }

@@ -322,6 +322,7 @@ async fn overflow_is_reported_and_is_no_recovery_of_the_endpoint() {
     endpoint.set_default(MockReply::Status(503));
     let device = gateway.device("pump").await;
     let id = create(&gateway, &request(&endpoint, &json!({"quotaBytes": 1000}))).await;
+    gateway.put(QUEUE, &json!({"quotaBytes": 1000, "onFull": "evict-oldest"})).await.expect(200);
     gateway.measure(&device, "t", 1).await;
     endpoint.next().await;
     for value in 2..=12 {

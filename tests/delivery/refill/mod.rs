@@ -378,7 +378,7 @@ async fn alarms_are_dropped_only_when_they_alone_fill_the_queue_and_the_open_one
 async fn dead_letters_that_did_not_fit_follow_a_successful_retry() {
     let mut gateway = Gateway::with_config(&format!("{PUSH_SETTINGS}dead_letters = 3")).await;
     let mut endpoint = MockEndpoint::start().await;
-    endpoint.respond_with(|pushed| MockReply::Status(if level(&pushed.json()) % 2 == 0 { 204 } else { 422 }));
+    endpoint.respond_with(|pushed| MockReply::Status(if level(&pushed.json()).is_multiple_of(2) { 204 } else { 422 }));
     let pump = named_device(&gateway, "pump").await;
     succeed(&gateway, &format!("output create db --uri {} --format values", endpoint.url("/")));
     for levels in [0..11, 11..21] {

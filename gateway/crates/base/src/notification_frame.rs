@@ -56,6 +56,12 @@ pub fn encode_late_message(message: &Message, kind: &str, content_type: Option<&
     encode_with_headers(message, kind, &message.body, content_type, [LATE_HEADER, "\n"].concat())
 }
 
+/// Whether a stored frame carries an operation.
+#[must_use]
+pub fn is_command(stored: &[u8]) -> bool {
+    stored.split(|byte| *byte == b'/').nth(2) == Some(b"operations")
+}
+
 fn encode_with_headers(
     message: &Message,
     kind: &str,

@@ -186,7 +186,7 @@ pub(super) async fn start_components(
     let registry_limits =
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
-    let pending_subscriptions = activate_stored(&readers, &registry, &subscription_index, &routes, &topics).await?;
+    let pending_subscriptions = activate_stored(&readers, &registry, &subscription_index, &routes).await?;
     // A revision may be on trial. `revisions::resume_at_startup` finds that out.
     routes.keep_replaced_state(config.rollouts.accept_from.is_some());
     routes.load_states(&readers).await?;

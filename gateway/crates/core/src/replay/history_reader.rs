@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tidegate_base::message::{Message, RecordRef};
 use tidegate_base::process::background::give_way;
-use tidegate_base::reading::DiscreteValue;
 use tidegate_engine::pipeline::PastMessage;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::StoreError;
@@ -148,7 +147,7 @@ pub(super) fn to_messages(app: &App, caller: &Caller, records: &[Record]) -> Vec
     for of_time in records.chunk_by(|record, next| record.position.time_ms == next.position.time_ms) {
         let time_ms = of_time[0].position.time_ms;
         // By source: the values, and the record of the last one.
-        let mut states: HashMap<u64, (Vec<(&str, &DiscreteValue)>, Option<RecordRef>)> = HashMap::new();
+        let mut states = HashMap::<u64, (Vec<_>, Option<RecordRef>)>::new();
         let mut sources_with_states = Vec::new();
         let mut push = |message| messages.push(PastMessage { time_ms, message });
         for Record { position, source, data } in of_time {
@@ -201,6 +200,8 @@ fn event_message(app: &App, caller: &Caller, event: &Event, record: Option<Recor
 
 #[cfg(test)]
 mod tests {
+    use tidegate_base::reading::DiscreteValue;
+
     use super::*;
 
     /// `records` has pairs of time and source.

@@ -1,13 +1,11 @@
-//! What subscriptions do to their queues: they make them keep messages for the first consumer, and let commands expire.
+//! What subscriptions do to their queues: they make them keep messages for the first consumer.
 
 use std::sync::Arc;
 
 use tidegate_engine::backlog::{FIRST_CONSUMER, QueueOrigin, TopicKey};
 use tidegate_engine::writer::WriteError;
 
-use super::subscription::Subscription;
 use crate::App;
-use crate::api::Api;
 
 /// Makes the queue of a new subscription keep its messages. Cumulocity's queues start with their first consumer, and an
 /// output's own queue starts with the output.
@@ -28,17 +26,4 @@ pub async fn remove_orphaned(app: &App) {
             tracing::warn!(%error, queue = %queue.name, "cannot remove an unused queue; the next start tries again");
         }
     }
-}
-
-/// Call this after a subscription of the queue has been created or updated. A deletion leaves the commands in the
-/// queue, so they must still expire.
-pub(super) fn update_expiry(app: &App, queue: &Arc<TopicKey>) {
-    let feeds_commands =
-        |subscription: &Subscription| *subscription.subscription == *queue.name && selects_commands(subscription);
-    app.topics.set_carries_commands(queue, !app.subscription_index.list(&queue.tenant, feeds_commands).is_empty());
-}
-
-/// Whether the subscription names the API of operations.
-pub(super) fn selects_commands(subscription: &Subscription) -> bool {
-    subscription.apis.iter().flatten().any(|api| api == Api::Operations.as_str())
 }

@@ -9,12 +9,10 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
 use sqlx::Row as _;
 use tidegate_base::message::Tenant;
-use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::plugin_registry::PluginRegistry;
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 
-use super::queues::selects_commands;
 use super::subscription::Subscription;
 use super::subscription_index::SubscriptionIndex;
 use super::subscription_plugins::build_route;
@@ -30,7 +28,6 @@ pub async fn activate_stored(
     registry: &PluginRegistry,
     index: &SubscriptionIndex,
     routes: &RoutingTable,
-    topics: &TopicRegistry,
 ) -> anyhow::Result<Vec<(Tenant, u64)>> {
     let rows = sqlx::query("SELECT tenant, body FROM subscription ORDER BY id").fetch_all(store).await?;
     let mut pending = Vec::new();
@@ -42,9 +39,6 @@ pub async fn activate_stored(
         }
         let loader = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
         let route = build_route(loader, &subscription, extension).await?;
-        if selects_commands(&subscription) {
-            topics.set_carries_commands(&route.topic, true);
-        }
         routes.insert(route);
         index.insert(&tenant, subscription);
     }

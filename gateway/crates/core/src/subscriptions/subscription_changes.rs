@@ -118,7 +118,6 @@ pub fn create<'a>(
         let created = (subscription.clone(), route.extension.clone());
         let includes_states = subscription.include_states;
         app.activate_subscription(subscription, route);
-        queues::update_expiry(app, &queue);
         if includes_states {
             app.subscription_index.resend_states(tenant);
         }
@@ -155,7 +154,6 @@ pub fn update<'a>(
             }
         });
         app.pipeline.change_route(RouteChange { route, statements, orphaned_state, update_selector }).await?;
-        queues::update_expiry(app, &active.topic);
         let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
         tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
         Ok(extension)

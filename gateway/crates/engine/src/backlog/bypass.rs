@@ -111,9 +111,9 @@ impl Bypass {
         self.ids.iter().next_back().is_some_and(|range| range.end == OPEN_END)
     }
 
-    /// Whether the consumer gets this message from history.
+    /// Whether the consumer gets this message from history, or not at all.
     pub(super) fn skips(&self, entry: &TopicEntry) -> bool {
-        entry.is_refillable() && self.ids.contains(entry.id)
+        entry.is_withdrawn() || (entry.is_refillable() && self.ids.contains(entry.id))
     }
 
     /// The entries in a half-open range of ids, without those that the consumer gets from history.

@@ -196,6 +196,15 @@ impl ConsumerState {
         connected.group_changed.send_replace(());
     }
 
+    /// Makes the connections drop one message, even if it is in flight.
+    pub(super) fn stop_sending(&mut self, id: u64) {
+        self.stats.redeliveries.remove(id);
+        if let Some(connected) = &mut self.connected {
+            connected.group.remove(id);
+            connected.group_changed.send_replace(());
+        }
+    }
+
     /// Withdraws the newest gap message that has not been delivered, and returns its id. This need not be the newest
     /// gap overall: a gap that reports lost held messages can have a lower id than the gaps in flight.
     pub(super) fn withdraw_gap(&mut self) -> Option<u64> {

@@ -77,7 +77,7 @@ impl HangWatch {
                 return;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     fn check(&self) -> bool {

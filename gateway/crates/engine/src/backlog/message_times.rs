@@ -134,8 +134,11 @@ mod tests {
         }
         assert!(times.max_error_ms() < 20_000, "{}", times.max_error_ms());
         for id in ids.step_by(97) {
-            let bounds = times.time_of(id).map(|latest| latest - times.max_error_ms()..=latest).unwrap();
-            assert!(bounds.contains(&(id.cast_signed() * STEP_MS)), "{id}: {bounds:?}");
+            let bounds = times.time_of(id).map(|latest| latest - times.max_error_ms()..=latest);
+            assert!(
+                bounds.as_ref().is_some_and(|bounds| bounds.contains(&(id.cast_signed() * STEP_MS))),
+                "{id}: {bounds:?}"
+            );
         }
     }
 }

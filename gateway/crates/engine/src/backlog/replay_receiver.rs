@@ -42,14 +42,12 @@ impl ConsumerState {
         if !self.replayed.remove(id) {
             return;
         }
-        self.stats.redeliveries.remove(id);
-        if let Some(connected) = &mut self.connected {
-            if let Ok(index) = connected.pending_replayed.binary_search_by_key(&id, |pending| pending.id) {
-                connected.pending_replayed.remove(index);
-            }
-            connected.group.remove(id);
-            connected.group_changed.send_replace(());
+        if let Some(connected) = &mut self.connected
+            && let Ok(index) = connected.pending_replayed.binary_search_by_key(&id, |pending| pending.id)
+        {
+            connected.pending_replayed.remove(index);
         }
+        self.stop_sending(id);
     }
 
     /// Has the consumer's gaps examined, now or when a client connects.

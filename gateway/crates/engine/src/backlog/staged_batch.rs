@@ -90,6 +90,8 @@ pub(super) struct ConsumerUpdate {
     /// The messages that the batch acknowledges.
     pub(super) acknowledged: Vec<u64>,
     pub(super) missed: Vec<MissedMessages>,
+    /// Those of the missed messages that the cursor does not pass.
+    pub(super) expired_commands: Vec<u64>,
     pub(super) parked: Option<ParkMode>,
     has_acks: bool,
     cursor_row_due_ms: i64,
@@ -141,6 +143,7 @@ impl StagedBatch {
             cursor: consumer.cursor.clone(),
             acknowledged: Vec::new(),
             missed: Vec::new(),
+            expired_commands: Vec::new(),
             parked: None,
             has_acks: false,
             cursor_row_due_ms: consumer.cursor_row_due_ms,
@@ -364,6 +367,7 @@ impl ConsumerUpdate {
             consumer.cursor_row_due_ms = cursor_row_due_ms;
             // A gap has the id of a message that may be in flight, so drop that message first.
             consumer.skip_below(below);
+            self.expired_commands.iter().for_each(|id| consumer.stop_sending(*id));
             consumer.set_gaps(gaps, withdrawn);
         }
         garbage
@@ -398,6 +402,8 @@ pub(crate) struct TopicUpdate {
     pub(super) freed_bytes: u64,
     /// Replaces `expired_below` for held messages.
     pub(super) held_expired_below: u64,
+    /// The first elements of [`TopicLog::commands`], which are deleted wherever they are.
+    pub(super) expired_commands: Vec<u64>,
     /// Number of disconnected consumers that the batch parks.
     pub(super) parked: usize,
     /// Whether the batch drops unacknowledged messages.
@@ -418,6 +424,7 @@ impl TopicUpdate {
             bytes: 0,
             expired_below: 0,
             held_expired_below: 0,
+            expired_commands: Vec::new(),
             evicted_below: 0,
             freed_bytes: 0,
             parked: 0,

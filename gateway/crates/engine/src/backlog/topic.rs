@@ -36,6 +36,7 @@ impl Topic {
             shared_quota_bytes: u64::MAX,
             entries: PagedList::default(),
             refillable_bytes: 0,
+            commands: VecDeque::new(),
             max_len: 0,
             held: HeldQueues::default(),
             non_persistent_bodies: VecDeque::new(),

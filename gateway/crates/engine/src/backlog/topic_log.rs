@@ -20,6 +20,9 @@ pub(super) const NON_PERSISTENT_ID_BITS: u32 = 20;
 
 /// Marks a message that history can give back. It shares a field with the count, so that an entry has 16 bytes.
 const REFILLABLE: u16 = 1 << 15;
+/// Marks a command that has expired. No consumer needs it, whatever its cursor says.
+const WITHDRAWN: u16 = 1 << 14;
+const REFS: u16 = WITHDRAWN - 1;
 /// Entries that no consumer needs are removed from the middle of the list once they exceed the others by this number.
 const MAX_EXCESS_ENTRIES: usize = 1024;
 
@@ -44,6 +47,8 @@ pub(super) struct TopicLog {
     pub(super) max_len: u32,
     /// The size of the messages that history can give back.
     pub(super) refillable_bytes: u64,
+    /// The ids of the operations, held or not. Some may have left the topic already.
+    pub(super) commands: VecDeque<u64>,
     /// Messages that await evaluation.
     pub(super) held: HeldQueues,
     /// The bodies of `entries`. Only used by non-persistent topics.
@@ -88,17 +93,21 @@ impl TopicEntry {
 
     /// The number of consumers that still need the message.
     pub(super) fn refs(self) -> u16 {
-        self.state & !REFILLABLE
+        self.state & REFS
     }
 
     pub(super) fn with_refs(self, refs: usize) -> Self {
-        let refs = u16::try_from(refs).unwrap_or(u16::MAX).min(!REFILLABLE);
-        Self { state: (self.state & REFILLABLE) | refs, ..self }
+        let refs = u16::try_from(refs).unwrap_or(u16::MAX).min(REFS);
+        Self { state: (self.state & !REFS) | refs, ..self }
     }
 
     /// Whether history can give the message back.
     pub(super) fn is_refillable(self) -> bool {
         self.state & REFILLABLE != 0
+    }
+
+    pub(super) fn is_withdrawn(self) -> bool {
+        self.state & WITHDRAWN != 0
     }
 
     pub(super) fn refillable_bytes(self) -> u64 {
@@ -359,6 +368,19 @@ impl TopicLog {
         self.bytes -= u64::from(std::mem::take(&mut entry.len));
         self.trim();
         true
+    }
+
+    /// Takes the oldest commands from all consumers, after their rows have been deleted.
+    pub(super) fn withdraw_commands(&mut self, ids: &[u64]) {
+        for &id in ids {
+            self.commands.pop_front_if(|oldest| *oldest == id);
+            if let Some(position) = self.position(id).filter(|position| self.entries.at(*position).refs() > 0) {
+                self.entries.at_mut(position).state = WITHDRAWN | 1;
+                self.release(id);
+            } else if self.held.get(id).is_some() {
+                self.remove_held(vec![id]);
+            }
+        }
     }
 
     /// Removes unreferenced entries from the front. An absent consumer can hold the front for ever, so the others are

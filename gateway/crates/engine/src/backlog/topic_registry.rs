@@ -200,16 +200,9 @@ impl TopicRegistry {
         self.keys(tenant).iter().filter_map(|key| self.get(key)).for_each(|topic| self.update_policy(&topic));
     }
 
-    /// A topic that carries commands gets the configured time to live, unless it has another one.
-    pub fn set_carries_commands(&self, key: &Arc<TopicKey>, carries_commands: bool) {
-        if carries_commands {
-            self.0.settings.write().command_topics.insert(key.clone());
-        } else {
-            self.0.settings.write().command_topics.remove(key);
-        }
-        if let Some(topic) = self.get(key) {
-            self.update_policy(&topic);
-        }
+    /// The time to live of a command in a topic that has none.
+    pub(super) fn command_ttl_ms(&self) -> u64 {
+        self.0.settings.read().cumulocity.ttl_ms()
     }
 
     /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its

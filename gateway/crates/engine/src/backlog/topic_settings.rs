@@ -231,14 +231,12 @@ fn parse_column<T: FromStr<Err = &'static str>>(row: &SqliteRow, column: &str) -
 
 /// The defaults, and the settings of all topics and tenants.
 pub(super) struct SettingsRegistry {
-    cumulocity: TopicPolicy,
+    pub(super) cumulocity: TopicPolicy,
     non_persistent: TopicPolicy,
     topics: HashMap<Arc<TopicKey>, TopicSettings>,
     tenants: HashMap<Tenant, TopicSettings>,
     /// Nobody is left to remove the consumers of these tenants, so their messages must expire.
     pub(super) removed_tenants: HashSet<Tenant>,
-    /// The topics with a subscription that asks for operations. A command must not arrive weeks late.
-    pub(super) command_topics: HashSet<Arc<TopicKey>>,
 }
 
 impl SettingsRegistry {
@@ -250,7 +248,6 @@ impl SettingsRegistry {
             topics: HashMap::new(),
             tenants: HashMap::new(),
             removed_tenants: HashSet::new(),
-            command_topics: HashSet::new(),
         }
     }
 
@@ -282,7 +279,7 @@ impl SettingsRegistry {
     /// Resolves a topic's settings, and adds a time to live where messages must expire.
     pub(super) fn policy(&self, key: &TopicKey) -> TopicPolicy {
         let mut policy = self.resolve(key, self.topic(key));
-        if self.removed_tenants.contains(&key.tenant) || self.command_topics.contains(key) {
+        if self.removed_tenants.contains(&key.tenant) {
             policy.ttl_seconds = policy.ttl_seconds.or(self.cumulocity.ttl_seconds);
             policy.expires_held = true;
         }

@@ -100,7 +100,7 @@ impl NewlyHeld {
         match routed.outcome {
             RouteOutcome::Held => self.insert(routed),
             RouteOutcome::Passed | RouteOutcome::SetAside(_) if self.contains(routed) => {
-                routed.outcome = RouteOutcome::Held
+                routed.outcome = RouteOutcome::Held;
             }
             RouteOutcome::Passed | RouteOutcome::SetAside(_) | RouteOutcome::Dropped | RouteOutcome::Discarded => {}
         }

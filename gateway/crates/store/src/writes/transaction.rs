@@ -85,6 +85,8 @@ pub struct MessageSummary {
     pub slot: u16,
     /// Whether the message names a record of the history.
     pub has_record: bool,
+    /// Whether it is an operation.
+    pub is_command: bool,
 }
 
 /// A row of `measurement` or `event`.

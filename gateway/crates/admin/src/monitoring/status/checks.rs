@@ -115,7 +115,7 @@ pub(super) fn collect_status(
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
     sections.push(StatusSection::new(Component::Endpoints, check_withdrawals(&withdrawals, principal)));
     let (running, mut replay_problems) = check_replays(app, tenant_filter, &endpoints.outputs, &names);
-    replay_problems.extend(check_refills(app, &topic_stats, &names));
+    replay_problems.extend(check_refills(app, topic_stats, &names));
     sections.push(StatusSection::new(Component::Replays, (running, replay_problems)));
     sections.push(StatusSection::new(
         Component::Plugins,

@@ -21,19 +21,23 @@ impl Ledger {
         let mut oldest = u64::MAX;
         self.may_expire = false;
         for topic in self.topics.all().into_iter().chain(self.topics.idle_topics(now_ms)) {
-            let log = topic.log();
-            let Some(first) = log.oldest_id() else { continue };
+            let mut log = topic.log();
+            let first = log.oldest_id();
+            while log.commands.pop_front_if(|id| first.is_none_or(|first| *id < first)).is_some() {}
+            let Some(first) = first else { continue };
             self.may_expire = true;
             let end_ms = now_ms.saturating_sub_unsigned(log.policy.ttl_ms());
             if topic.key().non_persistent {
                 drop(log);
                 topic.expire_non_persistent(end_ms.max(0).cast_unsigned() << NON_PERSISTENT_ID_BITS, |consumer, id| {
-                    self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Expired)
+                    self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Expired);
                 });
                 continue;
             }
             oldest = oldest.min(first);
             if log.policy.ttl_seconds.is_none() {
+                drop(log);
+                self.expire_commands(staged, &topic);
                 continue;
             }
             let end = self.topics.times().first_id_after(end_ms);

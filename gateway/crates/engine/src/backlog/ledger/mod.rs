@@ -1,5 +1,6 @@
 //! The writer's side of the backlog. It stages a batch, and updates memory only after the batch is committed.
 
+mod command_expiry;
 mod consumer_lifecycle;
 mod expiry;
 mod retractions;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidegate_base::message::{RecordRef, Tenant};
+use tidegate_base::notification_frame::is_command;
 use tidegate_store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
 
 use super::backlog_clock::BacklogTimeCheckpoint;
@@ -354,6 +356,7 @@ impl Ledger {
         for update in staged.topic_updates.values() {
             update.topic.delete_below(update.deleted_below(), update.held_deleted_below());
             let mut log = update.topic.log();
+            log.withdraw_commands(&update.expired_commands);
             log.newest_record = update.records.newest_record;
             let consumers = log.consumers.len() as u64;
             let parked = log.parked_count as u64;
@@ -383,7 +386,7 @@ impl Ledger {
         }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
             topic.push_non_persistent(self.next_non_persistent_id, slot, body, |consumer, id| {
-                self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Lag)
+                self.topics.record_non_persistent_loss(topic.key(), consumer, id, LossReason::Lag);
             });
             self.next_non_persistent_id += 1;
         }
@@ -456,6 +459,9 @@ fn append_to_log(log: &mut TopicLog, messages: &[AppendedMessage], now: Instant)
         let AppendedMessage { id, slot, held, is_refillable, .. } = *message;
         let refs = if is_refillable { active - bypassing } else { active };
         let len = body_len(&message.body);
+        if !is_refillable && is_command(&message.body) {
+            log.commands.push_back(id);
+        }
         match held {
             Some(state) => log.push_held(HeldEntry { id, len, slot, state }),
             None => log.push(TopicEntry::new(id, len, slot, is_refillable).with_refs(refs)),

@@ -172,7 +172,7 @@ async fn load_messages(
 ) -> Result<u64, StoreError> {
     let held = load_held(write_connection).await?;
     let mut last_id = 0u64;
-    write_connection.scan_messages(|MessageSummary { id, topic, time_ms, len, slot, has_record }| {
+    write_connection.scan_messages(|MessageSummary { id, topic, time_ms, len, slot, has_record, is_command }| {
         let entry = TopicEntry::new(id, len, slot, has_record);
         last_id = id;
         let Some(topic) = topics_by_row_id.get(&topic) else { return garbage.push_back(id) };
@@ -192,6 +192,7 @@ async fn load_messages(
         } else {
             return garbage.push_back(id);
         }
+        log.commands.extend(is_command.then_some(id));
         topics.times().push(id, time_ms);
     })?;
     Ok(last_id + 1)

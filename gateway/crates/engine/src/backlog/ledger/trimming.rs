@@ -18,6 +18,7 @@ use crate::backlog::staged_batch::StagedBatch;
 use crate::backlog::topic::Topic;
 use crate::backlog::topic_log::{TopicEntry, TopicLog};
 use crate::backlog::topic_settings::OnFull;
+use crate::consumer::ConsumerGroup;
 
 /// A topic is trimmed to this much below its quota, so that the next messages need no further commit.
 const SLACK_DIVISOR: u64 = 16;
@@ -186,7 +187,7 @@ fn reserve_movable(log: &mut TopicLog, budget: usize) -> Option<MovableMessages>
 
 /// The refillable messages that no client of the consumer has been sent, newest first.
 fn movable_entries<'a>(log: &'a TopicLog, consumer: &'a ConsumerState) -> impl Iterator<Item = TopicEntry> {
-    let read_below = consumer.group().map_or(0, |group| group.claimed_below());
+    let read_below = consumer.group().map_or(0, ConsumerGroup::claimed_below);
     // The cursor lags behind the acknowledgements.
     let floor =
         consumer.cursor.hi.max(consumer.stats.newest_acknowledged + 1).max(read_below).max(consumer.bypass.floor);

@@ -358,19 +358,22 @@ impl WriteConnection {
         &self.directory
     }
 
-    /// Visits all queued messages in the order of their ids, without reading their bodies. This blocks, so it is only
+    /// Visits all queued messages in the order of their ids. This blocks, so it is only
     /// for the start.
     pub fn scan_messages(&self, mut visit: impl FnMut(MessageSummary)) -> Result<(), StoreError> {
         // Fetching a column costs more than computing one.
-        let sql =
-            "SELECT id, topic, ts, (length(body) << 17) | ((record IS NOT NULL) << 16) | slot FROM msg ORDER BY id";
+        let sql = "SELECT id, topic, ts, (length(body) << 18) | slot | CASE WHEN record IS NOT NULL THEN 1 << 16
+                       WHEN substr(body, instr(substr(body, 2, 256), x'2f') + 1, 12) = CAST('/operations/' AS BLOB)
+                       THEN 1 << 17 ELSE 0 END
+                   FROM msg ORDER BY id";
         let mut statement = self.direct_connection.prepare(sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let (id, topic, time_ms, packed): (i64, i64, i64, i64) = row.try_into()?;
-            let len = u32::try_from(packed >> 17).unwrap_or(u32::MAX);
-            let (slot, has_record) = ((packed & 0xffff) as u16, packed & (1 << 16) != 0);
-            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot, has_record });
+            let len = u32::try_from(packed >> 18).unwrap_or(u32::MAX);
+            let (slot, has_record, is_command) =
+                ((packed & 0xffff) as u16, packed & (1 << 16) != 0, packed & (1 << 17) != 0);
+            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot, has_record, is_command });
         }
         Ok(())
     }
