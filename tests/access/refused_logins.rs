@@ -4,7 +4,7 @@ use flowsdk::mqtt_serde::mqttv3::connect::MqttConnect;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use crate::harness::{Gateway, MqttClient, PASSWORD, TestCa, USER, eventually};
+use crate::harness::{Gateway, MqttClient, PASSWORD, TestCa, USER, eventually, tenant_subscription};
 
 const STATUS: &str = "/tidegate/v1/status";
 
@@ -84,7 +84,7 @@ async fn http_refusals_are_a_problem_only_if_they_repeat() {
     gateway.get("/platform").user("meter", PASSWORD).await.expect(200);
     assert!(is_well(&gateway).await);
 
-    gateway.subscribe(&crate::harness::tenant_subscription("pumps", &["measurements"])).await;
+    gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
     let token = gateway.token("pumps", "archive").await;
     for _ in 0..3 {
         assert_eq!(gateway.consumer_with_token(&format!("{token}x")).await.err(), Some(401));

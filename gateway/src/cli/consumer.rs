@@ -238,7 +238,7 @@ fn cells(queue: &Topic, consumer: &TopicConsumer) -> Vec<String> {
         state_cell(consumer),
         optional_cell(consumer.last_acknowledged.as_ref()),
         consumer.clients.to_string(),
-        consumer.messages.to_string(),
+        consumer.waiting_messages().to_string(),
         consumer.bytes.to_string(),
         duration_cell(consumer.oldest_age_seconds),
         duration_cell(consumer.expires_in_seconds),
@@ -253,6 +253,9 @@ fn state_cell(consumer: &TopicConsumer) -> String {
     }
     if consumer.parked {
         states.push("parked".to_owned());
+    }
+    if let Some(gap) = &consumer.catching_up {
+        states.push(format!("{} from history", gap.messages));
     }
     if let Some(bytes) = consumer.refused_bytes {
         states.push(format!("refuses {bytes} bytes"));

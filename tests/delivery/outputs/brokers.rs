@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::harness::{BrokerAction, MockBroker, ReceivedPublish};
+use crate::rules::wait_for_json;
 
 fn measured_value(published: &ReceivedPublish) -> u64 {
     value_of(&published.message["body"])
@@ -176,8 +177,9 @@ async fn messages_beyond_the_broker_limits_are_not_sent() {
     measure(&gateway, &device, 1..=3).await;
     assert_eq!(broker.take(3).await.iter().map(measured_value).collect::<Vec<_>>(), [1, 2, 3]);
     assert_eq!(wait_for_error(&gateway, &qos_2_consumer).await, "the broker supports a qos of at most 1");
-    let too_long_error = wait_for_error(&gateway, &format!("{PATH}/{}", created["id"].as_str().unwrap())).await;
-    assert_eq!(too_long_error, "the message is too long for the broker, whose limit is 2000 bytes");
+    let dead_letters = format!("{PATH}/{}/dead-letters", created["id"].as_str().unwrap());
+    let too_long = json!({"error": "the message is too long for the broker, whose limit is 2000 bytes"});
+    wait_for_json(&gateway, &dead_letters, "/deadLetters/2", &too_long).await;
     assert_eq!(broker.connections(), 1);
 }
 

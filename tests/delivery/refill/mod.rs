@@ -193,7 +193,8 @@ async fn stateful_plugins_warm_up_on_the_history_before_the_gap() {
     post_levels(&gateway, &pump, 11..211).await;
     let status = gateway.wait_for_status("replays", "behind").await;
     assert!(status.contains("their results may differ"), "{status}");
-    expect_levels(&mut connect(&gateway, "hot", "").await, (14..=210).step_by(7)).await;
+    let mut client = connect(&gateway, "hot", "").await;
+    expect_levels(&mut client, (14..=210).step_by(7)).await;
     wait_until_live(&gateway).await;
     assert_eq!(losses(&gateway).await, json!([]));
 }
@@ -276,21 +277,53 @@ async fn states_are_refilled_alone_and_with_their_measurements() {
     let mut endpoint = MockEndpoint::start().await;
     let output = format!("output create db --uri {} --format values --quota-bytes 3000 --disabled", endpoint.url("/"));
     succeed(&gateway, &format!("{output} --include-states true"));
-    succeed(&gateway, r#"input create doors --topic doors/+ --decoder json --settings {"device":"{1}"}"#);
+    succeed(
+        &gateway,
+        r#"input create doors --topic doors/+ --decoder json --settings {"device":"{1}","time":"/time"}"#,
+    );
+    // Only the ids of the records can tell these messages apart.
+    let time = json!(Timestamp::now().to_string());
     let mut door = Mqtt5Login::new("door").user(USER, PASSWORD).connect(gateway.listener_addr("mqtt")).await;
     let payload = |count: i64| match count % 3 {
         0 => json!({"open": count % 2 == 0}),
         _ => json!({"open": count % 2 == 0, "level": count}),
     };
     for count in 0..30 {
-        door.publish("doors/hall", 1, payload(count).to_string()).await;
-        // History joins the values of one millisecond.
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        let mut payload = payload(count);
+        payload["time"] = time.clone();
+        door.publish("doors/hall", 1, payload.to_string()).await;
     }
     gateway.wait_for_status("replays", "behind").await;
+    assert!(succeed(&gateway, "output show db").contains("waitingMessages: 30"));
     succeed(&gateway, "output enable db");
     let values = Vec::from_iter(endpoint.take(30).await.iter().map(|pushed| pushed.json()["values"].take()));
     assert_eq!(values, Vec::from_iter((0..30).map(payload)));
+    wait_until_live(&gateway).await;
+    assert_eq!(losses(&gateway).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_burst_gives_each_change_of_a_state_once_and_in_its_place() {
+    let gateway = Gateway::start().await;
+    subscribe(&gateway, "").await;
+    succeed(&gateway, r#"input create doors --topic doors --decoder json --settings {"device":"a","time":"/t"}"#);
+    connect(&gateway, "hot", "").await.close().await;
+    let time = Timestamp::now().to_string();
+    let mut door = Mqtt5Login::new("door").user(USER, PASSWORD).connect(gateway.listener_addr("mqtt")).await;
+    let mut expected = Vec::new();
+    for count in 0..100 {
+        let is_open = count / 10 % 2 == 0;
+        door.publish("doors", 0, json!({"t": time, "open": is_open, "level": count}).to_string()).await;
+        expected.push(json!({"level": count}));
+        if count % 10 == 0 {
+            expected.push(json!({"open": is_open}));
+        }
+    }
+    gateway.wait_for_status("replays", "behind").await;
+    let mut client = connect(&gateway, "hot", "").await;
+    for expected in expected {
+        assert_eq!(receive(&mut client).await["values"], expected);
+    }
     wait_until_live(&gateway).await;
     assert_eq!(losses(&gateway).await, json!([]));
 }
@@ -378,21 +411,26 @@ async fn alarms_are_dropped_only_when_they_alone_fill_the_queue_and_the_open_one
 async fn dead_letters_that_did_not_fit_follow_a_successful_retry() {
     let mut gateway = Gateway::with_config(&format!("{PUSH_SETTINGS}dead_letters = 3")).await;
     let mut endpoint = MockEndpoint::start().await;
-    endpoint.respond_with(|pushed| MockReply::Status(if level(&pushed.json()).is_multiple_of(2) { 204 } else { 422 }));
+    let is_accepted = |message: Value| message["alarm"].is_null() && level(&message).is_multiple_of(2);
+    endpoint.respond_with(move |pushed| MockReply::Status(if is_accepted(pushed.json()) { 204 } else { 422 }));
     let pump = named_device(&gateway, "pump").await;
-    succeed(&gateway, &format!("output create db --uri {} --format values", endpoint.url("/")));
+    let uri = endpoint.url("/");
+    succeed(&gateway, &format!("output create db --uri {uri} --format values --apis measurements,alarms"));
+    // It is the oldest dead letter, but history could not give it back.
+    gateway.post("/alarm/alarms", &alarm(&pump, "fire", "MAJOR")).await.expect(201);
     for levels in [0..11, 11..21] {
         post_levels(&gateway, &pump, levels).await;
         gateway.wait_for_backlog("output.db", "db", 0).await;
         gateway.restart().await;
     }
     let status = gateway.wait_for_status("endpoints", "rejected").await;
-    assert!(status.contains("3 dead letters") && status.contains("7 older that did not fit"), "{status}");
+    assert!(status.contains("3 dead letters") && status.contains("8 older that did not fit"), "{status}");
     assert_eq!(losses(&gateway).await, json!([]));
 
     endpoint.drain();
     endpoint.set_default(MockReply::Status(204));
     succeed(&gateway, "output retry db");
+    assert_eq!(endpoint.next().await.json()["alarm"]["type"], "fire");
     let mut levels = Vec::from_iter(endpoint.take(10).await.iter().map(|pushed| level(&pushed.json())));
     levels.sort_unstable();
     assert_eq!(levels, Vec::from_iter((1..21).step_by(2)));

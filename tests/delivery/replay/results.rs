@@ -173,7 +173,7 @@ async fn the_rest_of_a_stopped_replay_includes_the_windows_that_were_open() {
         &gateway,
         "(message) => { if (message.values.level === 25) throw new Error('no'); return true; }",
     );
-    succeed(&gateway, r#"subscription update hot --transform window={"seconds":10}"#);
+    succeed(&gateway, r#"subscription update hot --on-fault hold --transform window={"seconds":10}"#);
     let (messages, status) = stream(&gateway, "from=7d").await;
     assert_eq!(levels(&messages), [5.0, 14.5]);
     let (_, restart) = status["error"].as_str().unwrap().split_once("replay the rest from ").unwrap();

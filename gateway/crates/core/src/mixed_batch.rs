@@ -269,7 +269,9 @@ pub(crate) async fn commit<'a>(
     let mut transaction = AlarmTransaction::new(app, caller, tenant, ProcessingOptions::persistent());
     transaction.request = request;
     transaction.order_guard = reaction.order_guard;
-    let statements = discrete.stage(app, tenant).await?;
+    let ids = discrete.stage(app, &objects).await?;
+    let first_id = app.ids.allocate(ids.count, &app.writer).await?;
+    let statements = discrete.write(tenant, first_id, &ids);
     let mut first_reports = app.subscription_index.sent_values(tenant).map(FirstReports::new);
     let states = match &mut first_reports {
         Some(first_reports) => StateMessages::select(first_reports, &all_reports, &discrete.changes),
@@ -279,6 +281,7 @@ pub(crate) async fn commit<'a>(
         transaction.request.change.effect = WriteEffect::Grows;
         transaction.request.change.statements.extend(statements);
     }
+    let objects = ids.objects.into_iter().map(|offset| first_id + offset).zip(objects);
     let updated = stage_objects(app, caller, objects, reaction_start, states, now_ms, &mut transaction).await?;
     transaction.submit_after_updates(&updated).await?;
 
@@ -294,12 +297,12 @@ pub(crate) async fn commit<'a>(
     Ok(unwritten)
 }
 
-/// Adds objects and states to the transaction, and returns the devices that they update. The objects from
-/// `reaction_start` on are those of a [`Reaction`].
+/// Adds objects and states to the transaction, and returns the devices that they update. Each object has its id and
+/// its device. Those from `reaction_start` on belong to a [`Reaction`].
 async fn stage_objects(
     app: &Arc<App>,
     caller: &Caller,
-    objects: Vec<(u64, ParsedObject)>,
+    objects: impl ExactSizeIterator<Item = (u64, (u64, ParsedObject))>,
     reaction_start: usize,
     mut states: StateMessages<'_>,
     now_ms: i64,
@@ -307,11 +310,9 @@ async fn stage_objects(
 ) -> Result<BTreeMap<u64, ManagedObject>, ApiError> {
     let tenant = &caller.principal.tenant;
     let mode = ProcessingOptions::persistent();
-    let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
     transaction.request.messages.reserve(objects.len());
     let mut updated = BTreeMap::new();
-    for (index, (source, object)) in objects.into_iter().enumerate() {
-        let id = first_id + index as u64;
+    for (index, (id, (source, object))) in objects.enumerate() {
         let is_reaction = index >= reaction_start;
         let request = &mut transaction.request;
         match object {

@@ -339,6 +339,11 @@ impl StateTable {
         timers
     }
 
+    /// The time from which [`StateTable::take_due`] returns a timer.
+    pub(crate) fn due_ms(&self, key: &StateKey) -> Option<i64> {
+        self.postponed.get(key).copied().or_else(|| self.states.get(key)?.0.wake_ms)
+    }
+
     /// Keeps [`StateTable::take_due`] from seeing a timer or an expiry before `until_ms`. The state keeps its own time.
     pub(crate) fn postpone(&mut self, key: &StateKey, until_ms: i64) {
         let Some(wake_ms) = self.states.get(key).and_then(|(state, _)| state.wake_ms) else { return };

@@ -65,13 +65,14 @@ pub use self::measurements::unsaved::UnsavedMeasurements;
 pub use self::measurements::value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
 pub use self::reads::insert_watch::InsertWatch;
 pub use self::reads::long_reads::LongReads;
+pub use self::reads::message_scan::MessageSummary;
 pub use self::reads::read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use self::reads::snapshot::Snapshot;
 use self::wal::inspection::WalInspection;
 pub use self::wal::unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
 pub use self::writes::audit_rows;
 pub use self::writes::transaction::{
-    CursorRow, MessageRecord, MessageRow, MessageSummary, ObjectRow, Statement, Transaction, Value, WriteEffect,
+    CursorRow, MessageRecord, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect,
 };
 pub use self::writes::write_connection::WriteConnection;
 

@@ -64,7 +64,7 @@ async fn list(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<
     }
     print_result(json, response, &lines, "there are no held messages")?;
     if !json && !messages.is_empty() {
-        eprint("`tidegate plugin logs NAME` shows the faults of a plugin with their stacks");
+        eprint("to see the stacks of these faults, run `tidegate plugin logs` with the name of the plugin");
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tidegate_admin::api::outputs::OUTPUTS_PATH;
 use tidegate_admin::api::outputs::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
-use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicWithConsumers};
+use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicConsumer, TopicWithConsumers};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::output::formats;
@@ -367,7 +367,7 @@ impl OutputCommands {
             }
             let Some(topic) = &topics[&path] else { continue };
             let consumer = topic.consumers.iter().find(|consumer| consumer.name == output.subscriber);
-            *waiting_messages = consumer.map(|consumer| consumer.messages);
+            *waiting_messages = consumer.map(TopicConsumer::waiting_messages);
         }
     }
 

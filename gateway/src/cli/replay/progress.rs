@@ -75,7 +75,8 @@ impl ProgressReport {
             eprint(&format!("note: the receiver has {letters}, which it has not accepted; they count as sent"));
         }
         if *ignored_faults > 0 {
-            eprint(&format!("note: a plugin failed on {ignored_faults} messages, and onFault was applied to them"));
+            let messages = pluralize(*ignored_faults, "message");
+            eprint(&format!("note: a plugin failed on {messages}; they were left out, unless onFault is `pass`"));
         }
         if status.state != ReplayPhase::Finished {
             bail!(

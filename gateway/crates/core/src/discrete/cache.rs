@@ -17,9 +17,11 @@ use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::Statement;
 
 use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate};
+use super::record_ids::RecordIds;
 use super::{ONLINE, rows};
 use crate::device_data::object::{Arrival, NewObject};
 use crate::error::ApiError;
+use crate::mixed_batch::ParsedObject;
 
 /// Limit for the states of all tenants.
 const MAX_CACHE_BYTES: usize = 12 << 20;
@@ -162,6 +164,7 @@ impl DiscreteCache {
             cache: self,
             devices: BTreeSet::new(),
             pending: Vec::new(),
+            written: Vec::new(),
             changes: Vec::new(),
             staged: DiscreteStates::new(),
             unwritten: UnwrittenValues::default(),
@@ -216,20 +219,22 @@ pub(crate) struct DiscreteBatch<'a> {
     /// The devices of `pending`. The caller locks them from before `stage` until after `finish`.
     pub(crate) devices: BTreeSet<u64>,
     pending: Vec<ValueUpdate<'a>>,
+    /// Those of `pending` that `stage` has chosen.
+    written: Vec<(ValueUpdate<'a>, UpdateKind)>,
     /// The updates that have changed a value, each with the id of its row in the history if it gets one. Complete after
-    /// `stage`.
+    /// `write`.
     pub(crate) changes: Vec<(ValueUpdate<'a>, Option<u64>)>,
     staged: DiscreteStates,
     unwritten: UnwrittenValues<'a>,
 }
 
 impl<'a> DiscreteBatch<'a> {
-    /// Returns the statements that write the changes.
-    pub(crate) async fn stage(&mut self, app: &SharedState, tenant: &Tenant) -> Result<Vec<Statement>, ApiError> {
-        let mut statements = Vec::new();
-        if self.pending.is_empty() {
-            return Ok(statements);
-        }
+    /// Decides which updates are written, and returns the ids for them and for the commit's `objects`.
+    pub(crate) async fn stage(
+        &mut self,
+        app: &SharedState,
+        objects: &[(u64, ParsedObject)],
+    ) -> Result<RecordIds, ApiError> {
         let devices: Vec<u64> = self.devices.iter().copied().collect();
         let mark = |cached: &mut CachedState| {
             let has_failed = cached.is_being_written;
@@ -237,21 +242,29 @@ impl<'a> DiscreteBatch<'a> {
             !has_failed
         };
         self.staged = self.cache.copy_or_load(app, &devices, mark).await?;
-        let first_id = app.ids.allocate(self.pending.len() as u64, &app.writer).await?;
         let now_ms = app.clock.now_ms();
-        for (id, &update) in (first_id..).zip(&self.pending) {
+        for &update in &self.pending {
             let state = self.staged.entry(update.device).or_default();
             let kind = state.classify(update, now_ms);
             state.apply(update, &kind, now_ms);
             self.unwritten.record(update.name, &kind);
-            if kind.is_change() {
-                self.changes.push((update, kind.is_written().then_some(id)));
-            }
             if kind.is_written() {
-                rows::write(tenant, id, update, kind, &mut statements);
+                self.written.push((update, kind));
+            } else if kind.is_change() {
+                self.changes.push((update, None));
             }
         }
-        Ok(statements)
+        Ok(RecordIds::assign(objects, self.written.iter().map(|(update, _)| *update)))
+    }
+
+    /// Returns the statements that write the changes.
+    pub(crate) fn write(&mut self, tenant: &Tenant, first_id: u64, ids: &RecordIds) -> Vec<Statement> {
+        let mut statements = Vec::new();
+        for ((update, kind), offset) in self.written.drain(..).zip(&ids.states) {
+            self.changes.push((update, Some(first_id + offset)));
+            rows::write(tenant, first_id + offset, update, kind, &mut statements);
+        }
+        statements
     }
 
     /// Call this after the statements have been committed.

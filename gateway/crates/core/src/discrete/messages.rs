@@ -7,7 +7,8 @@
 //! - it is reported for the first time since the start, or since an output has asked for states; or
 //! - it is a text in a live message without other results, such as the second press of a button.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ptr;
 use std::sync::Arc;
 
 use serde_json::json;
@@ -20,8 +21,9 @@ use tidegate_engine::state_message::{STATES, VALUES_FIELD};
 
 use super::cache::DiscreteReport;
 use super::device_state::ValueUpdate;
+use super::record_ids::state_sequence;
 use crate::api::Api;
-use crate::device_data::object::{Arrival, Timing, with_braces};
+use crate::device_data::object::{Timing, with_braces};
 use crate::subscriptions::sent_values::FirstReports;
 
 /// Further values go into another message, because a frame that is too large would fail the whole commit.
@@ -32,10 +34,10 @@ const MAX_TEXT_CHARS: usize = 200;
 
 /// The state messages that have not been added to the request yet, in order for each device.
 #[derive(Default)]
-pub(crate) struct StateMessages<'a>(HashMap<u64, VecDeque<PendingStates<'a>>>);
+pub(crate) struct StateMessages<'a>(BTreeMap<u64, VecDeque<PendingStates<'a>>>);
 
 struct PendingStates<'a> {
-    /// That of the raw message; see [`Arrival`].
+    /// That of the raw message; see [`state_sequence`].
     sequence: u64,
     time_ms: i64,
     values: Vec<(&'a str, &'a DiscreteValue)>,
@@ -51,21 +53,21 @@ impl<'a> StateMessages<'a> {
         reports: &[&'a (u64, DiscreteReport)],
         changes: &[(ValueUpdate<'_>, Option<u64>)],
     ) -> Self {
-        // A value can change back and forth within one millisecond.
-        let mut row_ids = HashMap::<_, VecDeque<_>>::new();
-        for (change, row_id) in changes {
-            row_ids.entry((change.device, change.time_ms, change.name, change.value)).or_default().push_back(*row_id);
-        }
+        // In a burst, a change and its repetitions have the same time. Only the value's address tells them apart.
+        let key = |device: u64, time_ms: i64, value: &DiscreteValue| (device, time_ms, ptr::from_ref(value).addr());
+        let mut row_ids: HashMap<_, _> = changes
+            .iter()
+            .map(|(change, row_id)| (key(change.device, change.time_ms, change.value), *row_id))
+            .collect();
         let mut messages = Self::default();
         for (device, report) in reports.iter().copied().filter(|(_, report)| report.arrival.timing != Timing::Due) {
             let time_ms = report.arrival.current_ms(report.time_ms).unwrap_or(report.time_ms);
             let is_occurrence = !report.has_objects && !report.arrival.is_retained;
             for (name, value) in report.values.iter() {
                 let is_first = first_reports.insert(*device, name);
-                let change = row_ids.get_mut(&(*device, time_ms, name.as_str(), value));
-                let is_change = change.is_some();
-                let record = change.and_then(VecDeque::pop_front).flatten().map(|id| RecordRef { id, time_ms });
-                if is_first || is_change || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
+                let change = row_ids.remove(&key(*device, time_ms, value));
+                let record = change.flatten().map(|id| RecordRef { id, time_ms });
+                if is_first || change.is_some() || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
                     messages.push(*device, report, (name, value), record);
                 }
             }
@@ -81,8 +83,7 @@ impl<'a> StateMessages<'a> {
         (name, value): (&'a str, &'a DiscreteValue),
         record: Option<RecordRef>,
     ) {
-        // What rules store has no raw message, and follows all readings.
-        let sequence = if report.arrival == Arrival::default() { u64::MAX } else { report.arrival.sequence };
+        let sequence = state_sequence(report.arrival);
         let time_ms = report.time_ms;
         let bytes = VALUE_OVERHEAD_BYTES + name.len() + value.text_bytes();
         let queue = self.0.entry(device).or_default();
@@ -169,6 +170,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::device_data::object::Arrival;
 
     fn report(sequence: u64, values: impl IntoIterator<Item = (String, DiscreteValue)>) -> (u64, DiscreteReport) {
         let arrival = Arrival { sequence, ..Arrival::default() };

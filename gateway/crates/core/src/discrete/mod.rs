@@ -12,6 +12,7 @@ pub mod device_state;
 pub mod history_sql;
 pub(crate) mod messages;
 pub(crate) mod outages;
+pub(crate) mod record_ids;
 pub mod rows;
 
 /// The name of the on/off value with which a device reports its availability.

@@ -36,6 +36,16 @@ pub(super) struct Record {
     pub(super) data: RecordData,
 }
 
+impl Record {
+    /// Whether `next` is a state that came in the same raw message; see `discrete/record_ids.rs`.
+    pub(super) fn is_continued_by(&self, next: &Self) -> bool {
+        let following = Position { id: self.position.id + 1, ..self.position };
+        (next.position, next.source) == (following, self.source)
+            && matches!(next.data, RecordData::State(_))
+            && !matches!(self.data, RecordData::Event(_))
+    }
+}
+
 pub(super) enum RecordData {
     Measurement(Measurement),
     Event(Box<Event>),

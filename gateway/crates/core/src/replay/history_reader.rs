@@ -1,6 +1,6 @@
 //! Goes through a period of history page by page, and turns its records into the messages that they once were.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -139,43 +139,30 @@ fn batch_len(records: &[Record], limits: &BatchLimits) -> usize {
     count
 }
 
-/// Builds the messages of a batch. As when they arrived, the states of one device and time are one message, which
-/// follows the measurement that came with them.
+/// Builds the messages of a batch. As when they arrived, the states of one raw message are one message, which follows
+/// the measurement that came with them.
 pub(super) fn to_messages(app: &App, caller: &Caller, records: &[Record]) -> Vec<PastMessage> {
-    let tenant = &caller.principal.tenant;
     let mut messages = Vec::with_capacity(records.len());
-    for of_time in records.chunk_by(|record, next| record.position.time_ms == next.position.time_ms) {
-        let time_ms = of_time[0].position.time_ms;
-        // By source: the values, and the record of the last one.
-        let mut states = HashMap::<u64, (Vec<_>, Option<RecordRef>)>::new();
-        let mut sources_with_states = Vec::new();
-        let mut push = |message| messages.push(PastMessage { time_ms, message });
-        for Record { position, source, data } in of_time {
-            give_way();
+    for together in records.chunk_by(Record::is_continued_by) {
+        give_way();
+        let Record { position: Position { time_ms, .. }, source, .. } = together[0];
+        let is_separate = matches!(together[0].data, RecordData::State(_));
+        let mut push = |message| messages.push(PastMessage { time_ms, message, is_separate });
+        let mut states = Vec::new();
+        for Record { position, data, .. } in together {
             let record = Some(RecordRef { id: position.id, time_ms });
             match data {
                 RecordData::Event(event) => push(event_message(app, caller, event, record)),
-                RecordData::Measurement(measurement) => {
-                    push(measurement_message(app, caller, measurement, record));
-                    if let Some((values, last)) = states.remove(source) {
-                        push(state_message(tenant, *source, time_ms, &values, last));
-                    }
-                }
-                RecordData::State(state) => {
-                    let (values, last) = states.entry(*source).or_default();
-                    // A value that has changed twice within a millisecond needs two messages.
-                    if values.iter().any(|(name, _)| *name == state.0) {
-                        push(state_message(tenant, *source, time_ms, &std::mem::take(values), *last));
-                    }
-                    values.push((&state.0, &state.1));
-                    *last = record;
-                    sources_with_states.push(*source);
-                }
+                RecordData::Measurement(measurement) => push(measurement_message(app, caller, measurement, record)),
+                RecordData::State(state) => states.push((state.0.as_str(), &state.1, record)),
             }
         }
-        for source in sources_with_states {
-            if let Some((values, last)) = states.remove(&source) {
-                push(state_message(tenant, source, time_ms, &values, last));
+        // In the history of version 0.5.0, two changes of one value can follow each other.
+        let mut values = Vec::new();
+        for (index, (name, value, record)) in states.iter().copied().enumerate() {
+            values.push((name, value));
+            if states.get(index + 1).is_none_or(|(next, ..)| values.iter().any(|(name, _)| name == next)) {
+                push(state_message(&caller.principal.tenant, source, time_ms, &std::mem::take(&mut values), record));
             }
         }
     }

@@ -203,7 +203,7 @@ impl ReplaySubject {
         {
             for (message, frames) in messages.into_iter().zip(&mut results) {
                 let mut passed = Vec::new();
-                let _ = evaluator.evaluate(&[PastMessage { time_ms, message }], &mut passed).await;
+                let _ = evaluator.evaluate(&[PastMessage { time_ms, message, is_separate: false }], &mut passed).await;
                 frames.extend(passed.into_iter().map(|result| result.message.frame));
             }
         }

@@ -16,7 +16,7 @@ use super::plan::ReplaySubject;
 
 /// How far the time of an ordinary reading can lie from its arrival.
 const ARRIVAL_MARGIN_MS: i64 = 60_000;
-/// A live timer fires a moment after it is due, and a replayed one exactly then.
+/// A live plugin sets its timers by the arrivals of the readings, which can be a moment after their times.
 const TIMER_DELAY_MS: i64 = 900;
 /// Limit on the values whose latest record a round collects.
 const MAX_LATEST_RECORDS: usize = 100_000;
@@ -99,19 +99,19 @@ impl Round {
         let later_ids = self.read_later_ids(snapshot)?;
         self.read_held(snapshot)?;
         records.retain(|record| !later_ids.contains(record.position.id));
-        // A message names only one of the records that it was made from: its measurement, or its last state.
-        let has_states = records.iter().any(|record| matches!(record.data, RecordData::State(_)));
-        let carries_states = |record: &&Record| match record.data {
-            RecordData::State(_) => true,
-            RecordData::Measurement(_) => has_states && self.joins_states,
-            RecordData::Event(_) => false,
-        };
-        let named = records.iter().filter(carries_states).filter(|record| self.ids.contains(record.position.id));
-        let with_states: HashSet<_> = named.map(|record| (record.source, record.position.time_ms)).collect();
+        // A message names only the last of the records that it was made from.
+        let mut named_by_later = HashSet::new();
+        for together in records.chunk_by(Record::is_continued_by) {
+            if let [earlier @ .., last] = together
+                && self.ids.contains(last.position.id)
+            {
+                let is_part = |record: &&Record| self.joins_states || matches!(record.data, RecordData::State(_));
+                named_by_later.extend(earlier.iter().filter(is_part).map(|record| record.position.id));
+            }
+        }
         self.warming.clear();
-        records.retain(|Record { position, source, data }| {
-            let is_state = matches!(data, RecordData::State(_));
-            if self.ids.contains(position.id) || (is_state && with_states.contains(&(*source, position.time_ms))) {
+        records.retain(|Record { position, .. }| {
+            if self.ids.contains(position.id) || named_by_later.contains(&position.id) {
                 return true;
             }
             let is_warming = self.warming_ids.contains(&position.id);

@@ -42,7 +42,7 @@ struct Queries {
 macro_rules! queries {
     ($table:literal, $owner:literal) => {
         Queries {
-            sizes: concat!("SELECT message, length(frame) FROM ", $table, " WHERE ", $owner, " = ?"),
+            sizes: concat!("SELECT message, length(frame), record FROM ", $table, " WHERE ", $owner, " = ?"),
             read: concat!(
                 "SELECT message, time, error, frame FROM ",
                 $table,
@@ -64,8 +64,7 @@ macro_rules! queries {
                 "(",
                 $owner,
                 ", message, time, error, frame, record, record_time) ",
-                "SELECT id, ?2, ?3, ?4, ?5, ifnull(?6, (SELECT record FROM msg WHERE id = ?2)), ",
-                "ifnull(?7, (SELECT record_time FROM msg WHERE id = ?2)) FROM ",
+                "SELECT id, ?2, ?3, ?4, ?5, ?6, ?7 FROM ",
                 $owner,
                 " WHERE id = ?1"
             ),
@@ -148,11 +147,23 @@ pub struct DeadLetters {
 
 #[derive(Default)]
 struct DeadLetterIndex {
-    /// The size of each entry, by message id.
-    sizes: BTreeMap<u64, u64>,
+    /// By message id.
+    entries: BTreeMap<u64, IndexEntry>,
     dropped: u64,
     /// Whether a message has not fitted since the entries last changed.
     is_full: bool,
+}
+
+struct IndexEntry {
+    bytes: u64,
+    /// Whether history can give the message back.
+    is_refillable: bool,
+}
+
+impl IndexEntry {
+    fn new(bytes: u64, record_id: Option<u64>) -> Self {
+        Self { bytes, is_refillable: record_id.is_some_and(|id| id != RecordRef::TIMER_ID) }
+    }
 }
 
 impl DeadLetterStore {
@@ -196,8 +207,9 @@ impl DeadLetterStore {
         dropped: u64,
     ) -> Result<DeadLetters, StoreError> {
         let query = sqlx::query_as(self.queries.sizes);
-        let sizes: Vec<(u64, u64)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
-        let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped, is_full: false });
+        let rows: Vec<(u64, u64, Option<u64>)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
+        let entries = rows.into_iter().map(|(id, bytes, record_id)| (id, IndexEntry::new(bytes, record_id))).collect();
+        let index = Mutex::new(DeadLetterIndex { entries, dropped, is_full: false });
         Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id, topic, consumer) })
     }
 }
@@ -205,8 +217,9 @@ impl DeadLetterStore {
 impl DeadLetters {
     /// The current size of the list, without a query.
     pub fn totals(&self) -> DeadLetterTotals {
-        let DeadLetterIndex { sizes, dropped, .. } = &*self.index.lock();
-        DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
+        let DeadLetterIndex { entries, dropped, .. } = &*self.index.lock();
+        let bytes = entries.values().map(|entry| entry.bytes).sum();
+        DeadLetterTotals { count: entries.len() as u64, bytes, dropped: *dropped }
     }
 
     /// Whether the list has refused a message, which therefore stays in its queue.
@@ -228,14 +241,13 @@ impl DeadLetters {
     pub(crate) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
         let mut overflow = self.change_lock.lock().await;
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
-        let evicted = self.oldest_to_evict(message_id, frame.len() as u64);
-        if evicted.last().is_some_and(|newest| *newest >= last_delivered) {
+        let evicted = self.entries_to_evict(message_id, frame.len() as u64);
+        if evicted.iter().any(|id| *id >= last_delivered) {
             self.index.lock().is_full = true;
             return Err(SetAsideError::Full);
         }
         let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
-        let topic = self.store.topics.get(&self.topic);
-        let replayed = topic.and_then(|topic| topic.replayed_record(&self.consumer, message_id));
+        let record = self.read_record(message_id).await?;
         statements.push(Statement {
             sql: self.store.queries.insert,
             values: vec![
@@ -244,8 +256,8 @@ impl DeadLetters {
                 self.now(),
                 Value::Text(error.into()),
                 Value::Blob(frame.clone()),
-                replayed.map_or(Value::Null, |record| int(record.id)),
-                replayed.map_or(Value::Null, |record| Value::Int(record.time_ms)),
+                record.map_or(Value::Null, |record| int(record.id)),
+                record.map_or(Value::Null, |record| Value::Int(record.time_ms)),
             ],
         });
         statements.push(Statement {
@@ -263,14 +275,29 @@ impl DeadLetters {
         index.is_full = false;
         index.dropped += evicted.len() as u64;
         for id in evicted {
-            index.sizes.remove(&id);
+            index.entries.remove(&id);
         }
-        index.sizes.insert(message_id, frame.len() as u64);
+        index.entries.insert(message_id, IndexEntry::new(frame.len() as u64, record.map(|record| record.id)));
         Ok(())
     }
 
     fn receiver(&self) -> Option<ReplayReceiver> {
         ReplayReceiver::find(&self.store.topics, &self.topic, &self.consumer)
+    }
+
+    /// The record of history that a pending message was made from.
+    async fn read_record(&self, message_id: u64) -> Result<Option<RecordRef>, WriteError> {
+        let topic = self.store.topics.get(&self.topic);
+        if let Some(record) = topic.and_then(|topic| topic.replayed_record(&self.consumer, message_id)) {
+            return Ok(Some(record));
+        }
+        // A non-persistent topic has ids of its own.
+        if self.topic.non_persistent {
+            return Ok(None);
+        }
+        let query = sqlx::query_as("SELECT record, record_time FROM msg WHERE id = ? AND record IS NOT NULL");
+        let row = query.bind(message_id.cast_signed()).fetch_optional(&self.store.readers).await;
+        Ok(row.map_err(|error| read_failure(&error))?.map(|(id, time_ms)| RecordRef { id, time_ms }))
     }
 
     async fn read_dropped(&self, ids: &[u64]) -> Result<Vec<DroppedLetter>, WriteError> {
@@ -280,10 +307,7 @@ impl DeadLetters {
         let ids = serde_json::to_string(ids).expect("invariant: numbers always serialize");
         let query = sqlx::query_as(self.store.queries.records).bind(self.owner_id.cast_signed()).bind(ids);
         let rows: Vec<(i64, Option<u64>, Option<i64>)> =
-            query.fetch_all(&self.store.readers).await.map_err(|error| {
-                tracing::warn!(%error, "cannot read dead letters");
-                WriteError::Failed
-            })?;
+            query.fetch_all(&self.store.readers).await.map_err(|error| read_failure(&error))?;
         let to_letter = |(refused_ms, id, time_ms): (i64, Option<u64>, Option<i64>)| DroppedLetter {
             refused_ms,
             record: id.zip(time_ms).map(|(id, time_ms)| RecordRef { id, time_ms }),
@@ -291,18 +315,21 @@ impl DeadLetters {
         Ok(rows.into_iter().map(to_letter).collect())
     }
 
-    /// The entries that must go to make room for a message, oldest first. An empty list takes a message of any size.
-    fn oldest_to_evict(&self, message_id: u64, new_bytes: u64) -> Vec<u64> {
+    /// The entries that must go to make space for a message: the oldest, but first those that history can give back. An
+    /// empty list takes a message of any size.
+    fn entries_to_evict(&self, message_id: u64, new_bytes: u64) -> Vec<u64> {
         let index = self.index.lock();
-        let others = index.sizes.iter().filter(|(id, _)| **id != message_id);
+        let others = index.entries.iter().filter(|(id, _)| **id != message_id);
         let mut count = others.clone().count() + 1;
-        let mut bytes = others.clone().map(|(_, size)| size).sum::<u64>() + new_bytes;
+        let mut bytes = others.clone().map(|(_, entry)| entry.bytes).sum::<u64>() + new_bytes;
+        let refillable = others.clone().filter(|(_, entry)| entry.is_refillable);
         let mut evicted = Vec::new();
-        for (id, size) in others {
+        for (id, entry) in refillable.chain(others.filter(|(_, entry)| !entry.is_refillable)) {
             if count <= self.store.max_count && bytes <= self.store.max_bytes {
                 break;
             }
-            (count, bytes) = (count - 1, bytes - size);
+            count -= 1;
+            bytes -= entry.bytes;
             evicted.push(*id);
         }
         evicted
@@ -310,7 +337,7 @@ impl DeadLetters {
 
     /// Returns up to `limit` entries, oldest first.
     pub async fn list(&self, offset: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
-        let first = self.index.lock().sizes.keys().nth(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
+        let first = self.index.lock().entries.keys().nth(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
         match first {
             Some(first) => self.read_from(first, limit).await,
             None => Ok(Vec::new()),
@@ -371,7 +398,7 @@ impl DeadLetters {
             receiver.request_refill(&self.store.topics);
         }
         let mut index = self.index.lock();
-        let existed = index.sizes.remove(&message_id).is_some();
+        let existed = index.entries.remove(&message_id).is_some();
         index.is_full &= !existed;
         Ok(existed)
     }
@@ -384,7 +411,7 @@ impl DeadLetters {
         statements.extend(self.receiver().map(|receiver| GapKind::Refused.delete_statement(receiver.id, 0..=u32::MAX)));
         self.store.writer.delete_rows(statements).await?;
         *overflow = Overflow::default();
-        Ok(std::mem::take(&mut *self.index.lock()).sizes.len())
+        Ok(std::mem::take(&mut *self.index.lock()).entries.len())
     }
 
     fn delete_statement(&self, message_id: u64) -> Statement {
@@ -394,6 +421,11 @@ impl DeadLetters {
     fn now(&self) -> Value {
         Value::Int(self.store.clock.now_ms())
     }
+}
+
+fn read_failure(error: &sqlx::Error) -> WriteError {
+    tracing::warn!(%error, "cannot read dead letters");
+    WriteError::Failed
 }
 
 fn int(number: u64) -> Value {

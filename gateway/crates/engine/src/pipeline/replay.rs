@@ -37,6 +37,8 @@ pub struct PastMessage {
     pub time_ms: i64,
     /// The message as it was when it arrived.
     pub message: Arc<Message>,
+    /// Whether it has states that came without a measurement, and so are not joined to one.
+    pub is_separate: bool,
 }
 
 /// A message that the plugins have made of history.
@@ -226,10 +228,10 @@ impl ReplayEvaluator {
         let mut times_ms = Vec::new();
         let mut routed = Vec::with_capacity(batch.len());
         let mut routed_bytes = 0;
-        for PastMessage { time_ms, message } in batch {
+        for PastMessage { time_ms, message, is_separate } in batch {
             give_way();
             // The messages of one time count as one request, so that a measurement and its states can be joined.
-            if times_ms.last() != Some(time_ms) {
+            if *is_separate || times_ms.last() != Some(time_ms) {
                 times_ms.push(*time_ms);
             }
             for (id, kind) in (self.selector)(message, &|_, _| false)? {

@@ -48,7 +48,9 @@ impl StateJoiner {
                     && let Some(joined) = join(&messages[previous.position].body, &previous.message, message)
                     && fits(&joined)
                 {
-                    messages[previous.position].body = joined;
+                    let measurement = &mut messages[previous.position];
+                    measurement.body = joined;
+                    measurement.record = new.record.or(measurement.record);
                     return;
                 }
             }

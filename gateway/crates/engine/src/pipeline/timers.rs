@@ -63,7 +63,7 @@ impl PipelineState {
                 ready.push(key);
             }
         }
-        let failed = self.wake_and_commit(route, &ready).await;
+        let failed = self.wake_and_commit(route, state, &ready).await;
         for (_, key) in ready.iter().enumerate().filter(|(index, _)| failed.as_ref().is_none_or(|f| f.contains(index)))
         {
             state.postpone(key, self.topics.now_ms() + RETRY_DELAY_MS);
@@ -71,9 +71,16 @@ impl PipelineState {
     }
 
     /// Returns the indexes of the timers on which a plugin failed, or `None` if the commit failed.
-    async fn wake_and_commit(&self, route: &Arc<SubscriptionRoute>, timers: &[StateKey]) -> Option<HashSet<usize>> {
-        let now_ms = self.topics.wall_ms();
-        let routed = timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key, now_ms)).collect();
+    async fn wake_and_commit(
+        &self,
+        route: &Arc<SubscriptionRoute>,
+        state: &SubscriptionState,
+        timers: &[StateKey],
+    ) -> Option<HashSet<usize>> {
+        // After a restart a timer can be hours late, but a refill fires it when it is due.
+        let due_ms = |key| self.topics.to_wall_ms(state.due_ms(key).unwrap_or_else(|| self.topics.now_ms()));
+        let routed =
+            timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key, due_ms(key))).collect();
         let mut evaluation = Evaluation::new(routed, Transactions::single());
         self.run_transforms(&mut evaluation).await;
         mark_overtaken_in_batch(&mut evaluation.routed);

@@ -274,6 +274,11 @@ impl SubscriptionState {
         self.update(|entries| entries.table.take_due(now_ms, limit))
     }
 
+    /// See [`StateTable::due_ms`].
+    pub(crate) fn due_ms(&self, timer: &StateKey) -> Option<i64> {
+        self.entries.lock().table.due_ms(timer)
+    }
+
     /// See [`StateTable::keep_expired_keys`]. Does nothing once the keys could take the space of live ones.
     pub(crate) fn keep_expired_keys(&self, now_ms: i64, until_ms: i64, limits: StateLimits) {
         let mut entries = self.entries.lock();

@@ -70,25 +70,6 @@ impl Statement {
     }
 }
 
-/// A row of `msg`, without its body.
-#[derive(Clone, Copy, Debug)]
-pub struct MessageSummary {
-    /// Message id.
-    pub id: u64,
-    /// Row id of the topic.
-    pub topic: i64,
-    /// When the message was queued, in backlog time.
-    pub time_ms: i64,
-    /// The size of the body.
-    pub len: u32,
-    /// The hash of the source.
-    pub slot: u16,
-    /// Whether the message names a record of the history.
-    pub has_record: bool,
-    /// Whether it is an operation.
-    pub is_command: bool,
-}
-
 /// A row of `measurement` or `event`.
 #[derive(Clone, Debug)]
 pub struct ObjectRow {

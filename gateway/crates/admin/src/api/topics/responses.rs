@@ -284,6 +284,12 @@ impl From<CatchingUp> for CatchingUpMessages {
 }
 
 impl TopicConsumer {
+    /// The number of messages that it has yet to get, from its queue and from history.
+    #[must_use]
+    pub fn waiting_messages(&self) -> u64 {
+        self.messages + self.catching_up.as_ref().map_or(0, |gap| gap.messages)
+    }
+
     fn new(consumer: &ConsumerStatistics, is_output: bool, dead_letters: Option<u64>) -> Self {
         Self {
             name: consumer.name.to_string(),

@@ -9,7 +9,7 @@ use super::display_names::{DisplayNames, topic_subject};
 use crate::AdminState;
 use crate::monitoring::lost_messages::{describe, losses_in_scope, queue_of};
 
-pub(super) const ACKNOWLEDGE_ADVICE: &str = "`tidegate status --acknowledge` ends this problem";
+pub(super) const ACKNOWLEDGE_ADVICE: &str = "`tidegate status --acknowledge` marks this as seen";
 
 pub(super) fn check_losses(
     app: &AdminState,

@@ -20,7 +20,6 @@ use self::wal_maintenance::{
     BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_REWRITTEN, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
 };
 use super::audit_rows;
-use super::transaction::MessageSummary;
 use crate::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };
@@ -28,6 +27,7 @@ use crate::measurements::index::MeasurementIndexer;
 use crate::measurements::series::SeriesCache;
 use crate::measurements::unsaved::UnsavedMeasurements;
 use crate::measurements::value_feed::ValueFeed;
+use crate::reads::message_scan::{self, MessageSummary};
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
 use crate::wal::unclean_stop::CLEAR_RUNNING;
@@ -358,24 +358,12 @@ impl WriteConnection {
         &self.directory
     }
 
-    /// Visits all queued messages in the order of their ids. This blocks, so it is only
-    /// for the start.
-    pub fn scan_messages(&self, mut visit: impl FnMut(MessageSummary)) -> Result<(), StoreError> {
-        // Fetching a column costs more than computing one.
-        let sql = "SELECT id, topic, ts, (length(body) << 18) | slot | CASE WHEN record IS NOT NULL THEN 1 << 16
-                       WHEN substr(body, instr(substr(body, 2, 256), x'2f') + 1, 12) = CAST('/operations/' AS BLOB)
-                       THEN 1 << 17 ELSE 0 END
-                   FROM msg ORDER BY id";
-        let mut statement = self.direct_connection.prepare(sql)?;
-        let mut rows = statement.query([])?;
-        while let Some(row) = rows.next()? {
-            let (id, topic, time_ms, packed): (i64, i64, i64, i64) = row.try_into()?;
-            let len = u32::try_from(packed >> 18).unwrap_or(u32::MAX);
-            let (slot, has_record, is_command) =
-                ((packed & 0xffff) as u16, packed & (1 << 16) != 0, packed & (1 << 17) != 0);
-            visit(MessageSummary { id: id.cast_unsigned(), topic, time_ms, len, slot, has_record, is_command });
-        }
-        Ok(())
+    /// Visits all queued messages in the order of their ids. This blocks, so it is only for the start.
+    pub fn scan_messages(&self, visit: impl FnMut(MessageSummary)) -> Result<(), StoreError> {
+        let sql = "SELECT (SELECT min(id) FROM msg), (SELECT max(id) FROM msg)";
+        let ids: (Option<i64>, Option<i64>) = self.direct_connection.query_row(sql, [], |row| row.try_into())?;
+        let (Some(first), Some(last)) = ids else { return Ok(()) };
+        message_scan::scan(&self.long_reads, first.cast_unsigned(), last.cast_unsigned(), visit)
     }
 
     /// Tells whether the store is in the degraded mode.
