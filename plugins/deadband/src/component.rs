@@ -35,12 +35,13 @@ impl Guest for Component {
         FILTER.with_borrow(|filter| {
             let filter = filter.as_ref().expect("invariant: the host configures before it evaluates");
             let passes = |(index, message): (u32, &Message)| {
-                if kit::is_states(message.meta.api.as_deref()) {
+                let api = message.meta.api.as_deref();
+                if kit::is_states(api) {
                     return Ok(true);
                 }
                 let fetch = |pointer: &str| fetch_json(index, pointer);
                 let value = number(message).map(|rounded| Reading { rounded, fetch: &fetch });
-                Ok(kit::update_state(&source_state::get(), source_state::set, |state| filter.passes(state, value)))
+                Ok(kit::update_state(&source_state::get(), source_state::set, |state| filter.passes(state, api, value)))
             };
             (0..).zip(&batch).map(passes).collect()
         })

@@ -14,7 +14,8 @@ use serde::Deserialize;
 struct Settings {
     value: ValuePointer,
     band: f64,
-    missing: Option<Missing>,
+    #[serde(default)]
+    missing: Missing,
 }
 
 /// The filter.
@@ -25,7 +26,8 @@ pub struct Deadband {
 }
 
 impl Deadband {
-    /// Parses the settings: `{"value": name or pointer, "band": number, "missing": "pass" (default) or "drop"}`.
+    /// Parses the settings: `{"value": name or pointer, "band": number, "missing": "drop" or "pass"}`. By default, only
+    /// alarms and events pass without the value.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
@@ -45,10 +47,9 @@ impl Deadband {
     }
 
     /// Returns whether the message passes, and updates `last`, the last value of its source that passed.
-    pub fn passes(&self, last: &mut Option<Number>, value: Option<Reading<'_>>) -> bool {
+    pub fn passes(&self, last: &mut Option<Number>, api: Option<&str>, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
-            // The filter thins out one value, and must not silence the devices that have only others.
-            return self.settings.missing != Some(Missing::Drop);
+            return self.settings.missing.passes(api);
         };
         let (pointer, band) = (&self.settings.value.0, self.band);
         let passes = last.is_none_or(|last| {

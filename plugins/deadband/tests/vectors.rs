@@ -8,6 +8,6 @@ fn vectors() {
     vectors::filter("deadband", Deadband::parse, |filter, state, message| {
         let fetch = |pointer: &str| message.json(pointer);
         let value = message.number(filter.pointer()).map(|rounded| Reading { rounded, fetch: &fetch });
-        filter.passes(state, value)
+        filter.passes(state, None, value)
     });
 }

@@ -32,8 +32,10 @@ impl Guest for Component {
 }
 
 fn is_first(filter: &Dedup, message: &Message) -> bool {
-    // A state message has the source and the time of the measurement that came with it.
-    if kit::is_states(message.meta.api.as_deref()) {
+    // A state message has the source and the time of the measurement that came with it, and each change of an alarm has
+    // those of the alarm's beginning.
+    let api = message.meta.api.as_deref();
+    if kit::is_states(api) || kit::is_alarm(api) {
         return true;
     }
     let parts = MessageParts {

@@ -1,4 +1,4 @@
-//! Drops a message if one with the same key has passed recently.
+//! Drops a message if one with the same key has passed recently. Alarms always pass.
 //!
 //! [`Dedup`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter` world,
 //! and has the gateway remember the keys.
