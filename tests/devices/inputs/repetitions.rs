@@ -23,7 +23,7 @@ async fn repetition_with_the_dup_flag_is_stored_and_delivered_once() {
 
     // Without waiting for acknowledgements, a repetition shares a batch with its first attempt, or follows its commit.
     let mut meter = connect(&gateway, "meter").await;
-    let burst = [(10, false), (10, true), (20, true), (20, true), (30, false), (30, false)];
+    let burst = [(10, false), (10, true), (10, true), (20, true), (20, true), (30, false), (30, false)];
     for (litres, dup) in burst {
         meter.start_publishing(pulse(litres, dup)).await;
     }
@@ -32,12 +32,14 @@ async fn repetition_with_the_dup_flag_is_stored_and_delivered_once() {
     }
     gateway.restart().await;
     let mut meter = connect(&gateway, "meter").await;
-    for litres in [10, 40] {
+    for litres in [30, 30, 30, 40, 40] {
         assert_eq!(meter.publish_packet(pulse(litres, true)).await.0, 0);
     }
 
-    // The first attempts of 20 and 40 never arrived. The second 30 has no flag, and so is another pulse.
-    let expected = [10, 20, 30, 30, 40];
+    assert_eq!(gateway.metric("tidegate_input_repetitions_total").await, 2.0);
+
+    // Each first attempt explains one resent message. The other resent ones are pulses whose first attempt never arrived.
+    let expected = [10, 10, 20, 20, 30, 30, 30, 40, 40];
     let litres_of = |body: &Value| body["litres"]["litres"]["value"].as_u64().unwrap();
     let frames = gateway.consumer("All", "me").await.take(expected.len()).await;
     assert_eq!(Vec::from_iter(frames.iter().map(|frame| litres_of(&frame.json()))), expected);

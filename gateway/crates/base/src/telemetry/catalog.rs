@@ -476,6 +476,10 @@ const INPUTS: &[Metric] = &[
         alert: "Any `fault` or `quota`.",
     },
     metric! {
+        Counter "tidegate_input_repetitions_total", labels: [], unit: "messages",
+        help: "Messages with QoS 1 and the DUP flag that inputs have dropped, because history has their readings already.",
+    },
+    metric! {
         Counter "tidegate_input_messages_refused_total", labels: [tenant, input], unit: "messages",
         help: "Messages that were refused because the input was full and its `onFull` is `reject`.",
         alert: "Any.",

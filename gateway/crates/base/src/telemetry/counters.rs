@@ -174,6 +174,7 @@ pub(super) fn register() {
     unsent_bytes().set(0.0);
     tls_handshakes_failed().increment(0);
     canaries_rolled_back().increment(0);
+    input_repetitions().increment(0);
     for kind in CONNECTION_KINDS {
         connections(kind).set(0.0);
     }
@@ -239,6 +240,11 @@ pub fn rule_faults(reason: &'static str) -> Counter {
 /// Counts the commands that ended with one result, such as `confirmed`, or that were `refused`.
 pub fn commands_finished(result: &'static str) -> Counter {
     counter!("tidegate_commands_finished_total", "result" => result)
+}
+
+/// Resent messages that an input has dropped, because it has stored their first attempt.
+pub fn input_repetitions() -> Counter {
+    counter!("tidegate_input_repetitions_total")
 }
 
 /// The counter `tidegate_tls_handshakes_failed_total`.

@@ -23,9 +23,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 pub use counters::{
     CORRUPT_REASON, ConnectionGuard, MESSAGES_DROPPED, REQUESTS_REFUSED, UnsentBytesGuard, acknowledgements_ignored,
-    canaries_rolled_back, commands_finished, commits_failed, connections_limited, counters, invalid_records,
-    logins_refused, messages_dropped, objects_evicted, objects_stored, push_requests, register_at_zero,
-    requests_refused, responses_lost, rule_faults, rule_firings, tls_handshakes_failed,
+    canaries_rolled_back, commands_finished, commits_failed, connections_limited, counters, input_repetitions,
+    invalid_records, logins_refused, messages_dropped, objects_evicted, objects_stored, push_requests,
+    register_at_zero, requests_refused, responses_lost, rule_faults, rule_firings, tls_handshakes_failed,
 };
 pub use log_throttle::LogThrottle;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};

@@ -44,7 +44,7 @@ use self::decoding::{BatchDecoder, DecodedBatch};
 use self::descriptions::StoredDescriptions;
 use self::devices::{CreatedDevices, PlannedDevice};
 use self::late_results::DeviceUpdateTimes;
-use self::repetitions::remove_repetitions;
+use self::repetitions::RepetitionFilter;
 use self::results::DecodedResults;
 use self::scheduler::{Scheduler, Selection};
 use self::state_reset::delete_decoder_state;
@@ -88,6 +88,7 @@ pub(super) struct InputWorker {
     /// Whether the last batch of new messages has failed. The next one then runs alone, to find and report the cause.
     has_failed: bool,
     created_devices: CreatedDevices,
+    repetitions: RepetitionFilter,
     catalog: Option<CatalogUpdater>,
     /// The value descriptions of a driver. A catalog has its own.
     described: StoredDescriptions,
@@ -132,6 +133,7 @@ impl InputWorker {
             committer,
             has_failed: false,
             created_devices: CreatedDevices::new(created_devices),
+            repetitions: RepetitionFilter::default(),
             batch_messages: MAX_BATCH_MESSAGES,
             slice_messages: SLICE_MESSAGES_PER_CORE * available_parallelism().map_or(1, NonZeroUsize::get),
             scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
@@ -502,7 +504,7 @@ impl InputWorker {
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         } else if !resent_messages.is_empty() {
-            Box::pin(remove_repetitions(app, &resent_messages, &mut objects, &mut reports)).await;
+            Box::pin(self.repetitions.remove_repetitions(app, &resent_messages, &mut objects, &mut reports)).await;
         }
 
         let results = DecodedResults {
