@@ -114,6 +114,11 @@ async fn removed_tenant_rejects_requests_and_its_topics_drain() {
     let [connected, offline, never_connected] = &tokens[..] else { unreachable!() };
     let mut consumer = gateway.consumer_with_token(connected).await.unwrap();
     gateway.consumer_with_token(offline).await.unwrap().close().await;
+    let ann = json!({"userName": "ann", "password": PASSWORD, "roles": ["ROLE_NOTIFICATION_2_ADMIN"]});
+    gateway.post("/user/plant1/users", &ann).user(&tenant_admin, PASSWORD).await.expect(201);
+    let request = gateway.post("/notification2/token", &json!({"subscription": "Sub1", "subscriber": "subB"}));
+    let revoked = request.user("plant1/ann", PASSWORD).await.expect(200).json()["token"].as_str().unwrap().to_owned();
+    gateway.delete("/user/plant1/users/ann").user(&tenant_admin, PASSWORD).await.expect(204);
     let measure = |value| gateway.post_measurement(&measurement(&device, "t", value)).user(&tenant_admin, PASSWORD);
     measure(1).await.expect(201);
     measure(2).await.expect(201);
@@ -132,8 +137,10 @@ async fn removed_tenant_rejects_requests_and_its_topics_drain() {
     consumer.close().await;
     let refused = gateway.consumer_with_token(never_connected).await.err();
     assert_eq!(refused, Some(401), "a new consumer cannot be created");
+    gateway.unsubscribe(&revoked).await.expect_error(401, "user was removed");
 
     gateway.restart().await;
+    gateway.unsubscribe(&revoked).await.expect_error(401, "user was removed");
     gateway.get("/user/currentUser").user(&tenant_admin, PASSWORD).await.expect_error(401, "Bad credentials");
     let mut consumer = gateway.consumer_with_token(offline).await.unwrap();
     for value in [1, 2] {

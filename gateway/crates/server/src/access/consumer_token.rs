@@ -47,14 +47,12 @@ impl ConsumerClaims {
 
     /// Signals that the token's user has been removed, which may already be the case.
     ///
-    /// Removing a whole tenant revokes no token, so that its consumers can still fetch their backlogs.
+    /// Removing a whole tenant revokes no further token, so that its consumers can still fetch their backlogs.
     pub fn revocation(&self, auth: &Authenticator) -> CancellationToken {
         let Some(account) = self.issued_to else { return CancellationToken::new() };
         auth.removal_of(&self.tenant, account).unwrap_or_else(|| {
             let revocation = CancellationToken::new();
-            if auth.has_tenant(&self.tenant) {
-                revocation.cancel();
-            }
+            revocation.cancel();
             revocation
         })
     }

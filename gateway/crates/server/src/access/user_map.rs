@@ -26,7 +26,7 @@ pub fn is_guest(name: &str) -> bool {
 }
 
 /// Identifies a user from its creation to its removal, whatever its password. It has 48 bits, to fit into a token's id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AccountId(pub(super) i64);
 
 impl AccountId {
@@ -80,8 +80,6 @@ pub struct PasswordVersion(u64);
 #[derive(Clone)]
 pub(super) struct UserRecord {
     id: AccountId,
-    /// Cancelled when the user is removed, unless its whole tenant is.
-    removed: CancellationToken,
     pub(super) hash: Arc<StoredHash>,
     pub(super) password_version: PasswordVersion,
     pub(super) roles: Roles,
@@ -90,7 +88,12 @@ pub(super) struct UserRecord {
 
 /// Users by tenant and name. Callers enforce the limit on their number.
 #[derive(Default)]
-pub struct UserMap(HashMap<Tenant, HashMap<Arc<str>, UserRecord>>);
+pub struct UserMap {
+    by_name: HashMap<Tenant, HashMap<Arc<str>, UserRecord>>,
+    /// The accounts whose consumer tokens are valid: those of all users, and those that removed tenants had at the end.
+    /// Each has the signal of its user's removal.
+    accounts: HashMap<(Tenant, AccountId), CancellationToken>,
+}
 
 impl UserMap {
     /// Builds the map from rows. If two rows have the same tenant and name, the last one wins.
@@ -117,46 +120,53 @@ impl UserMap {
         };
         // The stored hash contains a random salt, so each new hash gives a different version.
         let password_version = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
-        let removed = self.get(&row.tenant, &row.name).map(|user| user.removed.clone()).unwrap_or_default();
         let UserRow { id, roles, is_mqtt_only, .. } = row;
-        let user = UserRecord { id, removed, hash: Arc::new(hash), password_version, roles, is_mqtt_only };
-        self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
+        let user = UserRecord { id, hash: Arc::new(hash), password_version, roles, is_mqtt_only };
+        self.add_account(row.tenant.clone(), id);
+        self.by_name.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
+    }
+
+    /// Makes the consumer tokens of an account valid.
+    pub(super) fn add_account(&mut self, tenant: Tenant, id: AccountId) {
+        self.accounts.entry((tenant, id)).or_default();
     }
 
     /// Removes one user. Returns `false` if the user did not exist.
     pub(crate) fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
-        let Some(user) = self.0.get_mut(tenant).and_then(|users| users.remove(name)) else { return false };
-        user.removed.cancel();
+        let Some(user) = self.by_name.get_mut(tenant).and_then(|users| users.remove(name)) else { return false };
+        if let Some(removal) = self.accounts.remove(&(tenant.clone(), user.id)) {
+            removal.cancel();
+        }
         true
     }
 
-    /// Signals the removal of a user. `None` if there is no such user.
+    /// Signals the removal of a user. `None` if that has happened already.
     pub(super) fn removal_of(&self, tenant: &Tenant, id: AccountId) -> Option<CancellationToken> {
-        self.0.get(tenant)?.values().find(|user| user.id == id).map(|user| user.removed.child_token())
+        self.accounts.get(&(tenant.clone(), id)).map(CancellationToken::child_token)
     }
 
-    /// Removes all users of a tenant.
+    /// Removes all users of a tenant, but revokes none of their consumer tokens.
     pub(crate) fn remove_tenant(&mut self, tenant: &Tenant) {
-        self.0.remove(tenant);
+        self.by_name.remove(tenant);
     }
 
     /// Whether the tenant has users.
     #[must_use]
     pub(crate) fn has_tenant(&self, tenant: &Tenant) -> bool {
-        self.0.contains_key(tenant)
+        self.by_name.contains_key(tenant)
     }
 
     /// The number of tenants that have users.
     #[must_use]
     pub(crate) fn tenant_count(&self) -> usize {
-        self.0.len()
+        self.by_name.len()
     }
 
     /// Whether there is no user at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_name.is_empty()
     }
 
     pub(super) fn account_id(&self, tenant: &Tenant, name: &str) -> Option<AccountId> {
@@ -164,7 +174,7 @@ impl UserMap {
     }
 
     pub(super) fn get(&self, tenant: &Tenant, name: &str) -> Option<&UserRecord> {
-        self.0.get(tenant)?.get(name)
+        self.by_name.get(tenant)?.get(name)
     }
 }
 

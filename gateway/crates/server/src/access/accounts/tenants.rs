@@ -11,7 +11,7 @@ use tidegate_engine::audit;
 use tidegate_store::{Statement, StoreError, Value, audit_rows};
 
 use super::{Account, AccountError};
-use crate::access::DEFAULT_TENANT;
+use crate::access::{AccountId, DEFAULT_TENANT};
 
 /// Length of a tenant's name in characters.
 const NAME_CHARS: std::ops::RangeInclusive<usize> = 2..=32;
@@ -53,6 +53,25 @@ pub async fn pending_tenant_cleanups(store: &SqlitePool) -> Result<Vec<RemovedTe
         purge: cleanup == CLEANUP_ALL,
     };
     Ok(rows.into_iter().map(to_removed_tenant).collect())
+}
+
+/// Remembers the users that a tenant has at its removal, because only their consumer tokens stay valid.
+fn keep_accounts_statement(tenant: &Tenant) -> Statement {
+    let sql = "INSERT OR IGNORE INTO meta(k, v)
+               SELECT 'kept_account:' || tenant || ':' || account_id, account_id FROM user
+               WHERE tenant = ? AND NOT mqtt_only";
+    Statement { sql, values: vec![Value::Text(tenant.to_string())] }
+}
+
+fn forget_accounts_statement(tenant: &Tenant) -> Statement {
+    Statement { sql: "DELETE FROM meta WHERE k GLOB ?", values: vec![Value::Text(format!("kept_account:{tenant}:*"))] }
+}
+
+/// The accounts that the removed tenants had at their removal.
+pub(super) async fn load_kept_accounts(store: &SqlitePool) -> sqlx::Result<Vec<(Tenant, AccountId)>> {
+    let query = sqlx::query_as("SELECT k, v FROM meta WHERE k GLOB 'kept_account:*'");
+    let rows: Vec<(String, i64)> = query.fetch_all(store).await?;
+    Ok(rows.iter().filter_map(|(key, id)| Some((key.split(':').nth(1)?.into(), AccountId(*id)))).collect())
 }
 
 impl RemovedTenant {
@@ -129,6 +148,7 @@ impl TenantTable<'_> {
                 sql: "DELETE FROM audit WHERE tenant = ? AND ?",
                 values: vec![tenant(), Value::Int(purge.into())],
             },
+            if purge { forget_accounts_statement(name) } else { keep_accounts_statement(name) },
             Statement { sql: "DELETE FROM user WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM new_device WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM input WHERE tenant = ?", values: vec![tenant()] },

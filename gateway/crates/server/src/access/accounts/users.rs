@@ -12,6 +12,7 @@ use tidegate_base::message::Tenant;
 use tidegate_engine::audit::{self, View};
 use tidegate_store::{Statement, StoreError, Value};
 
+use super::tenants::load_kept_accounts;
 use super::{AccountError, TenantTable};
 use crate::access::{AccountId, DEFAULT_TENANT, Role, Roles, UserRow, check_password_hash, is_guest};
 
@@ -408,7 +409,11 @@ pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::Use
             is_mqtt_only: row.try_get(4)?,
         });
     }
-    Ok(crate::access::UserMap::load(users)?)
+    let mut users = crate::access::UserMap::load(users)?;
+    for (tenant, id) in load_kept_accounts(store).await? {
+        users.add_account(tenant, id);
+    }
+    Ok(users)
 }
 
 #[cfg(test)]
