@@ -41,6 +41,8 @@ pub(crate) enum MockReply {
     RetryAt(Duration),
     /// 401 with a Basic challenge for this realm.
     Challenge(&'static str),
+    /// This status with a header of this name and value.
+    Header(u16, &'static str, &'static str),
     /// 307 with this location.
     Redirect(String),
     /// 200 with this body.
@@ -242,6 +244,7 @@ async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Resu
         MockReply::Challenge(realm) => {
             response.status(401).header(WWW_AUTHENTICATE, format!("Basic realm=\"{realm}\""))
         }
+        MockReply::Header(status, name, value) => response.status(*status).header(*name, *value),
         MockReply::Redirect(location) => response.status(307).header(LOCATION, location),
         MockReply::Json(_) | MockReply::Endless => response.status(200),
         MockReply::NoReply => std::future::pending().await,

@@ -134,4 +134,8 @@ async fn a_site_explains_bad_settings_and_an_endpoint_that_takes_no_sites() {
         let tested = site.call("POST", &format!("{OUTPUTS}/{}/test", text(&created["id"]))).await.text();
         assert!(tested.contains("check the URI, or upgrade the central gateway"), "{tested}");
     }
+    // Version 1 of the link has a stamp, but no greeting.
+    endpoint.set_default(MockReply::Header(412, STAMP, "1.0"));
+    let tested = site.call("POST", &format!("{OUTPUTS}/{}/test", text(&created["id"]))).await.text();
+    assert!(tested.contains("older than 0.5.0; upgrade it"), "{tested}");
 }

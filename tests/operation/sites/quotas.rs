@@ -27,6 +27,15 @@ async fn limits_of_devices_and_values_stop_only_what_is_new() {
         north.reading(&centre, "c", "flow").await.expect_error(422, "tidegate site update north --max-devices");
         north.reading(&centre, "a", "heat").await.expect_error(422, "limit of values (3)");
         north.data(&centre, "a", "states", &state("mode", "eco")).await.expect_error(422, "limit of values (3)");
+        // A refill is refused too, so that the site keeps it as a dead letter.
+        for (device, name, limit) in [("c", "flow", "limit of devices"), ("a", "heat", "limit of values")] {
+            let body = json!({"type": "t", name: {name: {"value": 1}}});
+            let item = json!({
+                "id": 1_000_000, "device": device, "api": "measurements", "waitedSeconds": 0, "isReplayed": true,
+                "body": body,
+            });
+            north.send(&centre, &json!({"data": {"output": 1, "items": [item]}})).await.expect_error(422, limit);
+        }
         north.reading(&centre, "a", "flow").await.expect(204);
         south.reading(&centre, "c", "heat").await.expect(204);
     }

@@ -22,8 +22,8 @@ pub(super) const SPLIT_BYTES: usize = 128 << 10;
 
 /// The open alarms that one comparison can list.
 pub(super) const MAX_OPEN_ALARMS: usize = 10_000;
-/// The first version of the link with comparisons, replays and revisions. The one before has no number.
-pub(super) const COMPARING_VERSION: u32 = 2;
+/// The version of the link since Tidegate 0.5.0. A site refuses a centre with a lower one.
+pub(super) const LINK_VERSION: u32 = 2;
 
 /// The body of a 412 response. A site gets it on first contact, and after each restart of the centre.
 #[derive(Default, Serialize, Deserialize)]

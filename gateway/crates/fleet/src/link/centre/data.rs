@@ -100,8 +100,8 @@ impl Centre {
 
         let checkpoint = stored.checkpoint_of(request.output).filter(|_| request.checkpoint.is_some());
         let may_repeat = |item: &DataItem| item.is_replayed || checkpoint.is_some_and(|it| item.id <= it.message);
-        // The site's history keeps these, and as dead letters they would hold up the readings of equipment.
-        let can_drop = |item: &DataItem| item.is_series || item.is_replayed;
+        // As dead letters, series would hold up the readings of equipment.
+        let can_drop = |item: &DataItem| item.is_series;
         self.remove_deleted(site, &mut new, may_repeat).await?;
         let mut new = self.resolve_devices(sender, new, can_drop).await?;
         self.remove_stored(&mut new, may_repeat, progress.compared.values_id).await?;

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::data::DataRequest;
 use super::state::{Centre, Compared, LinkState};
 use crate::link::wire::{
-    AlarmComparison, COMPARING_VERSION, Greeting, LinkRequest, MAX_ITEMS, MAX_OPEN_ALARMS, STAMP_HEADER, Stamp,
+    AlarmComparison, Greeting, LINK_VERSION, LinkRequest, MAX_ITEMS, MAX_OPEN_ALARMS, STAMP_HEADER, Stamp,
 };
 use crate::sites::SiteRequest;
 
@@ -61,7 +61,7 @@ async fn receive(centre: Arc<Centre>, request: Request) -> Result<Response, ApiE
 
 /// The response to a request that the site must repeat with a new stamp.
 fn ignored() -> Response {
-    (StatusCode::PRECONDITION_FAILED, ok(&Greeting { version: COMPARING_VERSION })).into_response()
+    (StatusCode::PRECONDITION_FAILED, ok(&Greeting { version: LINK_VERSION })).into_response()
 }
 
 fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {

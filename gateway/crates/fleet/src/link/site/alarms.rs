@@ -47,7 +47,7 @@ impl SiteLink {
                     }
                 }
             }
-            while epochs.borrow_and_update().is_some() && self.client.can_compare() {
+            while epochs.borrow_and_update().is_some() {
                 // The changes so far are part of this comparison.
                 changes = changes.resubscribe();
                 if self.compare_alarms_and_state().await.is_ok() {

@@ -1,6 +1,5 @@
 //! Sends requests to the centre, and follows its monotonic clock.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use tidegate_engine::writer::DEFERRED_INTERVAL;
 use tidegate_server::http::json_response::to_json;
 use tokio::time::Instant;
 
-use crate::link::wire::{COMPARING_VERSION, Greeting, LinkRequest, PATH, STAMP_HEADER, Stamp};
+use crate::link::wire::{Greeting, LINK_VERSION, LinkRequest, PATH, STAMP_HEADER, Stamp};
 
 /// A smaller body would not get shorter.
 const MIN_GZIP_BYTES: usize = 256;
@@ -24,24 +23,18 @@ const DRIFT_DIVISOR: u64 = 1000;
 /// How often in a row the centre may ignore a request.
 pub(super) const MAX_ATTEMPTS: usize = 3;
 const NOT_A_CENTRE: &str = "the endpoint is not a central Tidegate; check the URI, or upgrade the central gateway";
+const OUTDATED_CENTRE: &str = "the central gateway is older than 0.5.0; upgrade it";
 
 pub(super) struct LinkClient {
     client: EndpointClient,
     url: String,
     /// The stamp of a response, and when it arrived.
     reference: Mutex<Option<(Stamp, Instant)>>,
-    /// The centre's version of the link.
-    version: AtomicU32,
 }
 
 impl LinkClient {
     pub(super) fn new(client: EndpointClient, base_url: &str) -> Self {
-        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default(), version: AtomicU32::new(0) }
-    }
-
-    /// Whether the centre of the present epoch takes comparisons and replays.
-    pub(super) fn can_compare(&self) -> bool {
-        self.version.load(Ordering::Relaxed) >= COMPARING_VERSION
+        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default() }
     }
 
     pub(super) fn epoch(&self) -> Option<u64> {
@@ -62,7 +55,7 @@ impl LinkClient {
         }
     }
 
-    /// Only logs in, and learns the centre's epoch and version.
+    /// Only logs in, and learns the centre's epoch.
     pub(super) async fn ping(&self) -> Result<(), ClientFailure> {
         self.send(&LinkRequest::Results(Vec::new())).await.map(drop)
     }
@@ -108,7 +101,9 @@ impl LinkClient {
         let stamp = Stamp::from_headers(response.headers()).ok_or_else(not_a_centre)?;
         if is_ignored {
             let greeting: Greeting = serde_json::from_slice(response.body()).unwrap_or_default();
-            self.version.store(greeting.version, Ordering::Relaxed);
+            if greeting.version < LINK_VERSION {
+                return Err(ClientFailure::new(ClientFailureKind::Refused, OUTDATED_CENTRE));
+            }
         }
         self.record_stamp(stamp);
         Ok((!is_ignored).then(|| response.into_body()))

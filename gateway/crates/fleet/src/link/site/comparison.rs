@@ -23,9 +23,7 @@ impl SiteLink {
         if self.client.epoch().is_none() {
             self.client.ping().await.map_err(ClientFailure::for_all_messages)?;
         }
-        if self.client.can_compare() {
-            self.compare(&mut compared).await.map_err(ClientFailure::for_all_messages)?;
-        }
+        self.compare(&mut compared).await.map_err(ClientFailure::for_all_messages)?;
         Ok(compared)
     }
 

@@ -68,7 +68,7 @@ impl SiteLink {
             let items = self.to_items(&batch).await?;
             let last_id = items.last().map_or(0, |item| item.id);
             let can_wait = is_relaxed && !self.has_work_behind(last_id);
-            let checkpoint = self.checkpoint(&batch, last_id).await.filter(|_| self.client.can_compare());
+            let checkpoint = self.checkpoint(&batch, last_id).await;
             let sent = self.client.try_send(&LinkRequest::Data { output, items, can_wait, checkpoint }).await;
             if sent.as_ref().is_err_and(|failure| {
                 matches!(failure.kind, ClientFailureKind::Timeout | ClientFailureKind::Unreachable)
@@ -116,9 +116,7 @@ impl SiteLink {
                 body = with_units(&body, &settings);
             }
             let body = RawValue::from_string(body).map_err(|_| invalid())?;
-            // A centre that does not know replayed messages must not take them for live data either.
-            let is_old = message.is_replayed() && !self.client.can_compare();
-            let waited_ms = if is_old { u64::MAX } else { self.app.topics.message_age_ms(id) };
+            let waited_ms = self.app.topics.message_age_ms(id);
             items.push(DataItem {
                 id,
                 is_replayed: is_history(message),

@@ -132,7 +132,7 @@ impl SiteLink {
         }
         if !sent.has_sent_list || !sent.fingerprints.keys().all(|address| existing.contains(address)) {
             // The alarms of a deleted device end without a message.
-            if sent.has_sent_list && self.client.can_compare() {
+            if sent.has_sent_list {
                 self.compare_alarms().await?;
             }
             sent.has_sent_list = false;
