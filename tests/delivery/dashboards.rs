@@ -6,6 +6,7 @@ use flowsdk::mqtt_serde::mqttv5::subscribe::TopicSubscription;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
+use super::losses::losses;
 use crate::harness::{
     Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, USER, eventually, measurement, measurement_subscription,
     value_of,
@@ -180,6 +181,7 @@ async fn stalled_reader_blocks_no_producer() {
     let missed = FLOOD_MESSAGES - values.len() as u64;
     assert!(values.is_sorted() && missed > 0, "{values:?}");
     assert_eq!(dropped(&gateway, "slow_client").await, missed);
+    assert_eq!(losses(&gateway).await, json!([["slow", "lag", missed]]));
 
     // A crash leaves no consumer behind, and a reader that never continues is disconnected.
     gateway.kill9();

@@ -81,6 +81,8 @@ async fn an_oversized_message_is_a_loss_for_a_client_that_keeps_nothing() {
     let gateway = Gateway::shared().await;
     let [pump, _] = set_up(&gateway).await;
     let mut client = subscriber(&gateway, limited("clean-1", 1_500), MESSAGES).await;
+    // The message counts once, although neither of its two formats fits.
+    assert_eq!(client.subscribe(BODIES, 1).await, 1);
     measure_padded(&gateway, &pump, 1, 2_000).await;
     gateway.measure(&pump, "t", 2).await;
     assert_eq!(receive_value(&mut client).await, 2);

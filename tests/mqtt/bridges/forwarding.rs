@@ -73,6 +73,7 @@ async fn retained_messages_catch_up_and_incoming_ones_wait_for_a_full_input() {
     let session = format!("/tidegate/v1/mqtt/sessions/{}", client_id.as_str().unwrap());
     gateway.delete(&session).user(&user, PASSWORD).await.expect(204);
     wait_for_text(&gateway, "office", "lastDrop", "has lost the bridge's session").await;
+    assert_eq!(losses(&gateway).await[0], json!(["office", "remote-session-lost", 1]));
     // The other broker may have lost its retained messages too.
     while remote.receive().await.payload != b"once" {}
 }
@@ -82,7 +83,9 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     let mut gateway = Gateway::with_config(&format!("{CONFIG}[mqtt]\nsession_seconds = 1\nqueue_seconds = 1")).await;
     let mut broker = MockBroker::start().await;
     let offline = json!({"uri": format!("mqtt://{}", broker.addr), "enabled": false});
-    let main = json!({"out": ["kept", "removed", "set/+"]});
+    // A filter with `maxQos` 0 does not keep the other filters from queueing QoS 0 messages.
+    let uptime = json!({"filter": "uptime", "direction": "out", "maxQos": 0});
+    let main = json!({"out": ["kept", "removed", "set/+"], "topics": [uptime]});
     put_bridge(&gateway, "main", &with_fields(main, &offline)).await.expect(201);
     put_bridge(&gateway, "small", &with_fields(json!({"out": ["big"], "queueBytes": 1024}), &offline))
         .await
@@ -95,9 +98,11 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     assert!(gateway.get("/tidegate/v1/status").await.expect(200).text().contains("% of queueBytes"));
     device.publish("kept", 2, "1").await;
     publish(&mut device, "removed", "0").await;
+    device.publish("uptime", 0, "9").await;
     device.publish("kept", 0, "2").await;
     let is_stored = async || (gateway.metric("tidegate_mqtt_messages_stored_total").await == 6.0).then_some(());
     eventually("the QoS 0 message is stored", is_stored).await;
+    wait_for_bridge(&gateway, "main", json!({"queued": 3, "dropped": 1})).await;
     let client_id = get_bridge(&gateway, "main").await["status"]["clientId"].take();
     eventually("the loss is saved", async || {
         let saved = sqlx::query("SELECT 1 FROM loss WHERE count = 2");
@@ -106,7 +111,8 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     .await;
     gateway.kill9();
     gateway.start_process().await;
-    assert_eq!(losses(&gateway).await, json!([["small", "evicted", 2]]));
+    assert!(losses(&gateway).await.as_array().unwrap().contains(&json!(["small", "bridge-queue-full", 2])));
+    assert!(gateway.get("/tidegate/v1/status").await.expect(200).text().contains("raise its queueBytes"));
 
     let mut input = json_input("home/+");
     input["decoder"]["settings"]["commands"] = json!({"level": {"topic": "set/{1}", "payload": "{value}"}});
@@ -134,4 +140,5 @@ async fn backlog_outlasts_session_limits_restarts_and_edits_but_commands_do_not(
     assert_eq!(described, ["new/kept 2 1", "new/kept 1 2", "new/set/lamp 1 3"]);
     assert_eq!(client_id, sent[0].login.client_id);
     wait_for_text(&gateway, "main", "lastDrop", "no outgoing filter matches").await;
+    assert_eq!(losses(&gateway).await[0], json!(["main", "not-forwarded", 1]));
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::task::AtomicWaker;
 use tidegate_base::message::Tenant;
+use tidegate_engine::losses::LossReason;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::access::{ClientConnection, SessionLogin};
 use tidegate_server::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
@@ -21,7 +22,7 @@ use super::permissions::reserved_topics::SHARE_PREFIX;
 use super::queue::{SendWindow, SessionQueue};
 use super::topics::replays::ReplayDetector;
 use super::topics::retained::{RetainedMessage, RetainedMessages};
-use super::topics::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
+use super::topics::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind, Qos0Queueing};
 
 /// The memory of a session's entries in the broker's maps, and of the first node of each of its own maps.
 const MAP_BYTES: usize = 640;
@@ -100,8 +101,7 @@ pub(super) struct SessionState {
     pub(super) client_id: Arc<str>,
     /// Whether it is the queue of one of the gateway's own bridges. It then lasts as long as the bridge.
     pub(super) is_bridge: bool,
-    /// A bridge's `queueQos0`.
-    pub(super) queues_qos_0: bool,
+    pub(super) qos_0_queueing: Qos0Queueing,
     pub(super) access: TopicAccess,
     access_bytes: usize,
     /// 0 if the session ends with its connection.
@@ -149,7 +149,7 @@ impl SessionState {
     pub(super) fn new(tenant: Tenant, user: Arc<str>, client_id: Arc<str>, queue: SessionQueue) -> Self {
         Self {
             is_bridge: user.starts_with(BRIDGE_USER_PREFIX),
-            queues_qos_0: false,
+            qos_0_queueing: Qos0Queueing::Never,
             tenant,
             user,
             client_id,
@@ -276,7 +276,7 @@ impl SessionState {
         ((is_connected || is_persistent) && self.access.may_receive(topic)).then_some(Availability {
             is_connected,
             is_persistent,
-            queues_qos_0: self.queues_qos_0,
+            qos_0_queueing: self.qos_0_queueing,
             counts_missed_qos_0: self.is_bridge,
             max_packet_bytes: self.max_packet_bytes as usize,
         })
@@ -355,7 +355,7 @@ impl SessionState {
         if self.dropped == 0 && reason != DropReason::MessageExpired {
             let client = &*self.client_id;
             let user = &*self.user;
-            let reason = reason.description();
+            let reason = reason.loss_reason(self.is_bridge).map_or(reason.as_str(), LossReason::cause);
             tracing::warn!(client, user, reason, "an MQTT session has started to lose messages");
         }
         self.dropped += count as u64;

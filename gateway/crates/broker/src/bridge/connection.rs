@@ -198,7 +198,7 @@ impl BridgeConnection<'_> {
                 RemotePacket::Ack(ack, result) if ack.packet_id == NOTIFICATION_PACKET_ID => {
                     link.has_notification_in_flight = false;
                     if let (Err(refusal), Some(notification)) = (result, link.notification) {
-                        link.record_drop(&notification.topic, &refusal.failure.reason);
+                        link.status.lock().record_refused_notification(&notification.topic, &refusal.failure.reason);
                     }
                 }
                 RemotePacket::Ack(ack, _) if ack.packet_id == PROBE_PACKET_ID => {

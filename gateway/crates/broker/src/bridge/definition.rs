@@ -16,6 +16,7 @@ use tidegate_client::target_secrets;
 
 use super::notification::{Notification, NotificationFields};
 use super::routes::{RouteFields, Routes};
+use crate::topics::subscriptions::Qos0Queueing;
 
 const MAX_NAME_BYTES: usize = 64;
 const MAX_BRIDGES_PER_TENANT: usize = 32;
@@ -41,8 +42,8 @@ struct BridgeSpec {
     password: Option<Secret>,
     #[serde(flatten)]
     routes: RouteFields,
-    /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. Default: `true`, unless an
-    /// outgoing filter has `maxQos` 0.
+    /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. By default they do, except
+    /// for those that match a filter with `maxQos` 0.
     queue_qos0: Option<bool>,
     /// The size of the outgoing queue, above which the oldest messages are dropped. Default: 64 MiB.
     #[schemars(range(min = 1024, max = 2_147_483_648_u32))]
@@ -150,7 +151,7 @@ pub struct BridgeDefinition {
     /// In the order in which to try them. Never empty.
     pub(super) dialects: Vec<Dialect>,
     pub(super) routes: Routes,
-    pub(super) queues_qos_0: bool,
+    pub(super) qos_0_queueing: Qos0Queueing,
     /// If false, the bridge does not connect, and outgoing messages wait in its queue.
     pub is_enabled: bool,
     pub(super) has_clean_session: bool,
@@ -199,7 +200,11 @@ impl BridgeDefinition {
             is_round_robin: spec.round_robin.unwrap_or(false),
             notification,
             dialects,
-            queues_qos_0: spec.queue_qos0.unwrap_or_else(|| routes.outgoing.iter().all(|route| route.max_qos > 0)),
+            qos_0_queueing: match spec.queue_qos0 {
+                None => Qos0Queueing::ByFilter,
+                Some(true) => Qos0Queueing::Always,
+                Some(false) => Qos0Queueing::Never,
+            },
             routes,
             is_enabled: spec.enabled.unwrap_or(true),
             has_clean_session: spec.clean_session.unwrap_or(false),

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tidegate_client::mqtt::{AckKind, RemoteAck, RemoteMessage};
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
 use tidegate_server::mqtt::session::Session as _;
 use tokio::time::Instant;
@@ -148,7 +149,7 @@ impl IncomingMessages {
     }
 
     pub(super) fn add_unusable(&mut self, message: &RemoteMessage, reason: &str, link: &BridgeLink<'_>) {
-        link.record_drop(&message.topic, reason);
+        link.record_drop(LossReason::NotForwarded, &message.topic, reason);
         self.push(Arrival::Skipped, message.ack());
     }
 
@@ -216,7 +217,7 @@ impl IncomingMessages {
         let Some(oldest) = self.pending.front_mut() else { return };
         oldest.is_complete = true;
         match (&oldest.topic, refusal) {
-            (Some(topic), Some(reason)) => link.record_drop(topic, &reason.text),
+            (Some(topic), Some(reason)) => link.record_drop(LossReason::LocalRefused, topic, &reason.text),
             (Some(_), None) => link.status.lock().received += 1,
             (None, _) => {}
         }

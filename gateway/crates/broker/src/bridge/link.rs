@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::MqttClient;
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::Reason;
 
 use super::echoes::EchoFilter;
@@ -34,10 +35,10 @@ impl BridgeLink<'_> {
         self.client.encoder.limits.max_in_flight.saturating_sub(own)
     }
 
-    /// Counts a message that one of the two brokers has refused.
-    pub(super) fn record_drop(&self, topic: &str, reason: &str) {
-        self.status.lock().record_drop(topic, reason);
-        self.local.record_refusal();
+    /// Counts a message that the bridge gives up.
+    pub(super) fn record_drop(&self, reason: LossReason, topic: &str, details: &str) {
+        self.status.lock().record_drop(topic, details);
+        self.local.record_loss(reason);
     }
 
     /// Tells the other broker whether the bridge is connected, if it has a notification topic there.

@@ -66,7 +66,7 @@ impl LocalSession {
         let now_ms = self.broker.now_ms();
         let mut state = self.broker.state.lock();
         let session = state.sessions.get_mut(&self.id).ok_or_else(session_removed)?;
-        session.queues_qos_0 = definition.queues_qos_0;
+        session.qos_0_queueing = definition.qos_0_queueing;
         session.queue.limit_only_by_size(definition.queue_bytes);
         let removed = session.subscriptions.keys().filter(|filter| !filters.contains_key(&filter[..]));
         for filter in removed.cloned().collect::<Vec<_>>() {
@@ -127,10 +127,10 @@ impl LocalSession {
         });
     }
 
-    pub(super) fn record_refusal(&self) {
+    pub(super) fn record_loss(&self, reason: LossReason) {
         let state = self.broker.state.lock();
         if let Some(session) = state.sessions.get(&self.id) {
-            state.drops.record_loss(session.as_drop_receiver(), LossReason::Refused, 1);
+            state.drops.record_loss(session.as_drop_receiver(), reason, 1);
         }
     }
 
@@ -168,10 +168,10 @@ impl LocalSession {
     pub(super) fn resend_retained(&self, qos_0_after: Option<u64>, until: u64) {
         let mut state = self.broker.state.lock();
         let Some(session) = state.sessions.get_mut(&self.id).map(|session| &mut **session) else { return };
-        if session.queues_qos_0 && qos_0_after.is_some() {
-            return;
-        }
         for (filter, &options) in &session.subscriptions {
+            if qos_0_after.is_some() && session.qos_0_queueing.applies_to(options.qos) {
+                continue;
+            }
             let scan = RetainedScan { filter: filter.clone(), options, until, qos_0_after, after: None };
             session.retained_scans.push_back(scan);
         }

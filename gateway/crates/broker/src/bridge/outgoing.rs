@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidegate_client::failure::{ClientFailure, transfer_allowance};
 use tidegate_client::mqtt::{AckKind, BrokerRefusal, RefusalAdvice, RemoteAck, RemoteMessage};
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::{AckType, PacketAck};
 use tidegate_server::mqtt::message::MessageDelivery;
 use tidegate_server::mqtt::session::Session as _;
@@ -144,7 +145,11 @@ impl<'a> OutgoingMessages<'a> {
         }
         if delivery.options.ticket.is_some() {
             // A command that is held here could not be withdrawn. Its sender decides whether to repeat it.
-            link.record_drop(&delivery.message.topic, "the broker does not accept the message");
+            link.record_drop(
+                LossReason::RemoteRefused,
+                &delivery.message.topic,
+                "the broker does not accept the message",
+            );
             return self.finish(packet_id, delivery.options.qos, link);
         }
         self.held_back.push_back(delivery);
@@ -159,7 +164,7 @@ impl<'a> OutgoingMessages<'a> {
     ) -> Result<(), ClientFailure> {
         let MessageDelivery { message, options, packet_id, .. } = &delivery;
         match publish(&delivery, link) {
-            Err(reason) => link.record_drop(&message.topic, &reason),
+            Err(reason) => link.record_drop(LossReason::NotForwarded, &message.topic, &reason),
             Ok(0) => link.status.lock().sent += 1,
             Ok(_) => {
                 let bytes = message.bytes();
@@ -211,7 +216,7 @@ impl<'a> OutgoingMessages<'a> {
             if !failure.kind.is_permanent() {
                 return Err(failure);
             }
-            link.record_drop(&sent.delivery.message.topic, &failure.reason);
+            link.record_drop(LossReason::RemoteRefused, &sent.delivery.message.topic, &failure.reason);
             return self.finish(packet_id, qos, link);
         }
         link.status.lock().sent += 1;
@@ -235,7 +240,7 @@ impl<'a> OutgoingMessages<'a> {
             self.forbidden.insert(topic);
         }
         if self.forbidden.contains(topic) || !can_wait(&delivery) {
-            link.record_drop(topic, reason);
+            link.record_drop(LossReason::RemoteRefused, topic, reason);
             return self.finish(packet_id, delivery.options.qos, link);
         }
         self.last_progress = Instant::now();
@@ -265,7 +270,7 @@ impl<'a> OutgoingMessages<'a> {
             && let Some(Some(sent)) = self.in_flight.remove(&packet_id)
         {
             let reason = format!("the broker accepts other messages, but not this one ({})", failure.reason);
-            link.record_drop(&sent.delivery.message.topic, &reason);
+            link.record_drop(LossReason::RemoteRefused, &sent.delivery.message.topic, &reason);
             // The connection has failed already.
             let _ = self.finish(packet_id, sent.delivery.options.qos, link);
         }

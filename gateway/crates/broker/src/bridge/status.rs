@@ -1,7 +1,6 @@
 //! What a bridge reports about itself.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,9 @@ use tidegate_server::http::open_enum::OpenEnum;
 
 use super::definition::BridgeDefinition;
 use crate::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
+
+const LOST_SESSION: &str =
+    "the other broker has lost the bridge's session, so incoming messages may be missing; turn on its persistence";
 
 /// The state of a bridge's connection.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,16 +60,9 @@ pub struct BridgeStatus {
     pub dropped: u64,
     /// The topic and reason of the last refused message, or that the other broker has lost the session.
     pub last_drop: Option<String>,
-    /// When the other broker last turned out to have lost the session.
-    #[serde(skip)]
-    pub session_lost_at: Option<Instant>,
 }
 
 impl BridgeStatus {
-    /// Explains `session_lost_at`.
-    pub const LOST_SESSION: &str =
-        "the other broker has lost the bridge's session, so incoming messages may be missing; turn on its persistence";
-
     pub(super) fn set_state(&mut self, state: BridgeState, error: Option<String>) {
         self.state = state.into();
         self.error = error;
@@ -78,9 +73,15 @@ impl BridgeStatus {
 
     /// The number of lost messages is unknown.
     pub(super) fn record_lost_session(&mut self) {
-        tracing::warn!(client = self.client_id, "{}", Self::LOST_SESSION);
-        self.last_drop = Some(Self::LOST_SESSION.to_owned());
-        self.session_lost_at = Some(Instant::now());
+        tracing::warn!(client = self.client_id, "{LOST_SESSION}");
+        self.last_drop = Some(LOST_SESSION.to_owned());
+    }
+
+    /// The notification is the bridge's own message, so nothing counts as dropped.
+    pub(super) fn record_refused_notification(&mut self, topic: &str, reason: &str) {
+        let topic = shorten(topic, MAX_QUOTED_TOPIC_CHARS);
+        tracing::warn!(client = self.client_id, %topic, reason, "the other broker has refused a bridge's notification");
+        self.last_drop = Some(format!("{topic:?}: {reason}"));
     }
 
     pub(super) fn record_drop(&mut self, topic: &str, reason: &str) {

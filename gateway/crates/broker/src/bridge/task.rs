@@ -13,6 +13,7 @@ use tidegate_base::config::OutgoingConfig;
 use tidegate_client::connector::ClientConnector;
 use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::{BacklogDetector, BrokerRefusal, ClientOptions, MqttClient, Reconnection};
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::Reason;
 use tidegate_server::mqtt::session::Session as _;
 use tokio::time::{Instant, sleep};
@@ -283,6 +284,10 @@ impl BridgeTask {
     }
 
     fn report_connection(&self, remote: &RemoteConnection, expects_session: bool) {
+        let has_lost_session = expects_session && self.needs_session() && !remote.has_session;
+        if has_lost_session {
+            self.local.record_loss(LossReason::RemoteSessionLost);
+        }
         let mut status = self.status.lock();
         status.set_state(BridgeState::Connected, None);
         status.protocol = Some(remote.dialect.description().to_owned());
@@ -292,7 +297,7 @@ impl BridgeTask {
             let bridge = &self.definition.name;
             tracing::warn!(tenant = %self.local.tenant, bridge, reason, "a bridge uses a fallback address");
         }
-        if expects_session && self.needs_session() && !remote.has_session {
+        if has_lost_session {
             status.record_lost_session();
         }
     }

@@ -4,14 +4,10 @@ use std::collections::HashMap;
 
 use metrics::{Counter, counter};
 use tidegate_base::message::Tenant;
-use tidegate_base::text::shorten;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::losses::{Loss, LossReason, LossSubject};
 
 use crate::topics::subscriptions::BRIDGE_USER_PREFIX;
-
-/// Clients choose their ids, which can be longer than a screen.
-const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -69,31 +65,14 @@ impl DropReason {
         }
     }
 
-    /// The cause, and what an operator can do.
-    #[must_use]
-    pub fn description(self) -> &'static str {
-        match self {
-            Self::QueueFull => "the session's queue was full; raise mqtt.queue_bytes, or remove an unused session",
-            Self::AllQueuesFull => {
-                "all queues together were too large; raise store.max_bytes, or remove unused sessions"
-            }
-            Self::MemoryFull => "slow clients used up the broker's memory; raise mqtt.memory_bytes",
-            Self::QueueAge => "the messages waited too long; raise mqtt.queue_seconds, or remove an unused session",
-            Self::MessageExpired => "the expiry interval that the publisher set has passed",
-            Self::SessionEnded => "the session expired or was removed; see mqtt.session_seconds",
-            Self::TooLarge => "the messages were too large for the client; raise its maximum packet size",
-            Self::Forbidden => "the user lost the permission while the messages were queued",
-            Self::Unreadable => "the stored messages are missing or damaged; run tidegate check",
-            Self::Disconnected => "the bridge was disconnected; set its queueQos0",
-        }
-    }
-
     /// `None` if a publisher or an administrator has asked for the drop.
-    fn loss_reason(self) -> Option<LossReason> {
+    pub(crate) fn loss_reason(self, is_bridge: bool) -> Option<LossReason> {
         match self {
-            Self::QueueFull | Self::AllQueuesFull => Some(LossReason::Evicted),
-            Self::MemoryFull => Some(LossReason::Lag),
-            Self::QueueAge => Some(LossReason::Expired),
+            Self::QueueFull if is_bridge => Some(LossReason::BridgeQueueFull),
+            Self::QueueFull => Some(LossReason::SessionQueueFull),
+            Self::AllQueuesFull => Some(LossReason::AllQueuesFull),
+            Self::MemoryFull => Some(LossReason::BrokerMemoryFull),
+            Self::QueueAge => Some(LossReason::SessionQueueAge),
             Self::SessionEnded => Some(LossReason::SessionEnded),
             Self::TooLarge => Some(LossReason::TooLarge),
             Self::Unreadable => Some(LossReason::Unreadable),
@@ -141,7 +120,7 @@ impl DropStatistics {
     pub(crate) fn record(&mut self, session: DropReceiver<'_>, reason: DropReason, count: u64) {
         reason.counter().increment(count);
         *self.counts.entry((session.tenant.clone(), reason)).or_default() += count;
-        if let Some(reason) = reason.loss_reason() {
+        if let Some(reason) = reason.loss_reason(session.user.starts_with(BRIDGE_USER_PREFIX)) {
             self.record_loss(session, reason, count);
         }
     }
@@ -150,10 +129,7 @@ impl DropStatistics {
     pub(crate) fn record_loss(&self, session: DropReceiver<'_>, reason: LossReason, count: u64) {
         let subject = match session.user.strip_prefix(BRIDGE_USER_PREFIX) {
             Some(name) => LossSubject::Bridge { name: name.into() },
-            None => LossSubject::Session {
-                client: shorten(session.client_id, MAX_CLIENT_ID_CHARS).into(),
-                user: session.user.into(),
-            },
+            None => LossSubject::session(session.client_id, session.user),
         };
         let now_ms = self.topics.now_ms();
         let first_ms = session.offline_since_ms.map_or(now_ms, |since_ms| since_ms.min(now_ms));

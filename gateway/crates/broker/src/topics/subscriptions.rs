@@ -61,13 +61,32 @@ impl<'a> FilterKind<'a> {
     }
 }
 
+/// Which QoS 0 messages a session gets with QoS 1, so that they wait for it. A bridge's `queueQos0` sets this.
+#[derive(Clone, Copy)]
+pub(crate) enum Qos0Queueing {
+    Never,
+    /// All except those that match a subscription with QoS 0.
+    ByFilter,
+    Always,
+}
+
+impl Qos0Queueing {
+    /// Whether the messages that match a subscription with this QoS are queued.
+    pub(crate) fn applies_to(self, subscription_qos: u8) -> bool {
+        match self {
+            Self::Never => false,
+            Self::ByFilter => subscription_qos > 0,
+            Self::Always => true,
+        }
+    }
+}
+
 /// The state of a session that may receive a message.
 #[derive(Clone, Copy)]
 pub(crate) struct Availability {
     pub(crate) is_connected: bool,
     pub(crate) is_persistent: bool,
-    /// Whether it gets QoS 0 messages with QoS 1.
-    pub(crate) queues_qos_0: bool,
+    pub(crate) qos_0_queueing: Qos0Queueing,
     pub(crate) max_packet_bytes: usize,
     /// Whether a QoS 0 message that it misses while offline is a loss.
     pub(crate) counts_missed_qos_0: bool,
@@ -76,7 +95,7 @@ pub(crate) struct Availability {
 impl Availability {
     /// The gateway sends a message with QoS 0 if it must arrive at most once and never late, as a toggle must.
     pub(crate) fn for_own_message(self) -> Self {
-        Self { queues_qos_0: false, counts_missed_qos_0: false, ..self }
+        Self { qos_0_queueing: Qos0Queueing::Never, counts_missed_qos_0: false, ..self }
     }
 }
 
@@ -250,7 +269,8 @@ fn to_receivers(
         let accepting =
             subscriptions.iter().map(|(_, options)| options).filter(|options| !(options.no_local && is_own_message));
         let Some(max_qos) = accepting.clone().map(|options| options.qos).max() else { continue };
-        let qos = max_qos.min(message.qos as u8).max(state.queues_qos_0.into());
+        let queues_qos_0 = accepting.clone().all(|options| state.qos_0_queueing.applies_to(options.qos));
+        let qos = max_qos.min(message.qos as u8).max(queues_qos_0.into());
         let is_durable = state.is_persistent && qos > 0;
         // A bridge catches up on retained messages.
         if is_durable || state.is_connected || (state.counts_missed_qos_0 && !message.retain) {

@@ -9,13 +9,12 @@ use futures_util::future::{BoxFuture, pending, select_all};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
-use tidegate_base::text::shorten;
 use tidegate_broker::is_reserved;
 use tidegate_core::App;
 use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_engine::consumer::ConsumerKind;
-use tidegate_engine::losses::{Loss, LossReason, LossSubject};
+use tidegate_engine::losses::LossReason;
 use tidegate_server::access::{ConsumerClaims, Principal, Role};
 use tidegate_server::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
@@ -31,7 +30,8 @@ use super::device_session::DeviceSession;
 use super::json_readers::{DASHBOARD_TOPIC_SUFFIX, JsonReaders};
 use super::limits::MAX_PAYLOAD_BYTES;
 use super::rest_client::RestClient;
-use super::temporary_consumer::{MAX_CLIENT_ID_CHARS, is_name_char, is_temporary, temporary_name};
+use super::session_losses::SessionLosses;
+use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::TopicConsumer;
 use super::topic_names::topic_hint;
 use crate::notifications::consumer_login::attach_request;
@@ -180,7 +180,8 @@ impl ClientSession {
         let ClientRole::User(rest_client, _) = &self.role else {
             return Err(not_authorized("a consumer token cannot read dashboard topics; log in as a user"));
         };
-        let topic = self.user_topic(&authorize_json_reader(rest_client)?, name)?;
+        let user = authorize_json_reader(rest_client)?;
+        let topic = self.user_topic(&user, name)?;
         let (filter, id) = (&subscription.filter, subscription.options.identifier);
         if self.json_readers.as_mut().is_some_and(|readers| readers.resubscribe(filter, id)) {
             return Ok(());
@@ -188,7 +189,8 @@ impl ClientSession {
         self.check_topic_limit()?;
         let (consumer, member) = (temporary_name(&self.client_id), self.client_id.clone());
         let request = AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member, is_pipelined: true };
-        let readers = self.json_readers.get_or_insert_with(|| JsonReaders::new(&self.app));
+        let new_readers = || JsonReaders::new(&self.app, SessionLosses::new(&self.app, &user, &self.client_id));
+        let readers = self.json_readers.get_or_insert_with(new_readers);
         let subscribed = readers.subscribe(&self.app, filter, id, request).await;
         self.json_readers.take_if(|readers| readers.len() == 0);
         subscribed
@@ -198,12 +200,8 @@ impl ClientSession {
     fn record_oversized_loss(&self) {
         messages_dropped("too_large").increment(1);
         let ClientRole::User(rest_client, _) = &self.role else { return };
-        let Some(Principal { tenant, user, .. }) = rest_client.login.principal() else { return };
-        let subject =
-            LossSubject::Session { client: shorten(&self.client_id, MAX_CLIENT_ID_CHARS).into(), user: (*user).into() };
-        let now_ms = self.app.clock.now_ms();
-        let loss = Loss { tenant, subject, reason: LossReason::TooLarge, count: 1, period: now_ms..=now_ms };
-        self.app.topics.losses().record(loss);
+        let Some(user) = rest_client.login.principal() else { return };
+        SessionLosses::new(&self.app, &user, &self.client_id).record(LossReason::TooLarge, 1);
     }
 
     /// Checks that a user still exists, and still has the roles for its subscriptions.
@@ -299,9 +297,12 @@ impl Session for ClientSession {
 
     fn on_message_too_large(&mut self, topic: &str, tag: DeliveryTag) {
         let consumer = self.consumers.iter_mut().find(|consumer| consumer.has_sent(tag));
-        // A discarded operation is not lost, because it stays pending.
-        if !consumer.is_some_and(|consumer| consumer.on_too_large(tag)) && topic.starts_with(NOTIFICATION_TOPIC_PREFIX)
-        {
+        let is_lost = match consumer {
+            Some(consumer) => consumer.on_too_large(tag),
+            // A discarded operation is not lost, because it stays pending.
+            None => topic.starts_with(NOTIFICATION_TOPIC_PREFIX),
+        };
+        if is_lost {
             self.record_oversized_loss();
         }
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tidegate_base::telemetry::messages_dropped;
 use tidegate_core::App;
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
+use tidegate_engine::losses::LossReason;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode};
 use tidegate_server::mqtt::message::QUEUE_ENTRY_BYTES;
 use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent, UNTRACKED};
@@ -19,6 +20,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
+use super::session_losses::SessionLosses;
 use super::temporary_consumer::is_temporary;
 use super::topic_consumer::TopicConsumer;
 
@@ -45,6 +47,7 @@ struct Inbox {
     state: Mutex<InboxState>,
     max_bytes: usize,
     changed: Notify,
+    losses: SessionLosses,
 }
 
 #[derive(Default)]
@@ -57,8 +60,9 @@ struct InboxState {
 }
 
 impl JsonReaders {
-    pub(super) fn new(app: &App) -> Self {
-        let inbox = Inbox { state: Mutex::default(), max_bytes: app.config.mqtt.queue_bytes, changed: Notify::new() };
+    pub(super) fn new(app: &App, losses: SessionLosses) -> Self {
+        let inbox =
+            Inbox { state: Mutex::default(), max_bytes: app.config.mqtt.queue_bytes, changed: Notify::new(), losses };
         Self { inbox: Arc::new(inbox), readers: Vec::new() }
     }
 
@@ -132,7 +136,8 @@ impl JsonReaders {
 
     /// Counts the queued messages as dropped, because the client has stopped reading.
     pub(super) fn on_write_timeout(&self) {
-        messages_dropped("stalled_client").increment(self.inbox.state.lock().messages.len() as u64);
+        let count = self.inbox.state.lock().messages.len();
+        self.inbox.record_drops("stalled_client", count);
     }
 }
 
@@ -165,6 +170,11 @@ async fn forward(app: Arc<App>, mut consumer: TopicConsumer, topic: Arc<str>, in
 }
 
 impl Inbox {
+    fn record_drops(&self, metric_reason: &'static str, count: usize) {
+        messages_dropped(metric_reason).increment(count as u64);
+        self.losses.record(LossReason::Lag, count as u64);
+    }
+
     fn has_events(&self) -> bool {
         let state = self.state.lock();
         !state.messages.is_empty() || state.close_reason.is_some()
@@ -182,7 +192,7 @@ impl Inbox {
             state.pop();
         }
         if state.messages.len() < count_before {
-            messages_dropped("slow_client").increment((count_before - state.messages.len()) as u64);
+            self.record_drops("slow_client", count_before - state.messages.len());
         }
         self.changed.notify_one();
     }

@@ -12,6 +12,7 @@ mod object_batch;
 mod operation_delivery;
 mod publication_queue;
 mod rest_client;
+mod session_losses;
 mod smartrest;
 mod smartrest_topics;
 mod temporary_consumer;

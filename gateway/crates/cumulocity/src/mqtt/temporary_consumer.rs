@@ -14,8 +14,8 @@ use tidegate_engine::backlog::{TEMPORARY_MARKER, TopicKey};
 use tidegate_engine::writer::{WriteError, Writer};
 use tokio::runtime::Handle;
 
-/// How much of the client id goes into a consumer name, or into the record of a loss.
-pub(super) const MAX_CLIENT_ID_CHARS: usize = 64;
+/// How much of the client id goes into a consumer name.
+const MAX_CLIENT_ID_CHARS: usize = 64;
 /// The interval between attempts to remove a consumer while the store is failing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

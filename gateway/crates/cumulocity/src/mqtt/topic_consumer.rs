@@ -34,6 +34,8 @@ pub(super) struct TopicConsumer {
     awaited_formats: FastHashMap<u64, u64>,
     /// The messages that have exceeded the client's maximum packet size, and are still in flight.
     oversized: Vec<u64>,
+    /// The last message that was lost for its size. Its copies in other formats can still wait in the connection.
+    last_lost: Option<u64>,
     delivery: Delivery,
     hang_watch: HangWatch,
     is_hung: bool,
@@ -68,6 +70,7 @@ impl TopicConsumer {
             subscriptions: Vec::new(),
             awaited_formats: FastHashMap::default(),
             oversized: Vec::new(),
+            last_lost: None,
             delivery: Delivery::new(connection, app.bodies.clone(), &app.epochs),
             hang_watch,
             is_hung: false,
@@ -220,11 +223,14 @@ impl TopicConsumer {
     }
 
     /// Records that a copy of a message was not sent. The acknowledgements of its other copies then have no effect.
-    /// Returns false if the message is dropped, because the dead letters of a temporary consumer would end with it.
+    /// A temporary consumer loses the message, because its dead letters would end with it. Returns true for the first
+    /// copy of such a message.
     pub(super) fn on_too_large(&mut self, (_, id): DeliveryTag) -> bool {
         self.awaited_formats.remove(&id);
-        self.oversized.push(id);
-        self.temporary.is_none()
+        if !self.oversized.contains(&id) {
+            self.oversized.push(id);
+        }
+        self.temporary.is_some() && self.last_lost.replace(id) != Some(id)
     }
 
     /// Handles the PUBACKs with an error code. For a frame, that is an acknowledgement, as released.

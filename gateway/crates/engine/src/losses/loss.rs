@@ -5,8 +5,12 @@ use std::ops::RangeInclusive;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 
 use crate::backlog::{FIRST_CONSUMER, TopicKey};
+
+/// Clients choose their ids, which can be longer than a screen.
+const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Messages that a receiver will never get.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +71,7 @@ pub enum LossSubject {
     },
     /// An MQTT session.
     Session {
-        /// The client id. Clients choose it, so shorten it first.
+        /// The client id, which may be shortened.
         client: Box<str>,
         /// The user that the client has logged in as.
         user: Box<str>,
@@ -77,6 +81,12 @@ pub enum LossSubject {
 }
 
 impl LossSubject {
+    /// The MQTT session of a client.
+    #[must_use]
+    pub fn session(client_id: &str, user: &str) -> Self {
+        Self::Session { client: shorten(client_id, MAX_CLIENT_ID_CHARS).into(), user: user.into() }
+    }
+
     /// What a queue loses before it has a consumer counts for the queue.
     pub(super) fn consumer(queue: &TopicKey, name: &str) -> Self {
         if name == FIRST_CONSUMER {
@@ -113,6 +123,24 @@ pub enum LossReason {
     TooLarge,
     /// The receiver refused them, and they were not kept.
     Refused,
+    /// The queue of an MQTT session exceeded `mqtt.queue_bytes`.
+    SessionQueueFull,
+    /// They waited in the queue of an MQTT session for `mqtt.queue_seconds`.
+    SessionQueueAge,
+    /// The queue of a bridge exceeded its `queueBytes`.
+    BridgeQueueFull,
+    /// The queues of all MQTT sessions and bridges exceeded their part of `store.max_bytes`.
+    AllQueuesFull,
+    /// The broker's messages in memory exceeded their part of `mqtt.memory_bytes`.
+    BrokerMemoryFull,
+    /// The other broker of a bridge refused them.
+    RemoteRefused,
+    /// The gateway's broker refused them from a bridge.
+    LocalRefused,
+    /// A bridge could not forward them, because they are invalid or too large, or match none of its filters.
+    NotForwarded,
+    /// The other broker lost a bridge's session. The number of messages is unknown, so the count is that of sessions.
+    RemoteSessionLost,
     /// A bridge was disconnected, and does not queue messages with QoS 0.
     Disconnected,
     /// The MQTT session expired or was removed.
@@ -122,7 +150,7 @@ pub enum LossReason {
 }
 
 impl LossReason {
-    /// Completes "lost 3 messages because".
+    /// Completes "lost 3 messages because". A remedy may follow after a semicolon.
     #[must_use]
     pub fn cause(self) -> &'static str {
         match self {
@@ -132,14 +160,30 @@ impl LossReason {
             Self::Full => "the queue was full and took no new messages",
             Self::Lag => "the client read too slowly for a queue in memory",
             Self::DeadLettersFull => "the list of dead letters was full",
-            Self::NotInHistory => "history no longer had them for a refill, or the plugins have changed",
+            Self::NotInHistory => "history no longer had them for a refill, or the subscription was changed or deleted",
             Self::Superseded => "the queue was full, and the output got the present state instead",
             Self::PluginFault => "a plugin failed, and such messages are dropped",
             Self::TooLarge => "a limit on the size of a message was exceeded",
             Self::Refused => "the receiver refused the data",
-            Self::Disconnected => "the connection was down, and messages with QoS 0 are not queued",
-            Self::SessionEnded => "the session expired or was removed",
-            Self::Unreadable => "the stored data is damaged",
+            Self::SessionQueueFull => {
+                "the session's queue was full; raise mqtt.queue_bytes, or remove an unused session"
+            }
+            Self::SessionQueueAge => "they waited too long; raise mqtt.queue_seconds, or remove an unused session",
+            Self::BridgeQueueFull => "the bridge's queue was full; raise its queueBytes",
+            Self::AllQueuesFull => {
+                "all MQTT queues together were too large; raise store.max_bytes, or remove unused sessions"
+            }
+            Self::BrokerMemoryFull => "the broker's memory for messages was used up; raise mqtt.memory_bytes",
+            Self::RemoteRefused => "the other broker refused them; see `tidegate bridge show`",
+            Self::LocalRefused => "the gateway refused them from the other broker; see `tidegate bridge show`",
+            Self::NotForwarded => "they were invalid, too large, or matched no filter; see `tidegate bridge show`",
+            Self::RemoteSessionLost => {
+                "the other broker lost the bridge's session (the true number is unknown, and each lost session counts \
+                 as 1); turn on that broker's persistence"
+            }
+            Self::Disconnected => "the bridge was disconnected, and does not queue them with QoS 0; set its queueQos0",
+            Self::SessionEnded => "the session expired or was removed; see mqtt.session_seconds",
+            Self::Unreadable => "the stored data is damaged; run `tidegate check`",
         }
     }
 }

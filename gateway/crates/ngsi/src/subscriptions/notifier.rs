@@ -102,10 +102,7 @@ impl SubscriptionNotifier {
             record: None,
         });
         let to_failure = |fault: &PluginFault| {
-            let is_permanent = !matches!(
-                fault,
-                PluginFault::Loading | PluginFault::Stopped | PluginFault::Unavailable(_) | PluginFault::Quarantined(_)
-            );
+            let is_permanent = fault.is_from_call();
             let kind = if is_permanent { ClientFailureKind::Refused } else { ClientFailureKind::Unavailable };
             ClientFailure::new(kind, format!("tidegate.metadata: {fault}")).with_message_specific(is_permanent)
         };

@@ -2,10 +2,10 @@
 
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
-use tidegate_broker::bridge::{BridgeStatus, BridgeSummary};
+use tidegate_broker::bridge::BridgeSummary;
 use tidegate_server::access::{Principal, Role};
 
-use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblem, percent, pluralize, tenant_suffix};
+use super::{NEARLY_FULL_PERCENT, StatusProblem, percent, pluralize, tenant_suffix};
 
 /// A reason can quote a topic that is longer than a screen.
 const MAX_REASON_CHARS: usize = 400;
@@ -40,9 +40,6 @@ fn check_bridge(
     }
     if let Some((reason, uri)) = status.primary_error.as_ref().zip(status.active_uri.as_ref()) {
         report(Condition::Fallback, "at a fallback address".to_owned(), &format!("it uses {uri} instead of {reason}"));
-    }
-    if status.session_lost_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD) {
-        report(Condition::Dropping, "an unknown number of messages".to_owned(), BridgeStatus::LOST_SESSION);
     }
     let used = percent(status.queued_bytes as u64, definition.queue_bytes as u64);
     if used >= NEARLY_FULL_PERCENT {
