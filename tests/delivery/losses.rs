@@ -58,6 +58,13 @@ async fn evictions_are_a_problem_through_a_crash_until_they_are_acknowledged() {
         assert_eq!(losses(&gateway).await, json!([["away", "evicted", 1]]));
     }
 
+    assert_eq!(crate::access::audit::entries(&gateway, "kind=losses").await[0]["name"], "selected");
+
+    gateway.add_user("edge", "viewer", "ROLE_TIDEGATE_METRICS_READ").await;
+    let (is_healthy, output, errors) = gateway.run(&["status", "--acknowledge", "--user", "edge/viewer"], "");
+    assert!(errors.contains("lacks the role to acknowledge this loss: away of Pumps"), "{errors}");
+    assert!(!is_healthy && output.contains("away of Pumps lost 1 message"), "{output}");
+
     let (is_healthy, output, errors) = gateway.run(&["status", "--acknowledge"], "");
     assert!(is_healthy && errors.contains("acknowledged: away of Pumps lost 1 message "), "{output}{errors}");
     gateway.kill9();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::plain_consumers::{connect, named_device, reply};
 use crate::devices::inputs::create_input;
-use crate::harness::{Gateway, Mqtt5Login, measurement_subscription, tenant_subscription};
+use crate::harness::{Gateway, MockEndpoint, Mqtt5Login, measurement_subscription, tenant_subscription};
 
 #[track_caller]
 pub(crate) fn succeed(gateway: &Gateway, command: &str) -> String {
@@ -68,6 +68,36 @@ async fn a_subscription_is_created_with_a_file_and_managed_by_its_name() {
         let printed = succeed(&gateway, command);
         assert!(printed.contains(expected), "{command}: {printed}");
     }
+}
+
+#[tokio::test]
+async fn commands_say_what_happens_to_state_and_versions() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\n").await;
+    let endpoint = MockEndpoint::start().await;
+    let note = "starts again with empty state";
+    let plugins = |every, limit, seconds| {
+        let filters = format!(r#"--filter sampling={{"every":{every}}} --filter hot.js={{"limit":{limit}}}"#);
+        format!(r#"{filters} --transform window={{"seconds":{seconds}}}"#)
+    };
+    fs::write(gateway.path("hot.js"), "export default function filter() { return true; }").unwrap();
+    succeed(&gateway, &format!("subscription create hot {}", plugins(2, 1, 60)));
+    succeed(&gateway, &format!("output create hook --uri {} {}", endpoint.url("/"), plugins(2, 1, 60)));
+    let site_file = gateway.run(&["export"], "").1;
+    for update in ["subscription update hot", "output update hook"] {
+        // A processor keeps its state, and the script has none.
+        let printed = succeed(&gateway, &format!("{update} {}", plugins(2, 5, 30)));
+        assert!(!printed.contains(note), "{printed}");
+        let printed = succeed(&gateway, &format!("{update} {}", plugins(3, 5, 30)));
+        assert!(printed.contains(&format!("the settings of sampling have changed, so it {note}")), "{printed}");
+    }
+    fs::write(gateway.path("site.toml"), site_file).unwrap();
+    let printed = succeed(&gateway, "apply site.toml --dry-run");
+    assert_eq!(printed.matches("deletes the state of 'sampling'").count(), 2, "{printed}");
+
+    assert!(succeed(&gateway, r#"plugin roll hot sampling latest --settings {"every":4}"#).contains(note));
+
+    let printed = succeed(&gateway, "plugin upload hot.js");
+    assert!(printed.contains("keep their version until you run `tidegate plugin roll NAME hot 7`"), "{printed}");
 }
 
 #[tokio::test]

@@ -340,7 +340,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
         let (succeeded, _, error) = gateway.run(&arguments, "");
         assert!(succeeded, "{arguments:?}: {error}");
     }
-    wait_for_lines(&[("ok", "2 outputs, 0 NGSI-LD subscriptions; dead letters dropped: 1")]).await;
+    wait_for_lines(&[("ok", "2 outputs, 0 NGSI-LD subscriptions")]).await;
 }
 
 // Each consumer has one queued message that is 35 hours old, with a time to live of 36 hours.

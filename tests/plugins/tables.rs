@@ -61,6 +61,32 @@ async fn plugins_see_the_last_good_upload() {
 }
 
 #[tokio::test]
+async fn a_corrected_table_retries_the_messages_that_are_set_aside() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    upload_table(&gateway, "limits", "type,limit\nother,1\n").await.expect(200);
+    let script = r#"import { lookup } from "tidegate";
+        export default (message) => lookup("limits", message.body.type).limit > 0;"#;
+    upload_script(&gateway, "known", "filter", script).await;
+    run(&gateway, &["subscription", "create", "hot", "--filter", "known"], "");
+    let mut consumer = gateway.consumer("hot", "me").await;
+
+    gateway.measure(&device, "first", 1).await;
+    let status = gateway.wait_for_status("topics", "held").await;
+    assert!(status.contains("see `tidegate subscription held hot`"), "{status}");
+    upload_table(&gateway, "limits", "type,limit\nfirst,1\n").await.expect(200);
+    assert_eq!(consumer.receive().await.json()["type"], "first");
+
+    gateway.measure(&device, "second", 2).await;
+    fs::write(gateway.path("site.toml"), "[tables.limits]\nfile = \"limits.csv\"\n").unwrap();
+    fs::write(gateway.path("limits.csv"), "type,limit\nsecond,1\n").unwrap();
+    run(&gateway, &["apply", "site.toml"], "");
+    assert_eq!(consumer.receive().await.json()["type"], "second");
+    let usage = gateway.get("/tidegate/v1/subscriptions/hot/usage").await.expect(200).json();
+    assert_eq!(usage["onFault"], "set-aside");
+}
+
+#[tokio::test]
 async fn large_table_survives_a_crash_on_a_small_machine() {
     let mut gateway = Gateway::with_config("[limits]\nprofile = 'small'\n").await;
     let mut text = "site,serial number\n".to_owned();

@@ -30,6 +30,15 @@ export function outputState({ paused, lastError, heldMessages, replay, catchingU
 }
 
 /**
+ * The number of messages that a consumer has yet to get, from its queue and from history.
+ * @param {any} [consumer]
+ * @returns {number | undefined} Unknown to a user who may not read topics.
+ */
+export function waitingMessages(consumer) {
+  return consumer?.messages === undefined ? undefined : consumer.messages + (consumer.catchingUp?.messages ?? 0);
+}
+
+/**
  * Says what a consumer or an output has yet to get from history.
  * @param {string} name
  * @param {{messages: number, from: string, to: string} | undefined} catchingUp

@@ -16,15 +16,6 @@ export const ON_FAULT = /** @type {Record<string, string>} */ ({
 /** A queue in memory cannot keep a message on which a plugin has failed. */
 export const ON_FAULT_IN_MEMORY = /** @type {Record<string, string>} */ ({ drop: ON_FAULT.drop, pass: ON_FAULT.pass });
 
-/**
- * @param {any} subscription
- * @param {string} [queueOrigin] Decides the default.
- */
-export function onFaultText({ nonPersistent, tidegate }, queueOrigin) {
-  if (nonPersistent) return ON_FAULT_IN_MEMORY[tidegate?.onFault] ?? ON_FAULT.drop;
-  return ON_FAULT[tidegate?.onFault ?? (queueOrigin === "tidegate" ? "set-aside" : "hold")];
-}
-
 export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   threshold: "Forwards values above or below a limit.",
   deadband: "Forwards values that changed by more than a band.",

@@ -11,7 +11,9 @@ import { payloadExcerpt } from "./payload.js";
 import { faultCount, pluginLink } from "./plugins.js";
 import { NEARLY_FULL, describeSelector, topicPath } from "./resources.js";
 import { pageOf, pagedTable } from "./table.js";
-import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, linkButton, meter, muted } from "./ui.js";
+import {
+  badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, linkButton, meter, muted, notice,
+} from "./ui.js";
 
 const MAX_MESSAGES = 50;
 
@@ -29,6 +31,19 @@ export function usedShare(topic) {
   return topic.persistence === "persistent" ? Math.min(topic.figures.bytes / (capacityBytes(topic) || 1), 1) : 0;
 }
 
+/**
+ * Says what happens when a nearly full queue is full.
+ * @param {any} topic
+ * @param {string} remedy
+ */
+export function nearlyFullNotice(topic, remedy) {
+  if (usedShare(topic) < NEARLY_FULL) return undefined;
+  const start = "The quota is nearly used up. When the queue is full, ";
+  const { onFull } = topic.policy;
+  if (onFull === "refill") return notice("info", start, "newer readings are sent from history later.");
+  return notice("bad", start, onFull === "reject" ? "it refuses new messages. " : "messages are lost. ", remedy);
+}
+
 /** @param {number | undefined} quotaBytes */
 export function quotaText(quotaBytes) {
   return quotaBytes === undefined ? "Its share of the store" : bytes(quotaBytes);
@@ -43,7 +58,8 @@ export function timeToLiveText(ttlSeconds) {
 export function quotaUse(topic) {
   if (topic.persistence !== "persistent") return `${bytes(topic.figures.bytes)} in memory`;
   if (capacityBytes(topic) === undefined) return bytes(topic.figures.bytes);
-  return [meter(usedShare(topic), usedShare(topic) < NEARLY_FULL ? "info" : "bad"),
+  const isUrgent = usedShare(topic) >= NEARLY_FULL && topic.policy.onFull !== "refill";
+  return [meter(usedShare(topic), isUrgent ? "bad" : "info"),
     `${bytes(topic.figures.bytes)} of ${bytes(capacityBytes(topic))}`];
 }
 
@@ -135,7 +151,8 @@ function passedCount(use) {
 }
 
 /**
- * The cards for the plugins of a subscription or an output, and for the messages that they hold.
+ * The cards for the plugins of a subscription or an output, and for the messages that they hold. Also returns the
+ * effective `onFault`.
  * @param {any} selector
  * @param {AbortSignal} signal
  */
@@ -144,6 +161,7 @@ export async function pluginCards(selector, signal) {
   /** @type {ReturnType<typeof heldCard>} */
   const held = heldCard(url, signal, () => plugins.refresh());
   const period = muted();
+  let onFault = "";
   const plugins = pagedTable({
     columns: [
       { title: "Plugin", cell: (use) => [pluginLink(use), use.place && [" ", badge("Canary", "info")]] },
@@ -156,6 +174,7 @@ export async function pluginCards(selector, signal) {
     ],
     load: async (page) => {
       const usage = await get(`${url}/usage`, {}, signal);
+      onFault = usage.onFault;
       period.hidden = usage.plugins.length === 0;
       fill(period, `Counted since the gateway started on ${dateTime(usage.since)}, or since a step was added. `,
         "Each retry of a failing message is another fault.");
@@ -166,5 +185,6 @@ export async function pluginCards(selector, signal) {
   });
   await keepLoaded(plugins, signal);
   const actions = linkButton("Open in the workbench", workbench, { icon: "code", small: true });
-  return { held: held.element, usage: card({ title: "Filters and transforms", actions }, plugins.element, period) };
+  const usage = card({ title: "Filters and transforms", actions }, plugins.element, period);
+  return { held: held.element, usage, onFault };
 }

@@ -1,7 +1,7 @@
 // Outputs: the list, and the state of one output.
 
 import { get, path, request } from "../lib/api.js";
-import { ON_FULL, catchingUpNotice, outputState, stateBadge } from "../lib/consumers.js";
+import { ON_FULL, catchingUpNotice, outputState, stateBadge, waitingMessages } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { OUTPUT_DATA, STATES_LABEL } from "../lib/devices.js";
 import { fill, h, isolate } from "../lib/dom.js";
@@ -13,10 +13,10 @@ import { getLosses, lossNotices, lossesOf, lostBadge } from "../lib/losses.js";
 import { navigate } from "../lib/page.js";
 import { describeUse, stepsOf } from "../lib/plugins.js";
 import {
-  pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, usedShare, watchCard,
+  nearlyFullNotice, pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, watchCard,
 } from "../lib/queues.js";
 import { showReplay } from "../lib/replay.js";
-import { NEARLY_FULL, OUTPUTS, canChange, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
+import { OUTPUTS, canChange, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
@@ -113,7 +113,8 @@ async function renderList({ root, signal }) {
         cell: ({ push }) => h("div", { class: "outputs-destination" },
           h("code", { class: "truncate", title: push.uri }, push.uri ?? OWN_BROKER)),
       },
-      canReadTopics() && { title: "Waiting", kind: "number", cell: ({ consumer }) => number(consumer?.messages) },
+      canReadTopics() &&
+        { title: "Waiting", kind: "number", cell: ({ consumer }) => number(waitingMessages(consumer)) },
       {
         title: "Dead letters",
         kind: "number",
@@ -144,7 +145,7 @@ function summaryOf(output, onChange) {
     lossNotices(losses, onChange),
     replay?.state === "failed" && notice("bad", "The replay of history has stopped: ", isolate(replay.error)),
     catchingUpNotice("The output", catchingUp),
-    topic && usedShare(topic) >= NEARLY_FULL && notice("bad", "The queue is nearly full. Raise its quota."),
+    topic && nearlyFullNotice(topic, "Raise its quota."),
     paused && notice("warning", "The output is paused. ",
       hasQueue(output) ? "Messages wait within the queue's quota and time to live." : "Its values are unavailable."),
     lastError && notice("bad", h("strong", null, "Delivery began to fail ", timeAgo(failingSince),
@@ -152,7 +153,7 @@ function summaryOf(output, onChange) {
     operationsError && notice("bad", "Operations are not relayed: ", isolate(operationsError)),
     hasQueue(output) && h("div", { class: "stats" },
       consumer && [
-        stat("Waiting", number(consumer.messages), {
+        stat("Waiting", number(waitingMessages(consumer)), {
           detail: consumer.messages > 0 && `${bytes(consumer.bytes)}, for up to ${duration(consumer.oldestAgeSeconds)}`,
         }),
         stat("Delivered", rate(consumer.ackRate), {
@@ -162,7 +163,8 @@ function summaryOf(output, onChange) {
       heldMessages > 0 && stat("Held", number(heldMessages), { tone: "warning", detail: "Not sent until a plugin works" }),
       stat("Dead letters", number(deadLetters?.count ?? 0), {
         tone: deadLetters?.count ? "warning" : "neutral",
-        detail: deadLetters?.dropped > 0 && `${number(deadLetters.dropped)} older ones were dropped`,
+        detail: deadLetters?.dropped > 0 && `${number(deadLetters.dropped)} older ones did not fit. ` +
+          "A successful retry sends those that history still has.",
       }),
       skipped > 0 && stat("Skipped", number(skipped), { detail: "The format cannot express them" })),
   ];

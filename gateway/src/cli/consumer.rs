@@ -115,8 +115,7 @@ async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerNa
         return print(&[consumer]);
     }
     let fields = headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?));
-    let is_unfed = queue.subscriptions == 0 && queue.output.is_none();
-    print(&labelled_lines(fields.chain(is_unfed.then(|| ("PROBLEM", UNFED_QUEUE.to_owned())))))
+    print(&labelled_lines(fields.chain(queue.unfed.then(|| ("PROBLEM", UNFED_QUEUE.to_owned())))))
 }
 
 async fn skip(

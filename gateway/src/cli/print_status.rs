@@ -59,8 +59,8 @@ async fn acknowledge_losses(client: &GatewayClient) -> anyhow::Result<()> {
             eprint(&format!("acknowledged: {}", loss.about));
         }
     }
-    if let Some(loss) = forbidden.first() {
-        bail!("your user lacks the role to acknowledge this loss: {}", loss.about);
+    for loss in forbidden {
+        eprint(&format!("your user lacks the role to acknowledge this loss: {}", loss.about));
     }
     Ok(())
 }

@@ -1,10 +1,44 @@
 //! Editing, pausing and testing an output, and the handling of its secrets.
 
 use super::*;
+use crate::delivery::named_subscriptions::succeed;
 use crate::harness::{MockBroker, basic_auth};
 
 async fn send_test(gateway: &Gateway, path: &str) -> Value {
     gateway.call("POST", &format!("{path}/test")).await.expect(200).json()
+}
+
+#[tokio::test]
+async fn an_edit_keeps_the_queue_settings_that_an_upgrade_has_left() {
+    let (mut gateway, _) = start_gateway("").await;
+    let endpoint = MockEndpoint::start().await;
+    succeed(&gateway, &format!("output create db --uri {} --format values --quota-bytes 9000", endpoint.url("/")));
+    gateway.stop().await;
+    let sql = "UPDATE topic_setting SET on_full = 'evict-oldest', gap_messages = 1 WHERE name = 'output.db'";
+    sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();
+    gateway.start_process().await;
+    succeed(&gateway, "output update db --quota-bytes 5000");
+    let queue = gateway.get("/tidegate/v1/topics/persistent/output.db").await.expect(200).json();
+    assert_eq!(queue["settings"], json!({"onFull": "evict-oldest", "gapMessages": true, "quotaBytes": 5000}));
+}
+
+#[tokio::test]
+async fn counts_include_the_messages_that_come_from_history() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\n").await;
+    let device = gateway.device("pump").await;
+    let endpoint = MockEndpoint::start().await;
+    let uri = endpoint.url("/");
+    succeed(&gateway, &format!("output create db --uri {uri} --format values --paused --quota-bytes 2000"));
+    succeed(&gateway, "subscription create unread");
+    gateway.put("/tidegate/v1/topics/persistent/unread", &json!({"quotaBytes": 2_000})).await.expect(200);
+    measure(&gateway, &device, 1..=30).await;
+    assert!(gateway.wait_for_status("replays", "behind").await.contains("will come from history"));
+    assert!(gateway.wait_for_status("topics", "behind").await.contains("unread: 30 messages pending"));
+    assert_eq!(gateway.metric("tidegate_consumer_lag_messages").await, 30.0);
+
+    std::fs::write(gateway.path("site.toml"), "[outputs]\n[subscriptions]\n").unwrap();
+    let printed = succeed(&gateway, "apply site.toml --prune --dry-run");
+    assert!(printed.contains("deletes 30 waiting messages") && printed.contains("deletes 30 messages"), "{printed}");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ import { asciiWords } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
-import { OUTPUTS, PLUGINS, RULES, canChange, getAll, requireChange } from "../../lib/resources.js";
+import { OUTPUTS, PLUGINS, RULES, canChange, getAll, getTopicOf, requireChange } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, confirmAction, muted, pageHeader, toast } from "../../lib/ui.js";
 import { loadSiteSettings, saveSiteSettings } from "../rules/site.js";
@@ -142,6 +142,17 @@ async function createOutput(json) {
   return { ...await request("POST", OUTPUTS, { json: { ...json, takeOver: true } }), hasTakenOver: true };
 }
 
+/**
+ * Whether a subscription's queue has kept its messages for a first consumer.
+ * @param {any} subscription
+ * @param {AbortSignal} signal
+ * @returns {Promise<boolean | undefined>} Undefined if the user may not read the queue, or it does not exist.
+ */
+async function awaitsFirstConsumer(subscription, signal) {
+  const topic = await getTopicOf(subscription, signal).catch(() => null);
+  return topic ? Boolean(topic.figures.awaitsFirstConsumer) : undefined;
+}
+
 /** @param {Page} page */
 export async function renderNew(page) {
   requireChange(OUTPUTS);
@@ -169,11 +180,14 @@ export async function renderNew(page) {
       const subscriber = outputName(values.subscriber);
       if (!subscriber) throw new Error("The name needs a Latin letter or a digit.");
       const json = { ...(queue?.read(values) ?? requested), subscriber, push: editor.read(values) };
+      const inheritsBacklog = requested.subscription && await awaitsFirstConsumer(requested, signal);
       const created = await createOutput(json);
       if (!created) return;
       await queue?.problems?.save(values);
-      const start = created.hasTakenOver ? "that were waiting, and all later ones" : "that arrive from now on";
-      toast(`Created the output.${hasNoQueue ? "" : ` It gets the messages ${start}.`}`);
+      const hasBacklog = created.hasTakenOver || inheritsBacklog;
+      const start = hasBacklog ? "that were waiting, and all later ones" : "that arrive from now on";
+      const isKnown = !hasNoQueue && (hasBacklog || inheritsBacklog !== undefined);
+      toast(`Created the output.${isKnown ? ` It gets the messages ${start}.` : ""}`);
       navigate(path`#/outputs/${created.id}`);
     },
   },

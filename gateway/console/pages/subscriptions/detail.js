@@ -1,7 +1,9 @@
 // The page of a subscription and its queue. It shows either alone if the other is missing or the roles hide it.
 
 import { get, path, request } from "../../lib/api.js";
-import { ON_FULL, catchingUpNotice, consumerState, stateBadge, withOutputs } from "../../lib/consumers.js";
+import {
+  ON_FULL, catchingUpNotice, consumerState, stateBadge, waitingMessages, withOutputs,
+} from "../../lib/consumers.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { STATES_LABEL, devicesOf } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
@@ -11,14 +13,13 @@ import { link } from "../../lib/links.js";
 import { keepLoaded } from "../../lib/live.js";
 import { getLosses, lossNotices, lossesOf, lostBadge } from "../../lib/losses.js";
 import { navigate } from "../../lib/page.js";
-import { onFaultText, stepsOf } from "../../lib/plugins.js";
+import { ON_FAULT, stepsOf } from "../../lib/plugins.js";
 import {
-  pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, usedShare, watchCard,
+  nearlyFullNotice, pluginCards, quotaText, quotaUse, showWaitingMessages, timeToLiveText, watchCard,
 } from "../../lib/queues.js";
 import { showReplay } from "../../lib/replay.js";
 import {
-  NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, consumerUrl, getAll, getOutputsOf, getTopicOf, newOutputAddress,
-  topicPath,
+  SUBSCRIPTIONS, canManageDelivery, consumerUrl, getAll, getOutputsOf, getTopicOf, newOutputAddress, topicPath,
 } from "../../lib/resources.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
@@ -40,7 +41,7 @@ const CONSUMER_COLUMNS = [
     title: "State",
     cell: (consumer) => row(stateBadge(consumerState(consumer)), deadLetterBadge(consumer), lostBadge(consumer.losses)),
   },
-  { title: "Waiting", kind: "number", cell: ({ messages }) => number(messages) },
+  { title: "Waiting", kind: "number", cell: (consumer) => number(waitingMessages(consumer)) },
   { title: "Oldest", kind: "number", cell: ({ oldestAgeSeconds }) => duration(oldestAgeSeconds) },
   { title: "Last delivery", kind: "number", cell: ({ lastAcknowledged }) => timeAgo(lastAcknowledged) },
 ];
@@ -83,13 +84,9 @@ export function describeSelection(subscription) {
  * @param {string} [shownId] The subscription whose held messages the page lists.
  */
 function problems(topic, shownId) {
-  const whenFull = topic.policy.onFull === "reject" ? "it refuses new messages" : "consumers lose messages";
   return [
-    usedShare(topic) >= NEARLY_FULL && notice("bad",
-      `The quota is nearly used up. When the queue is full, ${whenFull}. `,
-      "Start or remove the consumer that is furthest behind, or raise the quota."),
-    topic.subscriptions === 0 && !topic.output && !topic.name.includes(":") &&
-      notice("warning", "No subscription feeds this queue, so it gets no new messages."),
+    nearlyFullNotice(topic, "Start or remove the consumer that is furthest behind, or raise the quota."),
+    topic.unfed && notice("warning", "No subscription feeds this queue, so it gets no new messages."),
     topic.held.map((/** @type {any} */ { subscription, messages, oldestAgeSeconds }) =>
       subscription !== shownId && notice("warning",
         `Held for up to ${duration(oldestAgeSeconds)}: ${count(messages, "message")} that the plugins of `,
@@ -185,15 +182,15 @@ function subscriptionActions({ id, subscription: name }) {
 
 /**
  * @param {any} subscription
- * @param {any} [topic]
+ * @param {string} onFault The effective value.
  */
-function selectionCard(subscription, topic) {
+function selectionCard(subscription, onFault) {
   return card({ title: "Selection" }, facts([
     ["Devices", devicesOf(subscription)],
     ["Data", dataOf(subscription)],
     ["Types", subscription.subscriptionFilter?.typeFilter],
     ["Fragments", subscription.fragmentsToCopy?.join(", ")],
-    ["If a plugin fails", onFaultText(subscription, topic?.settings.origin)],
+    ["If a plugin fails", ON_FAULT[onFault]],
   ]));
 }
 
@@ -243,7 +240,7 @@ export async function renderDetail(page, key, chosen) {
     canRemove && !isOutput(consumer) && deleteButton({
       verb: ["Remove", "Removed"],
       what: `the consumer ${consumer.name}`,
-      consequence: `It loses its backlog of ${count(consumer.messages, "message")}` +
+      consequence: `It loses its backlog of ${count(waitingMessages(consumer) ?? 0, "message")}` +
         (consumer.deadLetters ? ` and ${count(consumer.deadLetters, "dead letter")}. ` : ". ") +
         "A client that later connects under this name gets only new messages.",
       target: path`/service/messaging-management/tenants/${currentLogin()?.tenant ?? ""}/namespaces/relnotif` +
@@ -288,7 +285,7 @@ export async function renderDetail(page, key, chosen) {
     summary,
     plugins?.held,
     h("div", { class: "columns" },
-      subscription && selectionCard(subscription, topic),
+      subscription && selectionCard(subscription, plugins.onFault),
       topic?.persistence === "persistent" && settingsCard(topic, page)),
     plugins?.usage,
     siblings.length > 0 && await siblingsCard(siblings),

@@ -1,7 +1,7 @@
 // Turns the responses of the `explain` routes into the steps of a message's path.
 
 import { path } from "../../lib/api.js";
-import { consumerState, withOutputs } from "../../lib/consumers.js";
+import { consumerState, waitingMessages, withOutputs } from "../../lib/consumers.js";
 import { h, isolate } from "../../lib/dom.js";
 import { bytes, count } from "../../lib/format.js";
 import { capacityBytes } from "../../lib/queues.js";
@@ -149,14 +149,18 @@ function topicSteps({ outcome, topic, wanted, fits, frames, formatLosses = [] },
   const consumers = withOutputs(topic, outputs)
     .map((consumer) => ({ ...consumer, ...consumerState(consumer) }))
     .sort((first, second) => Number(!first.advice) - Number(!second.advice));
+  const whenFull =
+    policy.onFull === "refill" ? "so new readings are sent from history later" : "and drops old messages";
   /** @type {Step} */
   const stored = fits ? pass(`The queue “${name}” stores ${isLater ? "later results" : "it"}`, quota)
-    : { title: `The queue “${name}” is full, and drops old messages`, tone: "warning", text: quota, action: open };
+    : { title: `The queue “${name}” is full, ${whenFull}`, tone: "warning", text: quota, action: open };
   // The size of a later result is unknown, so `fits` says little about it.
   if (isLater && policy.onFull === "reject" && figures.bytes >= NEARLY_FULL * figures.capacityBytes) {
     Object.assign(stored, { title: `The queue “${name}” is nearly full`, tone: "warning", action: open });
   }
-  const steps = consumers.slice(0, MAX_LISTED).map(({ name, output, text, tone, advice, messages }) => {
+  const steps = consumers.slice(0, MAX_LISTED).map((consumer) => {
+    const { name, output, text, tone, advice } = consumer;
+    const messages = waitingMessages(consumer) ?? 0;
     const subject = `The ${output ? "output" : "consumer"} “${name}”`;
     /** @type {Action | false} */
     const action = output ? ["Open the output", path`#/outputs/${output.id}`] : open;

@@ -27,6 +27,7 @@ use self::held::HeldCommand;
 use self::options::OutputOptions;
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::dead_letters::DeadLetterCommand;
+use super::plugin::ended_state::{ActivePlugins, EndedState};
 use super::replay::ReplayOptions;
 use super::selection::{SELECTION_HEADING, Selection, SelectionOptions, explain_discard_state};
 use super::terminal::{eprint, print, print_response, print_result};
@@ -251,13 +252,11 @@ impl OutputCommands {
             take_over: take_over.then_some(true),
             push,
         });
-        let created = self.save(Method::POST, OUTPUTS_PATH, fields, queue).await?;
+        let selection = queue.selection.upload_files(&self.client).await?;
+        let created = self.save(Method::POST, OUTPUTS_PATH, fields, selection, queue).await?;
         // The gateway accepts any topic name, so a misspelled one would go unnoticed.
         if let Some(topic) = &self.subscription
-            && self
-                .fetch_topic(&topic_path(topic, *non_persistent))
-                .await
-                .is_some_and(|found| found.topic.subscriptions == 0)
+            && self.fetch_topic(&topic_path(topic, *non_persistent)).await.is_some_and(|found| found.topic.unfed)
         {
             eprint(&format!("no subscription feeds the queue {topic} yet; `tidegate subscription list` lists them"));
         }
@@ -276,14 +275,24 @@ impl OutputCommands {
         for name in reset {
             fields[name] = Value::Null;
         }
+        let active: ActivePlugins = self.client.send_unlimited(Method::GET, &path(&output, ""), Bytes::new()).await?;
+        let selection = queue.selection.upload_files(&self.client).await?;
+        let ended_state = EndedState::of_update(&self.client, &output.id, &active, &selection).await?;
         let path = path(&output, if *discard_state { "?discardState=true" } else { "" });
-        let updated = self.save(Method::PUT, &path, fields, queue).await.map_err(explain_discard_state)?;
+        let updated = self.save(Method::PUT, &path, fields, selection, queue).await.map_err(explain_discard_state)?;
+        ended_state.print();
         self.print_change("updated", &updated)
     }
 
     /// The request has no timeout, because the gateway may have to compile a plugin first.
-    async fn save(&self, method: Method, path: &str, fields: Value, queue: &QueueOptions) -> anyhow::Result<Value> {
-        let selection = queue.selection.upload_files(&self.client).await?;
+    async fn save(
+        &self,
+        method: Method,
+        path: &str,
+        fields: Value,
+        selection: Selection,
+        queue: &QueueOptions,
+    ) -> anyhow::Result<Value> {
         let request =
             OutputRequest { fields, selection, quota_bytes: queue.quota_bytes, ttl_seconds: queue.ttl_seconds };
         let saved: Value = self.client.send_unlimited(method, path, serde_json::to_vec(&request)?.into()).await?;

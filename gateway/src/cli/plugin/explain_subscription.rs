@@ -100,7 +100,9 @@ fn full_topic_note(explanation: &Explanation) -> &'static str {
     let policy = &explanation.topic.topic.policy;
     let needed_bytes: usize = explanation.frames.iter().map(|frame| frame.bytes).sum();
     let fits_empty_topic = policy.quota_bytes.is_none_or(|quota| needed_bytes as u64 <= quota);
-    if policy.on_full == OnFull::Refill || (fits_empty_topic && policy.on_full == OnFull::EvictOldest) {
+    if policy.on_full == OnFull::Refill {
+        "its quota is full, so new readings are sent from history later"
+    } else if fits_empty_topic && policy.on_full == OnFull::EvictOldest {
         "its quota is full, so the oldest messages are evicted"
     } else if fits_empty_topic && policy.on_full == OnFull::Park {
         "its quota is full, so the slowest consumers are parked"

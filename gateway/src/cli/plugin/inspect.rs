@@ -281,7 +281,7 @@ pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: &str) -> a
 /// One line per plugin in evaluation order, then notes on late messages and state, and the number of held messages.
 pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
     const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
-    let row = |SubscriptionPluginUsage { plugin, version, world, counters }: &SubscriptionPluginUsage| {
+    let row = |SubscriptionPluginUsage { plugin, version, world, counters, .. }: &SubscriptionPluginUsage| {
         let faults: Vec<_> = counters.faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         vec![
             versioned_name(plugin, *version),

@@ -7,6 +7,7 @@ pub(super) mod arguments;
 pub(super) mod choice;
 mod compile;
 mod download;
+pub(super) mod ended_state;
 mod expectation;
 mod explain_input;
 mod explain_steps;
@@ -44,7 +45,7 @@ use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use self::state::StateArgs;
 use self::test_run::TestArgs;
-use super::client::ClientArgs;
+use super::client::{ClientArgs, GatewayClient, decode};
 use super::terminal::{eprint, optional_cell, print, print_pages, print_response, table};
 use crate::cli::plugin::arguments::{LATEST, field_lines, parse_raw_json, parse_version, plugin_path};
 
@@ -190,13 +191,16 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             show(version, rows)
         }
         PluginCommand::Upload { file, name, world, settings } => {
-            let version = choice::upload(&client()?, &file, name, world, settings).await?;
+            let client = client()?;
+            let version = choice::upload(&client, &file, name, world, settings).await?;
+            let uploaded = decode(&version)?;
             let needs_settings = version.get("configure").is_some();
             let rows = field_lines(&version);
             show(version, rows)?;
             if needs_settings {
                 eprint("the plugin was uploaded; it needs settings where it is used, as the line `configure` says");
             }
+            note_earlier_versions(&client, &uploaded).await;
             Ok(())
         }
         PluginCommand::Download { name, version, output } => {
@@ -236,6 +240,26 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             Some((canary, rows)) => show(canary, rows),
             None => Ok(()),
         },
+    }
+}
+
+/// An upload changes no subscription, output, input or rule, which users do not expect.
+async fn note_earlier_versions(client: &GatewayClient, VersionSummary { name, version, .. }: &VersionSummary) {
+    // The upload has succeeded, so this request must not fail the command.
+    let Ok(plugin) = client.get(&plugin_path(name, None)).await else { return };
+    let Ok(PluginSummary { versions, .. }) = decode(&plugin) else { return };
+    if versions.iter().any(|earlier| earlier.subscriptions > 0) {
+        eprint(&format!(
+            "subscriptions and outputs keep their version until you run `tidegate plugin roll NAME {name} {version}`"
+        ));
+    }
+    if versions.iter().any(|earlier| earlier.inputs > 0) {
+        eprint(&format!(
+            "inputs keep their version until you run `tidegate plugin roll --input NAME {name} {version}`"
+        ));
+    }
+    if versions.iter().any(|earlier| earlier.rules > 0) {
+        eprint(&format!("rules keep their version until you save them with version {version}"));
     }
 }
 

@@ -16,6 +16,7 @@ use tidegate_admin::api::plugins::canary_json::{Canary, NewCanary, PluginRollbac
 use tidegate_admin::api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
+use super::ended_state::EndedState;
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::plugin::arguments::{
     field_lines, input_path, parse_raw_json, parse_version, subscription_path, versioned_name,
@@ -157,7 +158,15 @@ pub(crate) async fn run(
                     format!("{target} uses {new} for {share} of its sources, {old} for the rest")
                 }
                 None => {
+                    let has_new_settings = created["settings"] != created["current"]["settings"];
+                    let ended_state = match &target {
+                        Target::Subscription(id) if has_new_settings => {
+                            EndedState::of_plugins(client, id, vec![request.plugin.clone()]).await?
+                        }
+                        _ => EndedState::default(),
+                    };
                     promote(client, &target).await?;
+                    ended_state.print();
                     format!("{target} uses {new} (was {old})")
                 }
             };

@@ -15,6 +15,7 @@ use tidegate_core::subscriptions::subscription::{check_extended_name, includes_s
 
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::subscription_path;
+use crate::cli::plugin::ended_state::{ActivePlugins, EndedState};
 use crate::cli::selection::{Selection, SelectionOptions, explain_discard_state};
 use crate::cli::terminal::{eprint, print, text};
 
@@ -121,10 +122,9 @@ impl Definition {
         client: &GatewayClient,
         method: Method,
         path: &str,
-        options: &SelectionOptions,
+        selection: &Selection,
     ) -> anyhow::Result<Value> {
-        let selection = options.upload_files(client).await?;
-        self.apply(&selection)?;
+        self.apply(selection)?;
         let saved = client.send_unlimited(method, path, serde_json::to_vec(&self)?.into()).await?;
         selection.warn_of_unknown_device(client).await;
         Ok(saved)
@@ -148,7 +148,8 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
         ..Definition::default()
     };
     definition.reset("apis");
-    let created = definition.save(client, Method::POST, "/tidegate/v1/subscriptions", selection).await?;
+    let selection = selection.upload_files(client).await?;
+    let created = definition.save(client, Method::POST, "/tidegate/v1/subscriptions", &selection).await?;
     print_change("created", created, json)?;
     if !json && !non_persistent {
         eprint(&format!("to receive its messages, try `tidegate listen --subscription {name} --subscriber me`"));
@@ -159,6 +160,9 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
 pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs, json: bool) -> anyhow::Result<()> {
     let UpdateArgs { name, reset, discard_state, selection } = args;
     let mut definition: Definition = client.send_unlimited(Method::GET, &subscription_path(name), Bytes::new()).await?;
+    let active: ActivePlugins = serde_json::from_str(&serde_json::to_string(&definition.tidegate)?)?;
+    let selection = selection.upload_files(client).await?;
+    let ended_state = EndedState::of_update(client, &definition.id, &active, &selection).await?;
     for field in reset {
         definition.reset(field);
     }
@@ -169,7 +173,8 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs, json: bool
         definition.set("includeStates", Some(default))?;
     }
     let path = format!("{}?discardState={discard_state}", subscription_path(&definition.id));
-    let updated = definition.save(client, Method::PUT, &path, selection).await.map_err(explain_discard_state)?;
+    let updated = definition.save(client, Method::PUT, &path, &selection).await.map_err(explain_discard_state)?;
+    ended_state.print();
     print_change("updated", updated, json)
 }
 

@@ -1,5 +1,7 @@
 //! `/tidegate/v1/tables`: the tables in which plugins look up rows.
 
+use std::sync::Arc;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use hyper::StatusCode;
@@ -196,17 +198,18 @@ async fn upload(
     let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
     let upload = TableUpload { name: name.clone(), key, author: principal.user.to_string(), file };
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
-    let is_new = app.tables.loaded().get(&principal.tenant, &name).is_none();
     commit(&app, &principal.tenant, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
-    if is_new {
-        retry_set_aside(&app, &principal.tenant);
-    }
     let table = app.tables.loaded().get(&principal.tenant, &name).ok_or_else(not_found)?;
     Ok(ok(&TableSummary::new(&table)))
 }
 
-/// Plugins may have failed because the table was missing.
-fn retry_set_aside(app: &AdminState, tenant: &Tenant) {
+/// Retries the messages that are set aside if a table is new or differs from `previous_tables`. Plugins may have failed
+/// because a table was missing or wrong.
+pub(crate) fn retry_after_uploads(app: &AdminState, tenant: &Tenant, previous_tables: &[Arc<StoredTable>]) {
+    let is_unchanged = |table: &Arc<StoredTable>| previous_tables.iter().any(|previous| Arc::ptr_eq(previous, table));
+    if app.tables.loaded().list(tenant).iter().all(is_unchanged) {
+        return;
+    }
     let routes = app.routes.list(tenant);
     let failing = routes.iter().filter(|route| app.topics.held_statistics(&route.topic, route.id).set_aside > 0);
     let ids: Vec<u64> = failing.map(|route| route.id).collect();
@@ -216,8 +219,11 @@ fn retry_set_aside(app: &AdminState, tenant: &Tenant) {
 }
 
 async fn commit(app: &AdminState, tenant: &Tenant, edit: TableEdit) -> Result<(), ApiError> {
+    let previous_tables = app.tables.loaded().list(tenant);
     let mut prepared = app.tables.prepare(tenant, edit, app.clock.now_ms()).await?;
-    prepared_change::commit(app, &mut prepared).await
+    prepared_change::commit(app, &mut prepared).await?;
+    retry_after_uploads(app, tenant, &previous_tables);
+    Ok(())
 }
 
 fn body_limit(app: &AdminState) -> BodyLimit {

@@ -13,7 +13,7 @@ use hyper::{StatusCode, Uri};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tidegate_base::process::data_dir::{UNSEEN_LOSSES_FILE, write_private_file};
 use tidegate_base::text::text_encoding::read_small_text;
 use tidegate_core::error::ApiError;
@@ -203,10 +203,19 @@ async fn acknowledge(
             acknowledged.push(describe(&Loss { count, ..loss }, &principal));
         }
     }
-    acknowledged.truncate(MAX_AUDITED_LOSSES);
-    audit::action("acknowledge", "losses", "all", || json!({"losses": acknowledged}));
+    let name = if ids.is_empty() { "all" } else { "selected" };
+    audit::action("acknowledge", "losses", name, || audit_details(&acknowledged));
     app.writer.wait_until_written().await;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn audit_details(acknowledged: &[String]) -> Value {
+    let (quoted, omitted) = acknowledged.split_at(acknowledged.len().min(MAX_AUDITED_LOSSES));
+    let mut details = json!({"losses": quoted});
+    if !omitted.is_empty() {
+        details["omittedLosses"] = omitted.len().into();
+    }
+    details
 }
 
 #[cfg(test)]
@@ -214,6 +223,13 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+
+    #[test]
+    fn audit_entry_counts_the_losses_that_it_omits() {
+        let details = audit_details(&vec![String::new(); MAX_AUDITED_LOSSES + 3]);
+        assert_eq!(details["losses"].as_array().unwrap().len(), MAX_AUDITED_LOSSES);
+        assert_eq!(details["omittedLosses"], 3);
+    }
 
     #[test]
     fn the_newest_losses_last_until_they_are_acknowledged() {

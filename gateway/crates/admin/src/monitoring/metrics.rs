@@ -109,7 +109,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_endpoints").set((endpoints.outputs.len() + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
     let failing = endpoints.failing_consumers();
-    observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
+    observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers, app.clock.now_ms());
     observe_outputs(&endpoints.outputs, app.config.metrics.consumers);
     let dead_letters: u64 = app.dead_letters.non_empty().iter().map(|list| list.letters.totals().count).sum();
     gauge!("tidegate_consumer_dead_letters").set(dead_letters as f64);
@@ -180,6 +180,7 @@ fn observe_backlogs(
     failing: &HashSet<(&TopicKey, &str)>,
     max_topics: usize,
     max_consumers: usize,
+    now_ms: i64,
 ) {
     let mut consumers: Vec<_> =
         topics.iter().flat_map(|topic| topic.consumers.iter().map(|consumer| (&*topic.key, consumer))).collect();
@@ -197,7 +198,7 @@ fn observe_backlogs(
         .sort_by_cached_key(|(key, consumer)| (Reverse(consumer.backlog_bytes), sort_name(key), consumer.name.clone()));
     topics.into_iter().take(max_topics).for_each(observe_topic);
     for (key, consumer) in consumers.into_iter().take(max_consumers) {
-        observe_consumer(key, consumer, failing.contains(&(key, &*consumer.name)));
+        observe_consumer(key, consumer, failing.contains(&(key, &*consumer.name)), now_ms);
     }
 }
 
@@ -217,13 +218,15 @@ fn observe_topic(topic: &TopicStatistics) {
     counter!("tidegate_topic_delivered_total", &labels).absolute(topic.delivered);
 }
 
-fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: bool) {
+fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: bool, now_ms: i64) {
     let mut labels = labels(key);
     labels.push(("consumer", escape_label(&consumer.name)));
     gauge!("tidegate_consumer_clients", &labels).set(consumer.clients as f64);
-    gauge!("tidegate_consumer_lag_messages", &labels).set(consumer.backlog_messages as f64);
+    gauge!("tidegate_consumer_lag_messages", &labels).set(consumer.waiting_messages() as f64);
     gauge!("tidegate_consumer_lag_bytes", &labels).set(consumer.backlog_bytes as f64);
-    gauge!("tidegate_consumer_lag_seconds", &labels).set(ms_to_seconds(consumer.oldest_age_ms.unwrap_or_default()));
+    let gap_age_ms = consumer.catching_up.as_ref().and_then(|gap| u64::try_from(now_ms - gap.arrivals.start()).ok());
+    let lag_ms = consumer.oldest_age_ms.max(gap_age_ms).unwrap_or_default();
+    gauge!("tidegate_consumer_lag_seconds", &labels).set(ms_to_seconds(lag_ms));
     if let Some(ms) = consumer.expires_in_ms.filter(|_| !key.non_persistent) {
         gauge!("tidegate_consumer_expires_in_seconds", &labels).set(ms_to_seconds(ms));
     }
@@ -351,7 +354,7 @@ mod tests {
             topic("D", 0, &[("a", 0)]),
         ];
         let failing = [(&*topics[1].key, "b")].into();
-        let text = render_snapshot(|| observe_backlogs(&topics, &failing, 3, 2));
+        let text = render_snapshot(|| observe_backlogs(&topics, &failing, 3, 2, 0));
         let assert_line = |line: &str| assert!(text.lines().any(|actual| actual == line), "{line} is not in\n{text}");
         let count_series = |family: &str| text.lines().filter(|line| line.starts_with(family)).count();
         assert_line("tidegate_backlog_bytes 50");

@@ -111,5 +111,6 @@ fn backlog(topics: &[TopicStatistics], endpoints: &EndpointHealth, output: u64) 
     let output = endpoints.outputs.iter().find(|candidate| candidate.id == output)?;
     let topic = topics.iter().find(|topic| topic.key == output.topic)?;
     let consumer = topic.consumers.iter().find(|consumer| consumer.name == output.consumer)?;
-    (consumer.oldest_age_ms? >= MIN_BACKLOG_AGE_MS).then_some(consumer.backlog_messages)
+    let is_behind = consumer.catching_up.is_some() || consumer.oldest_age_ms >= Some(MIN_BACKLOG_AGE_MS);
+    is_behind.then(|| consumer.waiting_messages())
 }

@@ -14,6 +14,7 @@ use tidegate_server::http::caller::Caller;
 
 use super::planned_plugin::PlannedPluginRef;
 use crate::AdminState;
+use crate::api::tables::retry_after_uploads;
 
 /// The changes that share the commit of the rules. Their plugins may not be stored yet.
 #[derive(Default)]
@@ -53,10 +54,12 @@ impl ControlPlan {
 
         let mut inputs = app.inputs.prepare(user, input_edit).await?;
         let mut device_settings = self.device_settings.prepare(app, caller).await?;
+        let previous_tables = app.tables.loaded().list(&user.tenant);
         let mut tables = app.tables.prepare(&user.tenant, self.tables, app.clock.now_ms()).await?;
         let mut others: [&mut dyn PreparedChange; 3] = [&mut tables, &mut device_settings, &mut inputs];
         let committed = app.rules.edit_with(user, rule_edit, &mut others).await;
         drop(tables);
+        retry_after_uploads(app, &user.tenant, &previous_tables);
         inputs.resume().await;
         committed?;
         device_settings.rename_devices().await

@@ -336,14 +336,14 @@ fn label_with_topic(name: &str, topic: &TopicKey) -> String {
 }
 
 fn waiting_messages(app: &AdminState, output: &Output) -> u64 {
-    consumer_statistics(app, &output.topic, &output.consumer).map_or(0, |stats| stats.backlog_messages)
+    consumer_statistics(app, &output.topic, &output.consumer).map_or(0, |stats| stats.waiting_messages())
 }
 
-/// Waits until the output has delivered the messages that it has now.
+/// Waits until the output has delivered the messages that it has now, including those that come from history.
 async fn drain(app: &AdminState, output: &Output) {
     let Some(receiver) = ReplayReceiver::find(&app.topics, &output.topic, &output.consumer) else { return };
     let newest_id = app.topics.get(&output.topic).map_or(0, |queue| queue.newest_id());
-    while receiver.next_waiting_id().is_some_and(|id| id <= newest_id) {
+    while receiver.next_waiting_id().is_some_and(|id| id <= newest_id) || receiver.catching_up().is_some() {
         sleep(DRAIN_CHECK_INTERVAL).await;
     }
 }

@@ -23,6 +23,8 @@ use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::subscription_source::SubscriptionSource;
 use crate::AdminState;
+use crate::api::plugins::usage::{state_ends_with_settings, with_changed_settings};
+use crate::monitoring::status::unread_messages;
 
 const KIND: ItemKind = ItemKind::Subscription;
 const PLUGIN_LISTS: [(&str, World); 2] = [("filters", World::Filter), ("transforms", World::Transform)];
@@ -235,6 +237,16 @@ pub(super) fn check_update(
         planner.errors.add(path, subscription_changes::SubscriptionError::CanaryRunning(position).to_string());
         return;
     }
+    for world in [World::Filter, World::Transform] {
+        let [old, new] = [&active.extension, &extension]
+            .map(|extension| if world == World::Filter { &extension.filters } else { &extension.transforms });
+        for plugin in with_changed_settings(old, new) {
+            let mut instances = active.instances(world).iter();
+            if instances.any(|instance| *instance.plugin().id().name == *plugin && state_ends_with_settings(instance)) {
+                change.add_note(&format!("deletes the state of '{plugin}', because its settings change"));
+            }
+        }
+    }
     let updated = SubscriptionRoute { extension, ..active.without_canary(None) };
     if let Err(RouteChangeError::OrphanedState { plugin, .. }) = planner.app.pipeline.check_state_is_kept(&updated) {
         let effect = format!("deletes the state of the processor '{plugin}', such as open windows");
@@ -262,7 +274,7 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         // A queue without a consumer is deleted with its last subscription.
         let is_last = !planner.subscription_topics.contains(topic);
         let unread = app.topics.topic_statistics(topic).filter(|stats| is_last && stats.awaits_first_consumer);
-        let (messages, noun) = unread.map_or((held, "held message"), |stats| (stats.messages, "message"));
+        let (messages, noun) = unread.map_or((held, "held message"), |stats| (unread_messages(&stats), "message"));
         let must_stay = feeds_output
             || planner.keeps_data_of(id, messages)
             || check_readers(app, &planner.caller.principal, &topic.name, topic.non_persistent, None).is_err();

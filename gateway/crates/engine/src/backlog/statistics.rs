@@ -14,7 +14,8 @@ use super::first_consumer::FIRST_CONSUMER;
 use super::held_messages::{HeldStatistics, HeldTotals};
 use super::missed_messages::DropStatistics;
 use super::topic::Topic;
-use super::topic_log::{TopicLog, needed_below, non_persistent_id_to_ms};
+use super::topic_entry::Volume;
+use super::topic_log::{TopicLog, non_persistent_id_to_ms};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::TopicPolicy;
 use crate::backlog::topic_key::TopicKey;
@@ -90,6 +91,14 @@ pub struct ConsumerStatistics {
     pub catching_up: Option<CatchingUp>,
 }
 
+impl ConsumerStatistics {
+    /// The number of messages that the consumer has yet to get, from its queue and from history.
+    #[must_use]
+    pub fn waiting_messages(&self) -> u64 {
+        self.backlog_messages + self.catching_up.as_ref().map_or(0, |gap| gap.messages)
+    }
+}
+
 /// A consumer's unacknowledged messages: their number, total size and oldest id.
 struct ConsumerBacklog {
     messages: u64,
@@ -133,7 +142,9 @@ impl TopicRegistry {
         };
         let created_ms = self.times().time_of(oldest);
         let oldest_age_ms = created_ms.map(|ms| u64::try_from(now_ms - ms).unwrap_or_default());
-        HeldStatistics { messages, set_aside: log.held.set_aside_count(subscription, None), bytes, oldest_age_ms }
+        let in_history = log.held_in_history.get(&subscription).copied().unwrap_or(0);
+        let set_aside = log.held.set_aside_count(subscription, None) + in_history;
+        HeldStatistics { messages: messages + in_history, set_aside, bytes, oldest_age_ms }
     }
 
     fn collect_statistics(&self, topic: &Topic) -> TopicStatistics {
@@ -209,27 +220,17 @@ impl ConsumerState {
         if self.parked {
             return ConsumerBacklog { messages: 0, bytes: 0, oldest_id: None };
         }
-        let group = self.group().filter(|_| is_non_persistent);
-        let from = group.map_or(self.cursor.hi, ConsumerGroup::next_id);
-        let start = log.entries.partition_point(|entry| entry.id < from);
-        let unread = (log.entries.len() - start - self.bypass.count_skipped(&log.entries, from)) as u64;
-        match group {
-            Some(group) => ConsumerBacklog {
-                messages: unread + group.open_messages().count() as u64,
-                bytes: log.entries.range(start..).map(|entry| u64::from(entry.len)).sum::<u64>()
-                    + group.open_messages().map(|(_, len)| u64::from(len)).sum::<u64>(),
-                oldest_id: group
-                    .open_messages()
-                    .map(|(id, _)| id)
-                    .next()
-                    .or(log.entries.get(start).map(|entry| entry.id)),
-            },
-            None => ConsumerBacklog {
-                messages: unread
-                    + needed_below(&log.entries, &self.cursor, &self.bypass, self.cursor.hi).count() as u64,
-                bytes: log.appended_bytes - self.done_bytes,
+        let Some(group) = self.group().filter(|_| is_non_persistent) else {
+            return ConsumerBacklog {
+                messages: log.pushed.messages - self.done.messages,
+                bytes: log.pushed.bytes - self.done.bytes,
                 oldest_id: log.oldest_needed_by(self),
-            },
-        }
+            };
+        };
+        let start = log.entries.partition_point(|entry| entry.id < group.next_id());
+        let unread = log.entries.range(start..).map(|entry| entry.len);
+        let Volume { messages, bytes } = Volume::of(group.open_messages().map(|(_, len)| len).chain(unread));
+        let oldest_open = group.open_messages().map(|(id, _)| id).next();
+        ConsumerBacklog { messages, bytes, oldest_id: oldest_open.or(log.entries.get(start).map(|entry| entry.id)) }
     }
 }

@@ -156,7 +156,7 @@ pub struct DeadLetterCounts {
     pub count: u64,
     /// Their total size.
     bytes: u64,
-    /// The number that the full list has dropped since it was last cleared.
+    /// The number that did not fit into the list. After a successful retry, those that history still has are sent too.
     dropped: u64,
 }
 

@@ -116,9 +116,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
 
 /// Another output of this name makes the creation itself fail.
 fn check_name_is_free(app: &AdminState, topic: &TopicKey, name: &str) -> Result<(), ApiError> {
-    let is_output =
-        app.outputs.list(&topic.tenant).iter().any(|output| *output.topic == *topic && *output.consumer == *name);
-    if is_output || ReplayReceiver::find(&app.topics, topic, name).is_none() {
+    if app.outputs.of_consumer(topic, name).is_some() || ReplayReceiver::find(&app.topics, topic, name).is_none() {
         return Ok(());
     }
     let message = format!(

@@ -271,7 +271,7 @@ fn collect_topics<'a>(
         if let Some(node) = topics.get_mut(&*topic.key) {
             node.statistics = reads_statistics.then_some(topic);
             node.consumers.sort_by_key(|consumer| {
-                let backlog = consumer.statistics.map_or(0, |consumer| consumer.backlog_messages);
+                let backlog = consumer.statistics.map_or(0, ConsumerStatistics::waiting_messages);
                 rank(consumer.state.is_some(), consumer.rate, backlog)
             });
         }
@@ -323,7 +323,7 @@ fn render_consumer(app: &AdminState, user: &Principal, consumer: &ConsumerNode<'
         state: consumer.state.map_or(OK, Condition::as_str),
         push: consumer.output.is_some(),
         clients: consumer.statistics.map(|statistics| statistics.clients),
-        messages: consumer.statistics.map(|statistics| statistics.backlog_messages),
+        messages: consumer.statistics.map(ConsumerStatistics::waiting_messages),
         rate: consumer.statistics.map(|_| round_to_hundredths(consumer.rate)),
         output: output.map(|output| OverviewOutput {
             id: output.id.to_string(),

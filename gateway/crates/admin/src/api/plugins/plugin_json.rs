@@ -124,7 +124,7 @@ pub struct VersionSummary {
     pub inputs: usize,
     /// The number of rules that use this version.
     #[serde(default)]
-    rules: usize,
+    pub rules: usize,
     /// The number of messages that are held in the subscriptions and inputs that use this version.
     pub held_messages: u64,
     #[serde(skip_deserializing)]

@@ -1,6 +1,6 @@
 //! The usage statistics of plugins, and `/tidegate/v1/subscriptions/{id}/usage`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ptr;
 
 use axum::extract::State;
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::lookup;
+use tidegate_engine::subscription_extension::{OnFault, PluginRef};
 use tidegate_plugin::{LastFault, PluginFault, PluginInstance, PluginUsage, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -119,6 +120,9 @@ pub struct SubscriptionUsage {
     since: String,
     /// The number of held messages that are waiting to be processed.
     pub held_messages: u64,
+    /// The subscription's `onFault`, or else the default of its queue.
+    #[serde(skip_deserializing)]
+    on_fault: OnFault,
     /// Usage for each plugin in execution order: filters first, then transforms. A dropped message does not reach later
     /// plugins. If several subscriptions share a call, its CPU time is divided among the messages in the call.
     pub plugins: Vec<SubscriptionPluginUsage>,
@@ -137,6 +141,9 @@ pub struct SubscriptionPluginUsage {
     pub version: Option<u32>,
     /// The kind of plugin.
     pub world: OpenEnum<World>,
+    /// True for a filter or transform that keeps state. That state is deleted when the plugin's settings change.
+    #[serde(rename = "stateEndsWithSettings", default, skip_serializing_if = "std::ops::Not::not")]
+    pub state_ends_with_settings: bool,
     /// The statistics.
     #[serde(flatten)]
     #[schemars(schema_with = "all_of::<UsageCounters>")]
@@ -153,6 +160,21 @@ struct CanaryUsage {
     /// The plugin's position in the subscription, such as `filters[0]`.
     #[schemars(regex(pattern = PLACE_PATTERN))]
     place: String,
+}
+
+/// Whether the plugin has state that other settings would delete. A processor keeps its state.
+pub(crate) fn state_ends_with_settings(instance: &PluginInstance) -> bool {
+    instance.plugin().world() != World::Processor && (instance.uses_store() || instance.has_instance_state())
+}
+
+/// The names of the plugins in `old` that `new` uses with other settings instead.
+#[must_use]
+pub fn with_changed_settings<'a>(old: &'a [PluginRef], new: &[PluginRef]) -> BTreeSet<&'a str> {
+    let is_in = |list: &[PluginRef], named: &PluginRef| {
+        list.iter().any(|other| other.plugin == named.plugin && other.settings == named.settings)
+    };
+    let has_successor = |named: &PluginRef| new.iter().any(|other| other.plugin == named.plugin && !is_in(old, other));
+    old.iter().filter(|named| !is_in(new, named) && has_successor(named)).map(|named| &*named.plugin).collect()
 }
 
 const READERS: Access =
@@ -194,6 +216,7 @@ async fn get(
             plugin: plugin.name.to_string(),
             version: plugin.tenant.as_ref().map(|_| plugin.version),
             world: instance.plugin().world().into(),
+            state_ends_with_settings: state_ends_with_settings(instance),
             counters: UsageCounters::new(usage, &caller.principal),
         }
     };
@@ -202,6 +225,7 @@ async fn get(
         link: format!("{}/tidegate/v1/subscriptions/{}/usage", caller.base_url, route.id),
         since: timestamps::format_ms(app.clock.now_ms() - app.clock.monotonic_ms()),
         held_messages: app.topics.held_statistics(&route.topic, route.id).messages,
+        on_fault: route.on_fault(&app.topics),
         plugins: route.filters.iter().chain(&route.transforms).map(usage_of).collect(),
         canary: canary
             .map(|(active, spec)| CanaryUsage { usage: usage_of(&active.instance), place: spec.place.to_string() }),

@@ -15,6 +15,7 @@ use tidegate_server::http::request::encode_path_segment;
 
 use super::{TOPICS_PATH, round_to_hundredths, subscriptions_for};
 use crate::AdminState;
+use crate::monitoring::status::needs_subscription;
 use crate::site_file::queue_policy::defaults_key;
 
 /// Where a topic keeps its messages.
@@ -46,6 +47,9 @@ pub struct Topic {
     pub persistence: OpenEnum<Persistence>,
     /// The number of subscriptions that feed the topic.
     pub subscriptions: usize,
+    /// True if the topic gets no messages because it lacks a subscription, as after a mistake in its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unfed: bool,
     #[serde(skip_deserializing)]
     settings: TopicSettings,
     /// The effective settings.
@@ -69,6 +73,7 @@ impl Topic {
             name: key.name.to_string(),
             persistence,
             subscriptions,
+            unfed: subscriptions == 0 && needs_subscription(app, key),
             settings: app.topics.topic_settings(key),
             policy: app.topics.policy(key).into(),
             figures: app.topics.topic_statistics(key).as_ref().map(TopicFigures::new).unwrap_or_default(),
@@ -177,10 +182,7 @@ pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc
     let topic = Topic::new(app, caller, key, subscriptions_for(app, key).len());
     let (consumers, held) =
         app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
-    let outputs = app.outputs.list(&key.tenant);
-    let is_output = |name: &str| {
-        key.is_subscription_owned() || outputs.iter().any(|output| output.topic == *key && *output.consumer == *name)
-    };
+    let is_output = |name: &str| key.is_subscription_owned() || app.outputs.of_consumer(key, name).is_some();
     let lists = app.dead_letters.non_empty();
     let render_consumer = |consumer: &ConsumerStatistics| {
         let list = lists.iter().find(|list| list.topic.key() == key && list.consumer == consumer.name);

@@ -30,7 +30,9 @@ use super::section::{StatusProblem, StatusSection};
 use super::site_checks::check_sites;
 use super::stream_checks::{check_open_streams, check_streams};
 use super::tls_checks::check_tls;
-use super::topic_checks::{check_consumers, check_dead_letters, check_topics, check_unfed_consumers};
+use super::topic_checks::{
+    check_consumers, check_dead_letters, check_topics, check_unfed_consumers, subscription_argument,
+};
 use super::value_checks::check_omitted_sites;
 use crate::AdminState;
 use crate::jobs::retention::last_eviction::time_since_eviction;
@@ -95,11 +97,12 @@ pub(super) fn collect_status(
     sections.push(StatusSection::new(Component::Inputs, (summary, problems)));
     sections.push(StatusSection::new(Component::Rules, check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
+    let argument = |topic: &_, id| subscription_argument(app, topic, id);
     if !topics.is_empty() || queues.is_empty() {
-        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names)));
+        sections.push(StatusSection::new(Component::Topics, check_topics(topics, &names, argument)));
     }
     if !queues.is_empty() {
-        sections.push(StatusSection::new(Component::Queues, check_topics(queues, &names)));
+        sections.push(StatusSection::new(Component::Queues, check_topics(queues, &names, argument)));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());

@@ -46,5 +46,5 @@ use self::section::{NEARLY_FULL_PERCENT, StatusProblem, StatusProblems};
 pub(crate) use self::sentences::{labelled_rule, problem_sentence};
 pub(crate) use self::site_checks::site_subject;
 pub use self::topic_checks::UNFED_QUEUE;
-pub(crate) use self::topic_checks::{consumer_state, topic_state};
+pub(crate) use self::topic_checks::{consumer_state, needs_subscription, topic_state, unread_messages};
 pub(crate) use self::value_checks::device_name;

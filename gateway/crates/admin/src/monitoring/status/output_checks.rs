@@ -73,7 +73,10 @@ pub(super) fn check_withdrawals(
 pub(super) fn dead_letter_problem(totals: DeadLetterTotals, command: &str) -> Option<(Condition, String)> {
     let overflow = match totals.dropped {
         0 => String::new(),
-        dropped => format!(", and {dropped} older that did not fit, which a successful retry gets from history"),
+        dropped => format!(
+            ", and {dropped} older that did not fit; after a successful retry, those that history still has are \
+             sent too"
+        ),
     };
     let text = format!(
         "{} ({}){overflow}; see `tidegate {command}`, then `retry` or `discard` them",
@@ -135,14 +138,8 @@ pub(crate) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<Co
 
 /// Returns what the summary of healthy endpoints adds about messages that were not delivered.
 fn summarize_outputs(outputs: &[OutputHealth]) -> String {
-    let counts: [(&str, u64); 2] = [
-        ("dead letters dropped", outputs.iter().map(|output| output.dead_letters.dropped).sum()),
-        ("messages skipped since startup", outputs.iter().map(|output| output.skipped).sum()),
-    ];
-    let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
-    let mut summary = nonzero.map(|(label, count)| format!("; {label}: {count}")).collect::<Vec<_>>().concat();
-    if outputs.iter().any(|output| output.skipped > 0) {
-        summary.push_str(" (`tidegate output list` says why)");
+    match outputs.iter().map(|output| output.skipped).sum::<u64>() {
+        0 => String::new(),
+        skipped => format!("; messages skipped since startup: {skipped} (`tidegate output list` says why)"),
     }
-    summary
 }

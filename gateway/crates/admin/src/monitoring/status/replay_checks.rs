@@ -56,14 +56,17 @@ pub(super) fn check_replays(
 
 /// What a receiver has yet to get from history. It needs nobody's help, so the text suggests no command.
 fn describe_catching_up(app: &AdminState, topic: &TopicKey, catching_up: &CatchingUp) -> String {
-    let CatchingUp { messages, arrivals } = catching_up;
     let caveat = if ReplaySubject::of_topic(app, topic).has_state() {
         "; its plugins keep state, so their results may differ from the live ones"
     } else {
         ""
     };
+    describe_gap(catching_up) + caveat
+}
+
+pub(super) fn describe_gap(CatchingUp { messages, arrivals }: &CatchingUp) -> String {
     format!(
-        "the queue is full, so {} from {} to {} will come from history{caveat}",
+        "the queue is full, so {} from {} to {} will come from history",
         pluralize(usize::try_from(*messages).unwrap_or(usize::MAX), "message"),
         format_ms(*arrivals.start()),
         format_ms(*arrivals.end())

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
+use tidegate_core::subscriptions::lookup::find_route;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use tidegate_engine::dead_letters::ConsumerList;
 
 use super::display_names::{DisplayNames, topic_subject};
 use super::output_checks::dead_letter_problem;
+use super::replay_checks::describe_gap;
 use super::{NEARLY_FULL_PERCENT, StatusProblem, format_bytes, percent, pluralize};
 use crate::AdminState;
 
@@ -40,14 +42,25 @@ pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<Condition> {
     } else if topic.held.values().any(|held| held.messages > 0) {
         Some(Condition::Held)
     } else {
-        unread_age_ms(topic).map(|_| Condition::Behind)
+        is_forgotten(topic).then_some(Condition::Behind)
     }
 }
 
-/// The age of the oldest message, if it has waited long for a first consumer and nobody else reads the topic.
-fn unread_age_ms(topic: &TopicStatistics) -> Option<u64> {
+/// Whether nobody reads a topic that has waited long for its first consumer, or has become full meanwhile.
+fn is_forgotten(topic: &TopicStatistics) -> bool {
     let is_unread = topic.awaits_first_consumer && topic.consumers.is_empty();
-    topic.oldest_age_ms.filter(|age_ms| is_unread && *age_ms >= BEHIND_THRESHOLD_MS)
+    is_unread && (topic.first_catching_up.is_some() || topic.oldest_age_ms >= Some(BEHIND_THRESHOLD_MS))
+}
+
+/// The number of messages that a topic keeps for its first consumer, in its queue and in history.
+pub(crate) fn unread_messages(topic: &TopicStatistics) -> u64 {
+    topic.messages + topic.first_catching_up.as_ref().map_or(0, |gap| gap.messages)
+}
+
+/// How a command refers to a subscription of this topic: by its name, or by its id if the name is ambiguous.
+pub(super) fn subscription_argument(app: &AdminState, topic: &TopicKey, id: u64) -> String {
+    let is_unambiguous = find_route(app, &topic.tenant, &topic.name).is_ok_and(|route| route.id == id);
+    if is_unambiguous && !topic.is_subscription_owned() { topic.name.to_string() } else { id.to_string() }
 }
 
 /// The state of a consumer that lags.
@@ -59,6 +72,7 @@ pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatist
 pub(super) fn check_topics<'a>(
     topics: impl IntoIterator<Item = &'a TopicStatistics>,
     names: &DisplayNames<'_>,
+    subscription_argument: impl Fn(&TopicKey, u64) -> String,
 ) -> (String, Vec<StatusProblem>) {
     let topics: Vec<_> = topics.into_iter().collect();
     let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
@@ -80,15 +94,18 @@ pub(super) fn check_topics<'a>(
             };
             problems.push((Reverse(percent), Condition::Filling, description, &topic.key));
         }
-        if let Some(age_ms) = unread_age_ms(topic) {
-            let description = format!(
-                "{}: {} for {}, and no consumer has connected yet; start one, or run `tidegate subscription delete \
-                 --queue {}`",
-                names.topic(&topic.key),
-                format_pending(topic.messages + topic.first_catching_up.as_ref().map_or(0, |gap| gap.messages)),
-                format_duration(age_ms / 1000),
+        if is_forgotten(topic) {
+            let mut description = format!("{}: {}", names.topic(&topic.key), format_pending(unread_messages(topic)));
+            if let Some(age_ms) = topic.oldest_age_ms.filter(|age_ms| *age_ms >= BEHIND_THRESHOLD_MS) {
+                description += &format!(" for {}", format_duration(age_ms / 1000));
+            }
+            description += &format!(
+                ", and no consumer has connected yet; start one, or run `tidegate subscription delete --queue {}`",
                 topic.key.name
             );
+            if let Some(gap) = &topic.first_catching_up {
+                description += &format!("; {}", describe_gap(gap));
+            }
             problems.push((Reverse(0), Condition::Behind, description, &topic.key));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
@@ -104,7 +121,7 @@ pub(super) fn check_topics<'a>(
                 description += &format!("; see `tidegate output held {output}`");
             } else if let Some((id, _)) = topic.held.iter().find(|(_, held)| held.messages > 0) {
                 let command = if is_all_set_aside { "subscription held" } else { "plugin usage" };
-                description += &format!("; see `tidegate {command} {id}`");
+                description += &format!("; see `tidegate {command} {}`", subscription_argument(&topic.key, *id));
             }
             problems.push((Reverse(0), Condition::Held, description, &topic.key));
         }
@@ -161,10 +178,10 @@ pub(super) fn check_unfed_consumers(
     let fed: HashSet<_> = routes.map(|route| route.topic.clone()).collect();
     let mut problems = Vec::new();
     for TopicStatistics { key, consumers, .. } in topics {
-        if fed.contains(key) || !can_be_unfed(key) || !app.auth.has_tenant(&key.tenant) {
+        if fed.contains(key) || !needs_subscription(app, key) {
             continue;
         }
-        for consumer in consumers.iter().filter(|consumer| consumer.backlog_messages == 0) {
+        for consumer in consumers.iter().filter(|consumer| consumer.waiting_messages() == 0) {
             problems.push(names.consumer_problem(key, &consumer.name, Condition::Missing, UNFED_QUEUE));
         }
     }
@@ -172,9 +189,10 @@ pub(super) fn check_unfed_consumers(
     problems
 }
 
-/// The queues that belong to an output or to a protocol's subscription have names that nobody has typed.
-fn can_be_unfed(key: &TopicKey) -> bool {
-    key.owning_output().is_none() && !key.is_subscription_owned()
+/// Whether it is a mistake if no subscription feeds this queue. The queues that belong to an output or to a protocol's
+/// subscription have names that nobody has typed, and a removed tenant has no subscriptions.
+pub(crate) fn needs_subscription(app: &AdminState, key: &TopicKey) -> bool {
+    key.owning_output().is_none() && !key.is_subscription_owned() && app.auth.has_tenant(&key.tenant)
 }
 
 pub(super) fn check_dead_letters(list: &ConsumerList, names: &DisplayNames<'_>) -> Option<StatusProblem> {
@@ -212,12 +230,12 @@ impl ConsumerLag {
     }
 
     fn describe(self, consumer: &ConsumerStatistics) -> String {
-        let ConsumerStatistics { clients, backlog_messages, oversized_bytes, .. } = consumer;
+        let ConsumerStatistics { clients, oversized_bytes, .. } = consumer;
         let format_ms = |ms: u64| format_duration(ms / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
                 "{}; the oldest is {} old{}; {}",
-                format_pending(*backlog_messages),
+                format_pending(consumer.waiting_messages()),
                 format_ms(consumer.oldest_age_ms.unwrap_or_default()),
                 consumer.expires_in_ms.map(|ms| format!(" and expires in {}", format_ms(ms))).unwrap_or_default(),
                 if *clients == 0 { "no client is connected" } else { "a client is connected" }
@@ -257,7 +275,7 @@ fn format_pending(messages: u64) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tidegate_engine::backlog::{HeldStatistics, TopicPolicy};
+    use tidegate_engine::backlog::{CatchingUp, HeldStatistics, TopicPolicy};
 
     use tidegate_base::problems::{ItemKind, Subject};
 
@@ -347,6 +365,25 @@ mod tests {
         );
     }
 
+    fn check(topics: &[TopicStatistics]) -> (String, Vec<StatusProblem>) {
+        check_topics(topics, &DisplayNames::for_tests(), |_, id| id.to_string())
+    }
+
+    #[test]
+    fn forgotten_subscription_is_named_even_if_all_its_messages_are_in_history() {
+        let forgotten = TopicStatistics {
+            awaits_first_consumer: true,
+            first_catching_up: Some(CatchingUp { messages: 9, arrivals: 0..=1_000 }),
+            messages: 0,
+            bytes: 0,
+            ..topic("hot", OnFull::Refill, Vec::new())
+        };
+        assert_eq!(topic_state(&forgotten), Some(Condition::Behind));
+        let description = &check(&[forgotten]).1[0].description;
+        assert!(description.starts_with("hot: 9 messages pending, and no consumer has connected yet"), "{description}");
+        assert!(description.contains("the queue is full, so 9 messages from 1970"), "{description}");
+    }
+
     #[test]
     fn nearly_full_topics_and_held_messages_are_reported() {
         let held = HeldStatistics { messages: 7, ..HeldStatistics::default() };
@@ -359,9 +396,9 @@ mod tests {
             topic("ring", OnFull::EvictOldest, Vec::new()),
             below_threshold,
         ];
-        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests());
+        let (summary, problems) = check(&topics);
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
-        assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
+        assert!(check(&topics[..1]).0.starts_with("1 topic, "));
         let expected = [
             ("queue full", Condition::Filling, "full uses 80 % of its quota; new messages are refused at 100 %"),
             (

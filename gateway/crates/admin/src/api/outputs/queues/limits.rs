@@ -36,7 +36,8 @@ pub(crate) fn queue_settings(
     Ok(TopicSettings {
         quota_bytes: choose("quotaBytes", spec.quota_bytes, stored.quota_bytes, usual.quota_bytes)?,
         ttl_seconds: choose("ttlSeconds", spec.ttl_seconds, stored.ttl_seconds, usual.ttl_seconds)?,
-        ..TopicSettings::default()
+        // An output has no fields for the other settings, but an upgrade can leave them on its queue.
+        ..stored
     })
 }
 
