@@ -303,7 +303,7 @@ async fn status_reports_drops_limits_and_a_missing_anonymous_user() {
         &["filling: 4 of 5 persistent sessions are in use", "filling: the retained messages use 8"],
     );
     let lost = gateway.wait_for_status("losses", "lost").await;
-    assert_contains(&lost, &["MQTT client \"logger\"", "of tenant plant1 lost 2 messages", "the queue was full"]);
+    assert_contains(&lost, &["MQTT client \"logger\"", "of tenant plant1 lost 2 messages", "raise mqtt.queue_bytes"]);
     for path in ["/tidegate/v1/status", "/tidegate/v1/losses"] {
         let without_clients = gateway.get(path).user("edge/guest", PASSWORD).await.expect(200).text();
         assert!(
