@@ -24,6 +24,21 @@ CREATE TABLE history_gap(
   PRIMARY KEY(consumer, kind, part)
 ) STRICT;
 
+-- Held messages that wait in history. See gateway/crates/engine/src/backlog/held_gap.rs.
+CREATE TABLE held_gap(
+  id           INTEGER PRIMARY KEY,
+  topic        INTEGER NOT NULL, -- topic.id
+  subscription INTEGER NOT NULL,
+  step         INTEGER NOT NULL, -- how many filters the messages have passed
+  messages     INTEGER NOT NULL,
+  bytes        INTEGER NOT NULL,
+  first_record INTEGER NOT NULL, -- the lowest and the highest id in `records`
+  last_record  INTEGER NOT NULL,
+  records      TEXT NOT NULL     -- JSON, as in history_gap
+) STRICT;
+CREATE TRIGGER topic_held_gaps AFTER DELETE ON topic BEGIN
+  DELETE FROM held_gap WHERE topic = old.id;
+END;
 -- A refill has a row in `replay` too, with the negated id of its consumer.
 CREATE TRIGGER consumer_history_gaps AFTER DELETE ON consumer BEGIN
   DELETE FROM history_gap WHERE consumer = old.id;

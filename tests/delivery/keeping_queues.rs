@@ -88,7 +88,7 @@ async fn a_command_expires_between_readings_that_stay() {
         let operation = json!({"deviceId": pump, "c8y_Command": {"text": text}});
         gateway.post("/devicecontrol/operations", &operation).await.expect(201);
     };
-    succeed(&gateway, "subscription create all --device pump --apis *");
+    succeed(&gateway, "subscription create all --device pump --apis measurements,operations");
     gateway.measure(&pump, "t", 1).await;
     command(&gateway, "before the restart").await;
     gateway.restart().await;
@@ -114,6 +114,28 @@ async fn a_command_expires_between_readings_that_stay() {
     reply(&mut client, "ack", &message).await;
     gateway.wait_for_backlog("all", "me", 0).await;
     assert_eq!(queue(&gateway, "all").await["consumers"][0]["bytes"], 0);
+
+    // The ids of expired commands are not used again, although no message is left to show them.
+    client.close().await;
+    command(&gateway, "one").await;
+    command(&gateway, "two").await;
+    clock.advance(37 * HOUR_MS);
+    wait_for_losses(&gateway, json!([["me", "expired", 4]])).await;
+    gateway.restart().await;
+    let mut client = connect(&gateway, "all", "&pipeline=true").await;
+    assert_eq!(client.next_json().await.unwrap()["api"], "gap");
+    command(&gateway, "three").await;
+    assert_eq!(client.next_json().await.unwrap()["body"]["c8y_Command"]["text"], "three");
+}
+
+#[tokio::test]
+async fn a_subscription_of_cumulocitys_api_does_not_inherit_the_origin_of_a_deleted_one() {
+    let gateway = Gateway::start().await;
+    succeed(&gateway, "subscription create pumps");
+    succeed(&gateway, "subscription delete pumps");
+    gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
+    gateway.consumer("pumps", "me").await.close().await;
+    assert_eq!(queue(&gateway, "pumps").await["policy"]["onFull"], "reject");
 }
 
 #[tokio::test]

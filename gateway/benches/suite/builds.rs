@@ -16,7 +16,7 @@ use crate::load::{Load, LoadResult};
 use crate::mqtt_consumer::{CONNACK, expect, send_connect};
 use crate::report::{Report, Row, log_progress};
 use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
-use crate::scenario::Scenario;
+use crate::scenario::{OWN_SUBSCRIPTIONS, Scenario};
 use crate::stats::median;
 use crate::websocket_consumer::BackgroundConsumer;
 
@@ -54,7 +54,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let start = |binary: &GatewayBinary| {
         let variables = [binary.compile_plugins()?, ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")];
         let gateway = Gateway::start_program(binary, &dir.path().join(&binary.name), &variables)?;
-        let Scenario { devices, token } = Scenario::set_up(gateway.http, plan.devices, None)?;
+        let Scenario { devices, token } = Scenario::set_up_at(OWN_SUBSCRIPTIONS, gateway.http, plan.devices, None)?;
         let sent = Arc::new(SendTimes::new());
         Ok(RunningBuild {
             consumer: BackgroundConsumer::connect(gateway.http, &token, sent.clone())?,

@@ -3,7 +3,7 @@
 //! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
 //! met.
 //!
-//! - `-- PART...` runs only the named [`PARTS`]. `builds`, `filters` and `soak` run only when they are named.
+//! - `-- PART...` runs only the named [`PARTS`]. `builds`, `filters`, `queues` and `soak` run only by name.
 //! - `-- --quick` uses short rounds and less data, and takes only a few minutes.
 //! - `-- --publish` uses the rounds that `docs/benchmarks.md` states, and prints the rows as JSON. The `compare` crate
 //!   runs the suite in this way to write that page.
@@ -32,6 +32,7 @@ mod mqtt_devices;
 mod mqtt_sink;
 mod plugins;
 mod process;
+mod queues;
 mod report;
 mod requests;
 mod scenario;
@@ -86,7 +87,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 14] = [
+const PARTS: [Part; 15] = [
     ("plugins", plugins::measure),
     ("box", startup_and_memory::measure),
     ("footprint", footprint::measure),
@@ -99,11 +100,12 @@ const PARTS: [Part; 14] = [
     ("streams", streams::measure),
     ("kafka", kafka::measure),
     ("builds", builds::measure),
+    ("queues", queues::measure),
     ("filters", filters::measure),
     ("soak", soak::measure),
 ];
 /// Parts that run only when they are named.
-const OPT_IN_PARTS: [&str; 3] = ["builds", "filters", "soak"];
+const OPT_IN_PARTS: [&str; 4] = ["builds", "filters", "queues", "soak"];
 
 fn measure_lists(plan: &Plan, report: &mut Report) -> Result<()> {
     inventory_lists::measure(plan, report)?;

@@ -9,6 +9,8 @@ use crate::http_client::HttpClient;
 
 /// The path for creating subscriptions.
 pub(crate) const SUBSCRIPTIONS: &str = "/notification2/subscriptions";
+/// The path for a subscription with one of Tidegate's own queues.
+pub(crate) const OWN_SUBSCRIPTIONS: &str = "/tidegate/v1/subscriptions";
 /// The name of a scenario's only subscription.
 pub(crate) const SUBSCRIPTION: &str = "bench";
 
@@ -21,16 +23,19 @@ pub(crate) struct Scenario {
 impl Scenario {
     /// Creates the devices and the subscription. Without a type filter, all measurements match.
     pub(crate) fn set_up(http: SocketAddr, devices: usize, type_filter: Option<&str>) -> Result<Self> {
+        Self::set_up_at(SUBSCRIPTIONS, http, devices, type_filter)
+    }
+
+    /// Like [`Scenario::set_up`], with the path that creates the subscription.
+    pub(crate) fn set_up_at(path: &str, http: SocketAddr, devices: usize, type_filter: Option<&str>) -> Result<Self> {
         let mut client = HttpClient::connect(http)?;
         let devices = (0..devices).map(|number| create_device(&mut client, number)).collect::<Result<_>>()?;
         let mut filter = json!({"apis": ["measurements"]});
         if let Some(type_filter) = type_filter {
             filter["typeFilter"] = type_filter.into();
         }
-        client.create(
-            SUBSCRIPTIONS,
-            &json!({"context": "tenant", "subscription": SUBSCRIPTION, "subscriptionFilter": filter}),
-        )?;
+        client
+            .create(path, &json!({"context": "tenant", "subscription": SUBSCRIPTION, "subscriptionFilter": filter}))?;
         let token = create_token(&mut client, SUBSCRIPTION, "bench")?;
         Ok(Self { devices, token })
     }

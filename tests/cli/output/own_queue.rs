@@ -322,11 +322,15 @@ async fn overflow_is_reported_and_is_no_recovery_of_the_endpoint() {
     endpoint.set_default(MockReply::Status(503));
     let device = gateway.device("pump").await;
     let id = create(&gateway, &request(&endpoint, &json!({"quotaBytes": 1000}))).await;
-    gateway.put(QUEUE, &json!({"quotaBytes": 1000, "onFull": "evict-oldest"})).await.expect(200);
-    gateway.measure(&device, "t", 1).await;
+    // History cannot give these back.
+    let send = async |value| {
+        let request = gateway.post_measurement(&measurement(&device, "t", value));
+        request.header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.expect(201);
+    };
+    send(1).await;
     endpoint.next().await;
     for value in 2..=12 {
-        gateway.measure(&device, "t", value).await;
+        send(value).await;
     }
     let path = format!("{OUTPUTS}/{id}");
     eventually("a gap message is skipped", async || (get(&gateway, &path).await["skipped"] != 0).then_some(())).await;

@@ -143,6 +143,7 @@ async fn transform_result_that_the_format_cannot_use_is_reported() {
     let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
     let problem = "1 message skipped since startup because the format finds nothing to send in the body";
     assert!(!is_healthy && words.contains(problem) && words.contains("use the format raw"), "{status}");
+    crate::delivery::losses::wait_for_losses(&gateway, json!([["cloud", "skipped", 1]])).await;
     let (_, table, notes) = gateway.run(&["output", "list"], "");
     assert!(table.contains("skipping") && notes.contains("cloud: 1 skipped since startup because"), "{table}{notes}");
 

@@ -199,6 +199,101 @@ async fn stateful_plugins_warm_up_on_the_history_before_the_gap() {
     assert_eq!(losses(&gateway).await, json!([]));
 }
 
+/// Gives the subscription `hot` a new version of its filter.
+fn change_filter(gateway: &Gateway, script: &str) {
+    fs::write(gateway.path("check.js"), script).unwrap();
+    succeed(gateway, "subscription update hot --filter check.js");
+}
+
+/// Receives these levels in any order, each once.
+async fn expect_unordered(client: &mut Consumer, levels: Range<u32>) {
+    let mut received = Vec::new();
+    for _ in levels.clone() {
+        received.push(level(&receive(client).await));
+    }
+    received.sort_unstable();
+    assert_eq!(received, Vec::from_iter(levels));
+}
+
+#[tokio::test]
+async fn held_messages_that_do_not_fit_wait_in_history_and_displace_no_alarm() {
+    for on_fault in ["set-aside", "hold"] {
+        let mut gateway = Gateway::start().await;
+        let (pump, valve) = (named_device(&gateway, "pump").await, named_device(&gateway, "valve").await);
+        subscribe(&gateway, &format!("--apis measurements,alarms --on-fault {on_fault}")).await;
+        change_filter(&gateway, "export default ({ values }) => { if ('level' in values) throw 'no'; return true }");
+        gateway.post("/alarm/alarms", &alarm(&valve, "fire", "MAJOR")).await.expect(201);
+        post_levels(&gateway, &pump, 0..60).await;
+        let has_shrunk = async || (select_number(&gateway, "SELECT count(*) FROM msg").await < 12).then_some(());
+        eventually("the queue keeps its quota", has_shrunk).await;
+        gateway.restart().await;
+        wait_for_json(&gateway, QUEUE, "/figures", &json!({"heldMessages": 60})).await;
+
+        let mut client = connect(&gateway, "hot", "").await;
+        assert_eq!(receive(&mut client).await["api"], "alarms");
+        change_filter(&gateway, "export default () => true");
+        expect_unordered(&mut client, 0..60).await;
+        expect_nothing_more(&gateway, &mut client, &pump).await;
+        assert_eq!(losses(&gateway).await, json!([]));
+    }
+}
+
+#[tokio::test]
+async fn a_message_on_which_a_plugin_fails_only_in_the_refill_is_set_aside() {
+    let gateway = Gateway::start().await;
+    let pump = named_device(&gateway, "pump").await;
+    subscribe(&gateway, "").await;
+    connect(&gateway, "hot", "").await.close().await;
+    post_levels(&gateway, &pump, 0..60).await;
+    gateway.wait_for_status("replays", "behind").await;
+    change_filter(&gateway, "export default ({ values }) => { if (values.level >= 30) throw 'no'; return true }");
+    let mut client = connect(&gateway, "hot", "").await;
+    expect_levels(&mut client, 0..30).await;
+    wait_until_live(&gateway).await;
+    wait_for_json(&gateway, QUEUE, "/figures", &json!({"heldMessages": 30})).await;
+    change_filter(&gateway, "export default () => true");
+    expect_unordered(&mut client, 30..60).await;
+    expect_nothing_more(&gateway, &mut client, &pump).await;
+    assert_eq!(losses(&gateway).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_burst_for_many_forgotten_subscriptions_fits_into_a_small_store() {
+    let gateway = Gateway::with_config("[store]\nmax_bytes = 8388608\n").await;
+    let pump = named_device(&gateway, "pump").await;
+    let forgotten = (0..100).map(|number| (format!("s{number}"), json!({"apis": ["measurements"]})));
+    let site = json!({"subscriptions": serde_json::Map::from_iter(forgotten)});
+    gateway.put("/tidegate/v1/site", &site).await.expect(200);
+    succeed(&gateway, "subscription create hot");
+    let mut client = connect(&gateway, "hot", "&pipeline=true").await;
+    post_levels(&gateway, &pump, 0..400).await;
+    expect_levels(&mut client, 0..400).await;
+    expect_levels(&mut connect(&gateway, "s7", "&pipeline=true").await, 0..400).await;
+    assert_eq!(losses(&gateway).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_text_that_history_does_not_record_stays_in_the_queue() {
+    let gateway = Gateway::start().await;
+    subscribe(&gateway, "").await;
+    gateway.put(QUEUE, &json!({"quotaBytes": 8_000})).await.expect(200);
+    succeed(&gateway, r#"input create doors --topic doors --decoder json --settings {"device":"a"}"#);
+    connect(&gateway, "hot", "").await.close().await;
+    let mut door = Mqtt5Login::new("door").user(USER, PASSWORD).connect(gateway.listener_addr("mqtt")).await;
+    for count in 0..45 {
+        let payload = json!({"level": count, "open": count % 2 == 0, "badge": format!("card-x{count}")});
+        door.publish("doors", 1, payload.to_string()).await;
+    }
+    gateway.wait_for_status("replays", "behind").await;
+    let mut client = connect(&gateway, "hot", "").await;
+    let mut badges = BTreeSet::new();
+    while badges.len() < 45 {
+        if let Some(badge) = receive(&mut client).await["values"]["badge"].as_str() {
+            assert!(badges.insert(badge.to_owned()), "{badge}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn windows_that_timers_have_closed_are_refilled_once() {
     let mut clock = StoppedClock::at("2027-01-05T12:00:10Z");

@@ -69,7 +69,7 @@ fn add_step(batch: &mut Change, step: Change) {
         late_rows: _,
         states: _,
         replayed: _,
-        gap_step: _,
+        refill_step: _,
         is_unforwarded: _,
     } = step;
     batch.effect = batch.effect.max(effect);

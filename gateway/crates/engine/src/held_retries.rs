@@ -1,6 +1,7 @@
 //! Retries held messages with exponential backoff, and deletes those of deleted subscriptions.
 //!
-//! Messages that are set aside are only retried once their subscription has other plugins, and their number is limited.
+//! Messages that are set aside are only retried once their subscription has other plugins. The job also limits how many
+//! held messages a topic keeps.
 //!
 //! The queues of held messages are scanned once a second.
 
@@ -17,7 +18,8 @@ use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::backlog::{HeldRelease, Topic, TopicRegistry};
+use super::backlog::{BodyCache, ExcessHeld, HeldGap, HeldRelease, Topic, TopicRegistry};
+use super::losses::LossReason;
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
 use super::writer::{WriteError, Writer};
@@ -28,8 +30,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Messages deleted per transaction, and the delay after each transaction.
 const DELETE_BATCH_SIZE: usize = 1000;
 const DELETE_INTERVAL: Duration = Duration::from_millis(20);
-/// Limit on the messages that a topic has set aside, each of which takes about 100 bytes of memory.
-const MAX_SET_ASIDE: u64 = 100_000;
+/// Limit on the commits per topic and scan that remove excess messages.
+const MAX_EXCESS_BATCHES: usize = 100;
 /// The subscription of held messages whose metadata was unreadable at startup.
 const UNREADABLE_SUBSCRIPTION: u64 = 0;
 
@@ -39,6 +41,8 @@ pub struct HeldRetrier {
     pub routes: Arc<RoutingTable>,
     /// The topics to scan.
     pub topics: TopicRegistry,
+    /// Reads held messages.
+    pub bodies: BodyCache,
     /// Releases held messages.
     pub pipeline: Pipeline,
     /// Deletes held messages.
@@ -77,10 +81,12 @@ impl HeldRetrier {
                 deleted.iter().map(|holder| holder.subscription).partition(|id| *id == UNREADABLE_SUBSCRIPTION);
             if !corrupt.is_empty() {
                 tracing::error!(%tenant, topic = %topic.key().name, "dropping corrupt held messages; check the disk");
-                self.drop_orphaned(&topic, corrupt, CORRUPT_REASON).await;
+                let count = drop_held(&self.writer, &topic, &corrupt, CORRUPT_REASON).await.unwrap_or(0);
+                self.topics.record_queue_loss(topic.key(), LossReason::Unreadable, count);
             }
-            self.drop_orphaned(&topic, deleted, "subscription_deleted").await;
-            self.drop_excess(&topic).await;
+            // The writer has logged any error. The next scan tries again.
+            let _ = drop_held(&self.writer, &topic, &deleted, "subscription_deleted").await;
+            let _ = self.remove_excess(&topic).await;
         }
         // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
         retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
@@ -92,18 +98,29 @@ impl HeldRetrier {
         }
     }
 
-    /// Deletes the oldest messages that are set aside beyond [`MAX_SET_ASIDE`].
-    async fn drop_excess(&self, topic: &Arc<Topic>) {
-        let select = || topic.set_aside_beyond(MAX_SET_ASIDE, DELETE_BATCH_SIZE);
-        let record = |count| self.topics.record_plugin_loss(topic.key(), count);
-        // The writer has logged the error. The next scan tries again.
-        let _ = drop_selected(&self.writer, topic, select, "plugin_fault", record).await;
-    }
-
-    /// Deletes the held messages of subscriptions that do not exist, and counts them under `reason`.
-    async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>, reason: &'static str) {
-        // The writer has logged the error. The next scan tries again.
-        let _ = drop_held(&self.writer, topic, &deleted, reason).await;
+    /// Moves the held messages that a topic has too many of into history, or else drops them.
+    async fn remove_excess(&self, topic: &Arc<Topic>) -> Result<(), WriteError> {
+        let without_results = |ids: &[u64]| ids.iter().copied().map(HeldRelease::without_result).collect();
+        // With an end, so that a flood of one topic does not stop the retries of the others.
+        for _ in 0..MAX_EXCESS_BATCHES {
+            match topic.excess_held() {
+                None => break,
+                Some(ExcessHeld::Refillable { subscription, ids }) => {
+                    let read = self.bodies.read_held(&ids).await.map_err(|_| WriteError::Failed)?;
+                    let messages =
+                        Vec::from_iter(read.into_iter().filter_map(|(_, body, held)| Some((body.len(), held?))));
+                    let statements = topic.held_gap_statements(subscription, &messages);
+                    self.writer.release_with(topic.clone(), without_results(&ids), statements, None).await?;
+                    topic.count_held_in_history(subscription, messages.len().cast_signed() as i64);
+                }
+                Some(ExcessHeld::Lost(ids)) => {
+                    self.writer.release(topic.clone(), without_results(&ids)).await?;
+                    messages_dropped("plugin_fault").increment((ids.len() * topic.active_consumer_count()) as u64);
+                    self.topics.record_queue_loss(topic.key(), LossReason::PluginFault, ids.len() as u64);
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -114,28 +131,27 @@ pub async fn drop_held(
     subscriptions: &[u64],
     reason: &'static str,
 ) -> Result<u64, WriteError> {
-    let oldest = |id: &u64| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX);
-    let select = || subscriptions.iter().flat_map(oldest).take(DELETE_BATCH_SIZE).collect();
-    drop_selected(writer, topic, select, reason, |_| ()).await
-}
-
-/// Deletes the held messages that `select` returns, until it returns less than a full batch.
-async fn drop_selected(
-    writer: &Writer,
-    topic: &Arc<Topic>,
-    select: impl Fn() -> Vec<u64>,
-    reason: &'static str,
-    on_deleted: impl Fn(u64),
-) -> Result<u64, WriteError> {
     let mut total = 0;
+    let mut count_dropped = |count: u64| {
+        messages_dropped(reason).increment(count * topic.active_consumer_count() as u64);
+        total += count;
+    };
+    for &subscription in subscriptions {
+        let in_history = topic.held_in_history(subscription);
+        if in_history > 0 {
+            writer.delete_rows(vec![HeldGap::delete_all_statement(subscription)]).await?;
+            topic.count_held_in_history(subscription, i64::MIN);
+            count_dropped(in_history);
+        }
+    }
     loop {
-        let releases: Vec<_> = select().into_iter().map(HeldRelease::without_result).collect();
+        let oldest = |id: &u64| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX);
+        let ids = subscriptions.iter().flat_map(oldest).take(DELETE_BATCH_SIZE);
+        let releases: Vec<_> = ids.map(HeldRelease::without_result).collect();
         let count = releases.len();
         if count > 0 {
             writer.release(topic.clone(), releases).await?;
-            messages_dropped(reason).increment((count * topic.active_consumer_count()) as u64);
-            on_deleted(count as u64);
-            total += count as u64;
+            count_dropped(count as u64);
         }
         // Waiting for an empty batch might never end while new messages are being held.
         if count < DELETE_BATCH_SIZE {

@@ -378,6 +378,16 @@ impl RoutingTable {
         self.read().get(&topic.tenant).is_some_and(|routes| routes.gap_requests.contains_key(topic))
     }
 
+    /// Whether an uploaded transform feeds this topic. Built-in plugins do not count: `fragmentsToCopy` is meant to
+    /// remove values, and the others pass on a message that has none.
+    #[must_use]
+    pub fn has_uploaded_transforms(&self, topic: &TopicKey) -> bool {
+        self.read().get(&topic.tenant).is_some_and(|routes| {
+            let feeding = routes.by_id.values().filter(|route| *route.topic == *topic);
+            feeding.flat_map(|route| &route.extension.transforms).any(|transform| transform.version.is_some())
+        })
+    }
+
     /// Whether a subscription feeds this topic.
     #[must_use]
     pub fn has_route_to(&self, topic: &TopicKey) -> bool {

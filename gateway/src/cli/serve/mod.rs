@@ -43,7 +43,7 @@ use tidegate_core::alarms::unavailability;
 use tidegate_core::current_values::forecasts;
 use tidegate_core::devices::availability::silence;
 use tidegate_core::error::ApiError;
-use tidegate_core::replay::run_refills;
+use tidegate_core::replay::{restore_held_messages, run_refills};
 use tidegate_core::subscriptions::startup::load_plugins;
 use tidegate_cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
 use tidegate_cumulocity::routes::fast_routes;
@@ -166,6 +166,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     }
 
     app.tasks.spawn(supervised("refills", run_refills(app.core.clone(), base_url.clone())));
+    app.tasks.spawn(supervised("held gaps", restore_held_messages(app.core.clone(), base_url.clone())));
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.core.clone(), base_url.clone())));
     tokio::spawn(supervised("problem alarms", problem_alarms::run(app.clone(), base_url.clone())));
     tokio::spawn(supervised(

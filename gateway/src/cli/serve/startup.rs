@@ -248,6 +248,7 @@ pub(super) async fn start_components(
         inventory.clone(),
         writer.clone(),
         topics.clone(),
+        routes.clone(),
         bodies.clone(),
         clock.clone(),
         stopping.clone(),
@@ -267,6 +268,7 @@ pub(super) async fn start_components(
     let held_retrier = HeldRetrier {
         routes: routes.clone(),
         topics: topics.clone(),
+        bodies: bodies.clone(),
         pipeline: pipeline.clone(),
         writer: writer.clone(),
         max_backoff: Duration::from_secs(config.plugins.retry_seconds),

@@ -1,15 +1,13 @@
 //! `POST /tidegate/v1/subscriptions`: creates a subscription as the site file does, where Cumulocity's route would give
 //! it a queue that one forgotten consumer can block.
 
-use std::sync::Arc;
-
 use axum::extract::{Request, State};
 use axum::response::Response;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription::{ROLE, Subscription, check_extended_name};
+use tidegate_core::subscriptions::subscription::{ROLE, check_extended_name};
 use tidegate_cumulocity::notifications::subscription_handlers::NewSubscription;
 use tidegate_engine::audit;
-use tidegate_engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::backlog::TopicSettings;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Operation;
 use tidegate_server::http::route_access::Access;
@@ -33,10 +31,7 @@ fn describe_create() -> Operation {
 
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let new = NewSubscription::read(&app, request, check_extended_name).await?.with_default_states();
-    let tenant = &caller.principal.tenant;
-    let Subscription { subscription: name, non_persistent, .. } = &new.subscription;
-    let key =
-        Arc::new(TopicKey { tenant: tenant.clone(), name: name.as_str().into(), non_persistent: *non_persistent });
+    let key = new.queue(&caller);
     let Some(settings) = settings_with_origin(&app, &key) else { return new.create(&app, &caller).await };
     let store_origin =
         |origin| audit::suspended(store_settings(&app, &key, move |current| Ok(TopicSettings { origin, ..current })));

@@ -21,7 +21,7 @@ use super::record_ids::RecordIds;
 use super::{ONLINE, rows};
 use crate::device_data::object::{Arrival, NewObject};
 use crate::error::ApiError;
-use crate::mixed_batch::ParsedObject;
+use crate::parsed_object::ParsedObject;
 
 /// Limit for the states of all tenants.
 const MAX_CACHE_BYTES: usize = 12 << 20;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::device_state::ValueUpdate;
 use crate::device_data::object::Arrival;
-use crate::mixed_batch::ParsedObject;
+use crate::parsed_object::ParsedObject;
 
 /// The ids of a commit, relative to the first.
 pub(crate) struct RecordIds {

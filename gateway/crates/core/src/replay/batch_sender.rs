@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::process::fault_points;
-use tidegate_engine::backlog::{GapStep, ReplayBatch, ReplayReceiver, ReplayedMessage};
+use tidegate_engine::backlog::{RefillStep, ReplayBatch, ReplayReceiver, ReplayedMessage, TopicMessage};
 use tidegate_engine::losses::Loss;
 use tidegate_engine::writer::Change;
 use tidegate_store::{Statement, WriteEffect};
@@ -55,8 +55,10 @@ pub(super) enum Interruption {
 #[derive(Default)]
 pub(super) struct BatchChanges {
     pub(super) statements: Vec<Statement>,
-    pub(super) gap_step: Option<GapStep>,
+    pub(super) refill_step: Option<RefillStep>,
     pub(super) losses: Vec<Loss>,
+    /// Messages for the topic to hold.
+    pub(super) set_aside: Vec<TopicMessage>,
 }
 
 /// What a sender waits for.
@@ -160,8 +162,10 @@ impl BatchSender {
                 statements: changes.statements.clone(),
                 only_appends: true,
                 replayed: batch.clone().map(Box::new),
-                gap_step: changes.gap_step.clone().map(Box::new),
+                refill_step: changes.refill_step.clone().map(Box::new),
                 losses: changes.losses.clone(),
+                messages: changes.set_aside.clone(),
+                skip_full: true,
                 ..Change::default()
             };
             match app.writer.commit(change).await {

@@ -14,10 +14,12 @@
 //! - [`Replay`] produces the results, and the caller sends them on.
 //! - [`Replays`] delivers them to consumers and outputs, at their pace and across restarts.
 //! - [`run_refills`] replays what a receiver lacks because its queue was full.
+//! - [`restore_held_messages`] brings back the held messages that a queue had no space for.
 
 mod background;
 mod batch_sender;
 mod delivery;
+mod held_gaps;
 mod history_page;
 mod history_reader;
 mod pace;
@@ -30,6 +32,7 @@ mod steps;
 mod stored;
 
 pub use self::background::run_at_low_priority;
+pub use self::held_gaps::restore_held_messages;
 pub use self::plan::{ALL_TIMES, ReplaySpec, ReplaySubject};
 pub use self::progress::{Progress, ReplayPhase, ReplayStatus};
 pub use self::refill::run_refills;

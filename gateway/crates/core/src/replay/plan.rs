@@ -12,9 +12,11 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, ReplayPurpose, SubscriptionSelector};
 use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::OnFault;
 use tidegate_plugin::{PluginInstance, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
+use tidegate_store::StoreError;
 
 use super::history_page::HistorySelection;
 use crate::App;
@@ -110,6 +112,24 @@ impl ReplaySubject {
     /// Whether a plugin is still being loaded after a start.
     pub fn is_loading(&self) -> bool {
         self.plugins().any(PluginInstance::is_loading)
+    }
+
+    /// Whether live messages are held until a plugin has been loaded, or replaced by one that can be.
+    pub(super) fn waits_for_plugin(&self, app: &App) -> bool {
+        let waits = |route: &Arc<SubscriptionRoute>| {
+            matches!(route.on_fault(&app.topics), OnFault::Hold | OnFault::SetAside)
+                && route.filters.iter().chain(&route.transforms).any(PluginInstance::is_unavailable)
+        };
+        self.is_loading() || self.routes.iter().any(waits)
+    }
+
+    /// Returns the number of selected records in a period, and the time of the oldest.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn count_history(&self, app: &App, period: Range<i64>) -> Result<(u64, Option<i64>), StoreError> {
+        let selection = self.history_selection(app);
+        app.long_reads.read(move |snapshot| selection.count(snapshot, &period)).await
     }
 
     /// Calls `find` until the plugins of its result have been loaded.
@@ -234,9 +254,7 @@ impl ReplaySubject {
         self.check_selection()?;
         self.authorize(&caller.principal)?;
         app.deferred_data.commit(&self.tenant).await;
-        let selection = self.history_selection(app);
-        let counted = period.clone();
-        let (total, oldest_ms) = app.long_reads.read(move |snapshot| selection.count(snapshot, &counted)).await?;
+        let (total, oldest_ms) = self.count_history(app, period.clone()).await?;
         let notices = self.notices(oldest_ms);
         Ok(ReplaySpec { period, created_ms: now_ms, total, notices, ..self.plan_refill(&caller.base_url) })
     }

@@ -3,11 +3,12 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_engine::backlog::GapKind;
 use tidegate_store::chunk::Position;
 
 use super::history_page::position_before;
 use super::plan::ReplaySpec;
-use super::refill::RefillProgress;
+use super::round::RoundStart;
 
 /// What a replay has done. It is stored together with the results and the plugins' state.
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,6 +83,20 @@ pub struct ReplayStatus {
     /// Why the replay has failed, or why a running one cannot continue at the moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+/// What a refill stores beside the progress of its round.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RefillProgress {
+    pub(super) kind: GapKind,
+    /// The last part of the gap that the round covers, or `None` between two rounds.
+    pub(super) last_part: Option<u32>,
+    pub(super) start: RoundStart,
+    /// Tells whether a gap continues this one, or live messages have come between them.
+    pub(super) bypass_start: Option<u64>,
+    /// By how many the results of earlier rounds have exceeded their messages. A timer can fire a round early.
+    pub(super) surplus: u64,
 }
 
 impl Progress {

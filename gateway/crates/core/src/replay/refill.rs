@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::time::timestamps::DAY_MS;
-use tidegate_engine::backlog::{GapAction, GapKind, GapStep, HistoryGap, ReplayReceiver, ReplayedMessage};
+use tidegate_engine::backlog::{
+    GapKind, HistoryGap, RefillAction, RefillStep, ReplayReceiver, ReplayedMessage, TopicMessage,
+};
 use tidegate_engine::losses::{Loss, LossReason};
 use tidegate_engine::pipeline::ReplayPurpose;
 use tidegate_server::http::caller::Caller;
@@ -27,8 +28,8 @@ use super::batch_sender::{Awaited, BatchChanges, BatchSender, Interruption, MAX_
 use super::delivery::{find_output, refusal};
 use super::pace::Pace;
 use super::plan::{ReplaySpec, ReplaySubject};
-use super::progress::{Outcome, Progress};
-use super::round::{Round, RoundStart};
+use super::progress::{Outcome, Progress, RefillProgress};
+use super::round::{ARRIVAL_MARGIN_MS, Round, RoundStart};
 use super::steps::{Replay, StepLimits};
 use super::stored;
 use crate::App;
@@ -57,18 +58,6 @@ const MAX_WARM_UP_MS: i64 = 7 * DAY_MS;
 const MAX_WARM_UP_RECORDS: u64 = 50_000;
 /// Limit on the requested parts of one round, each of which can have hundreds of ranges.
 const MAX_REQUESTED_PARTS: u32 = 16;
-
-/// What a refill stores beside the progress of its round.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct RefillProgress {
-    pub(super) kind: GapKind,
-    /// The last part of the gap that the round covers, or `None` between two rounds.
-    pub(super) last_part: Option<u32>,
-    start: RoundStart,
-    /// By how many the results of earlier rounds have exceeded their messages. A timer can fire a round early.
-    surplus: u64,
-}
 
 /// Lets the refills take turns.
 struct WorkPermits {
@@ -252,10 +241,17 @@ impl Refill {
         if refusal(&self.app, self.receiver()).is_some() { ReplayPurpose::PresentState } else { ReplayPurpose::Refill }
     }
 
-    /// The subscriptions of the queue, once their plugins are loaded.
-    async fn subject(&self) -> Result<ReplaySubject, Interruption> {
-        let find = || ReplaySubject::of_topic(&self.app, self.receiver().topic());
-        self.sender.unless_ended(&self.app, ReplaySubject::when_loaded(find)).await
+    /// The subscriptions of the queue, once their plugins can be called.
+    async fn subject(&mut self) -> Result<ReplaySubject, Interruption> {
+        loop {
+            let subject = ReplaySubject::of_topic(&self.app, self.receiver().topic());
+            if !subject.waits_for_plugin(&self.app) {
+                return Ok(subject);
+            }
+            self.release_permit();
+            self.check()?;
+            self.sender.unless_ended(&self.app, sleep(MAX_POLL_INTERVAL)).await?;
+        }
     }
 
     /// Replaces the row, and with it the state of the plugins.
@@ -276,9 +272,11 @@ impl Refill {
     /// Returns the plugins in the state from which a round of this kind continues.
     async fn open(&mut self, subject: &ReplaySubject, kind: GapKind) -> Result<Box<Replay>, Interruption> {
         let app = self.app.clone();
+        let bypass_start = self.receiver().bypass_start();
         let continues = |stored: &&StoredRefill| {
-            let continues = |refill: RefillProgress| refill.last_part.is_some() || refill.kind == GapKind::Queue;
-            stored.progress.refill.is_some_and(|refill| refill.kind == kind && continues(refill))
+            let is_same_gap = |refill: RefillProgress| kind == GapKind::Queue && refill.bypass_start == bypass_start;
+            let refill = stored.progress.refill.filter(|refill| refill.kind == kind);
+            refill.is_some_and(|refill| refill.last_part.is_some() || is_same_gap(refill))
         };
         match self.stored.as_ref().filter(continues) {
             Some(stored) if stored.spec.digest == subject.digest() => {}
@@ -306,8 +304,8 @@ impl Refill {
         Ok(())
     }
 
-    fn gap_step(&self, action: GapAction) -> GapStep {
-        GapStep { receiver: self.receiver().clone(), action, refilled: 0, lacking: None }
+    fn refill_step(&self, action: RefillAction) -> RefillStep {
+        RefillStep { receiver: self.receiver().clone(), action, refilled: 0, lacking: None }
     }
 
     /// Whether to pause the tenant's messages for the round that begins.
@@ -323,8 +321,8 @@ impl Refill {
     /// Begins a round, or continues the stored one.
     async fn run_round(&mut self, kind: GapKind) -> Result<(), Interruption> {
         let app = self.app.clone();
-        self.acquire_permit().await?;
         let subject = self.subject().await?;
+        self.acquire_permit().await?;
         let mut replay = self.open(&subject, kind).await?;
         let earlier = self.stored_progress();
         let begun_part = earlier.and_then(|earlier| earlier.last_part);
@@ -333,25 +331,34 @@ impl Refill {
             if earlier.is_some() && self.is_last_round() {
                 pause = Some(app.pipeline.pause(&self.receiver().topic().tenant).await);
             }
-            let gap_step = Some(self.gap_step(GapAction::BeginRound));
-            self.sender.commit(&app, BatchChanges { gap_step, ..BatchChanges::default() }).await?;
+            let refill_step = Some(self.refill_step(RefillAction::BeginRound));
+            self.sender.commit(&app, BatchChanges { refill_step, ..BatchChanges::default() }).await?;
         }
         let consumer = self.receiver().id;
         let limit = if kind == GapKind::Queue { u32::MAX } else { MAX_REQUESTED_PARTS };
         let loaded = kind.load(&app.store, consumer, 1..=begun_part.unwrap_or(u32::MAX), limit).await?;
-        // Only damage removes the parts. An empty round then lets the receiver go on.
+        // A restart can come between the last round and the closing of the bypass. An empty round then closes it.
         let now_ms = app.clock.now_ms();
         let (gap, last_part) = loaded.unwrap_or((HistoryGap { arrivals: now_ms..=now_ms, ..HistoryGap::default() }, 0));
         let mut refill = match earlier {
             Some(earlier) => earlier,
-            None => RefillProgress { kind, last_part: None, start: self.warm_up(&subject, &gap).await?, surplus: 0 },
+            None => {
+                let start = self.warm_up(&subject, &gap).await?;
+                RefillProgress {
+                    kind,
+                    last_part: None,
+                    start,
+                    bypass_start: self.receiver().bypass_start(),
+                    surplus: 0,
+                }
+            }
         };
         refill.last_part = Some(last_part);
         if begun_part.is_none() {
             replay.progress = Progress::new(&replay.spec);
         }
         let oldest_ms = self.oldest_wanted_ms(kind, &gap);
-        replay.begin_round(Round::new(&subject, (consumer, kind, last_part), &gap, refill.start, oldest_ms));
+        replay.begin_round(Round::new(&subject, (self.receiver(), kind, last_part), &gap, refill.start, oldest_ms));
 
         let is_paused = pause.is_some();
         let limits = |pace: &Pace| StepLimits { messages: pace.batch_messages(), bytes: MAX_BATCH_BYTES };
@@ -360,21 +367,29 @@ impl Refill {
         loop {
             let (mut replay, messages) = self.sender.finish_work(&app, step).await?;
             let messages = messages?;
+            let to_topic = |message| TopicMessage { topic: self.receiver().topic().clone(), ..message };
+            let set_aside = Vec::from_iter(replay.set_aside.drain(..).map(to_topic));
+            let count = (messages.len() + set_aside.len()) as u64;
             let mut progress = Progress { refill: Some(refill), ..replay.progress.clone() };
             match progress.outcome.take() {
-                // The subscriptions have changed, so the round continues with the new ones.
-                Some(Outcome::Failed(_)) => return Err(Interruption::Suspended),
+                // The round continues from its stored progress, at once if only the subscriptions have changed.
+                Some(Outcome::Failed(error)) => {
+                    let has_changed =
+                        ReplaySubject::of_topic(&app, self.receiver().topic()).digest() != subject.digest();
+                    return Err(if has_changed { Interruption::Suspended } else { Interruption::Failed(error) });
+                }
                 // The latest records are only in memory, so an interrupted round has to collect them again.
                 None if replay.purpose == ReplayPurpose::PresentState => step = replay.step(limits(&self.pace)),
                 None => {
-                    let mut changes = BatchChanges::from(replay.evaluator.save_state());
-                    let refilled = if kind == GapKind::Queue { messages.len() as u64 } else { 0 };
-                    changes.gap_step = Some(GapStep { refilled, ..self.gap_step(GapAction::Keep) });
+                    let mut changes = BatchChanges { set_aside, ..replay.evaluator.save_state().into() };
+                    let refilled = if kind == GapKind::Queue { count } else { 0 };
+                    changes.refill_step = Some(RefillStep { refilled, ..self.refill_step(RefillAction::Keep) });
                     step = replay.step(limits(&self.pace));
                     self.send(messages, changes, progress, pause.take()).await?;
                 }
                 Some(Outcome::Finished(_)) => {
-                    let mut changes = self.end_round(&gap, &mut progress, messages.len() as u64, oldest_ms);
+                    let mut changes =
+                        BatchChanges { set_aside, ..self.end_round(&gap, &mut progress, count, oldest_ms) };
                     changes.statements.extend(replay.evaluator.save_state());
                     self.send(messages, changes, progress, pause.take()).await?;
                     self.idle_replay = Some(replay);
@@ -423,14 +438,15 @@ impl Refill {
         let changes =
             BatchChanges {
                 statements: vec![refill.kind.delete_statement(receiver.id, 1..=refill.last_part.take().unwrap_or(0))],
-                gap_step: Some(GapStep {
+                refill_step: Some(RefillStep {
                     refilled: if is_queue { count + lacking } else { 0 },
                     lacking: (lacking > 0).then(|| (lacking, gap.arrivals.clone())),
-                    ..self.gap_step(if is_queue { GapAction::EndRound } else { GapAction::Keep })
+                    ..self.refill_step(if is_queue { RefillAction::EndRound } else { RefillAction::Keep })
                 }),
                 losses: Vec::from_iter((lacking > 0).then(|| {
                     Loss::of_consumer(receiver.topic(), &receiver.name, reason, lacking, gap.arrivals.clone())
                 })),
+                set_aside: Vec::new(),
             };
         // Only timers are early. Further results of other plugins must not hide a later loss.
         refill.start = refill.start.after(gap);
@@ -444,11 +460,14 @@ impl Refill {
             // Newer values have followed the refused ones.
             return if self.purpose() == ReplayPurpose::PresentState { i64::MAX } else { i64::MIN };
         }
-        let Some(time_to_live) = self.receiver().time_to_live() else { return i64::MIN };
+        // An imported or late reading is not the present state.
+        let is_present = self.purpose() == ReplayPurpose::PresentState;
+        let oldest_ms = if is_present { gap.arrivals.start() - ARRIVAL_MARGIN_MS } else { i64::MIN };
+        let Some(time_to_live) = self.receiver().time_to_live() else { return oldest_ms };
         let expired_ms =
             self.app.clock.now_ms().saturating_sub(time_to_live.as_millis().try_into().unwrap_or(i64::MAX));
         // A late reading has an old time, but has not expired.
-        if *gap.arrivals.start() < expired_ms { expired_ms } else { i64::MIN }
+        if *gap.arrivals.start() < expired_ms { expired_ms.max(oldest_ms) } else { oldest_ms }
     }
 
     /// Chooses the history before a gap that stateful plugins get first.
@@ -457,9 +476,7 @@ impl Refill {
         let mut length_ms = if subject.may_have_state() { MAX_WARM_UP_MS } else { 0 };
         let needed_ms = subject.processor_delay_ms();
         while length_ms > needed_ms {
-            let selection = subject.history_selection(&self.app);
-            let period = start_ms - length_ms..start_ms;
-            let counting = self.app.long_reads.read(move |snapshot| selection.count(snapshot, &period));
+            let counting = subject.count_history(&self.app, start_ms - length_ms..start_ms);
             if counting.await.map_err(ApiError::from)?.0 <= MAX_WARM_UP_RECORDS {
                 break;
             }

@@ -7,15 +7,16 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::RecordRef;
 use tidegate_base::reading::for_each_value;
-use tidegate_engine::backlog::{GapKind, GapRecords, HistoryGap, RangeSet};
-use tidegate_engine::pipeline::ReplayResult;
+use tidegate_engine::backlog::{GapKind, GapRecords, HistoryGap, RangeSet, ReplayReceiver};
 use tidegate_store::{Snapshot, StoreError};
 
 use super::history_page::{Record, RecordData};
 use super::plan::ReplaySubject;
 
 /// How far the time of an ordinary reading can lie from its arrival.
-const ARRIVAL_MARGIN_MS: i64 = 60_000;
+pub(super) const ARRIVAL_MARGIN_MS: i64 = 60_000;
+/// Later rounds look back less, because they must become short for a busy receiver to catch up.
+const LATER_MARGIN_MS: i64 = 1_000;
 /// A live plugin sets its timers by the arrivals of the readings, which can be a moment after their times.
 const TIMER_DELAY_MS: i64 = 900;
 /// Limit on the values whose latest record a round collects.
@@ -36,6 +37,8 @@ pub(super) struct Round {
     /// The consumer's row, and the last part of its gap that the round covers.
     consumer: u64,
     last_queue_part: Option<u32>,
+    /// Whether its topic had held messages when the round began.
+    has_held: bool,
     /// The records whose results the receiver lacks.
     ids: RangeSet<u64>,
     /// Further records, which the plugins get only for the sake of their state.
@@ -67,7 +70,7 @@ impl Round {
     /// Times before `oldest_ms` are left out.
     pub(super) fn new(
         subject: &ReplaySubject,
-        (consumer, kind, last_part): (u64, GapKind, u32),
+        (receiver, kind, last_part): (&ReplayReceiver, GapKind, u32),
         gap: &HistoryGap,
         start: RoundStart,
         oldest_ms: i64,
@@ -77,11 +80,13 @@ impl Round {
         let mut spans = times.clone();
         let mut warming_ids = 0..0;
         if subject.may_have_state() {
-            spans.insert(start.from_ms - ARRIVAL_MARGIN_MS..end_ms + ARRIVAL_MARGIN_MS);
+            let margin_ms = if start.after_id == 0 { ARRIVAL_MARGIN_MS } else { LATER_MARGIN_MS };
+            spans.insert(start.from_ms - margin_ms..end_ms + ARRIVAL_MARGIN_MS);
             warming_ids = start.after_id + 1..newest_id.saturating_add(1);
         }
         Self {
-            consumer,
+            consumer: receiver.id,
+            has_held: receiver.topic_holds_messages(),
             last_queue_part: (kind == GapKind::Queue).then_some(last_part),
             ids: ids.clone(),
             warming_ids,
@@ -97,7 +102,9 @@ impl Round {
     /// Leaves the records of a page that the plugins must get. The page must be from the same snapshot.
     pub(super) fn select(&mut self, snapshot: &Snapshot, records: &mut Vec<Record>) -> Result<(), StoreError> {
         let later_ids = self.read_later_ids(snapshot)?;
-        self.read_held(snapshot)?;
+        if self.has_held {
+            self.read_held(snapshot, records)?;
+        }
         records.retain(|record| !later_ids.contains(record.position.id));
         // A message names only the last of the records that it was made from.
         let mut named_by_later = HashSet::new();
@@ -133,13 +140,12 @@ impl Round {
         )?;
         let mut rows = statement.query((self.consumer.cast_signed(), last_part))?;
         while let Some(row) = rows.next()? {
-            let records: GapRecords = serde_json::from_str(&row.get::<_, String>(0)?).unwrap_or_default();
-            ids.insert_all(&records.ids);
+            ids.insert_all(&GapRecords::from_json(&row.get::<_, String>(0)?).ids);
         }
         Ok(ids)
     }
 
-    fn read_held(&mut self, snapshot: &Snapshot) -> Result<(), StoreError> {
+    fn read_held(&mut self, snapshot: &Snapshot, records: &[Record]) -> Result<(), StoreError> {
         let mut statement = snapshot.prepare_cached(
             "SELECT held ->> '$.subscription', held ->> '$.record.id' FROM msg INDEXED BY msg_held
              WHERE held IS NOT NULL AND topic = (SELECT topic FROM consumer WHERE id = ?) AND json_valid(held)",
@@ -151,6 +157,17 @@ impl Round {
                 self.held.insert((subscription.cast_unsigned(), record.cast_unsigned()));
             }
         }
+        let ids = || records.iter().map(|record| record.position.id.cast_signed());
+        let mut statement = snapshot.prepare_cached(
+            "SELECT subscription, records FROM held_gap
+             WHERE topic = (SELECT topic FROM consumer WHERE id = ?) AND last_record >= ? AND first_record <= ?",
+        )?;
+        let mut rows = statement.query((self.consumer.cast_signed(), ids().min(), ids().max()))?;
+        while let Some(row) = rows.next()? {
+            let subscription = row.get::<_, i64>(0)?.cast_unsigned();
+            let held = GapRecords::from_json(&row.get::<_, String>(1)?).ids;
+            self.held.extend(held.iter().flatten().map(|id| (subscription, id)));
+        }
         Ok(())
     }
 
@@ -160,10 +177,10 @@ impl Round {
     }
 
     /// Whether the receiver lacks a result of the current page, or of a timer.
-    pub(super) fn lacks(&self, ReplayResult { subscription, message }: &ReplayResult) -> bool {
-        message.record.is_some_and(|RecordRef { id, time_ms }| match id {
+    pub(super) fn lacks(&self, subscription: u64, record: Option<RecordRef>) -> bool {
+        record.is_some_and(|RecordRef { id, time_ms }| match id {
             RecordRef::TIMER_ID => self.first_timer_ms.is_some_and(|first_ms| time_ms >= first_ms - TIMER_DELAY_MS),
-            _ => self.lacks_record(id) && !self.held.contains(&(*subscription, id)),
+            _ => self.lacks_record(id) && !self.held.contains(&(subscription, id)),
         })
     }
 }
@@ -173,11 +190,11 @@ impl Round {
 pub(super) struct LatestRecords(HashMap<(u64, u64), Record>);
 
 impl LatestRecords {
-    /// Records must be added in the order of their times. An event is no state, and is left out.
+    /// Records must be added in the order of their times. The type of an event counts as a value.
     pub(super) fn add(&mut self, record: Record) {
         let mut names = DefaultHasher::new();
         match &record.data {
-            RecordData::Event(_) => return,
+            RecordData::Event(event) => ("event", &event.kind).hash(&mut names),
             RecordData::State(state) => state.0.hash(&mut names),
             RecordData::Measurement(measurement) => {
                 measurement.kind.hash(&mut names);

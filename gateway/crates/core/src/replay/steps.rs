@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_engine::backlog::ReplayedMessage;
+use tidegate_engine::backlog::{ReplayedMessage, TopicMessage};
 use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator, ReplayPurpose, ReplayResult};
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
@@ -45,6 +45,8 @@ pub struct Replay {
     pub(super) purpose: ReplayPurpose,
     /// What a round has collected for [`ReplayPurpose::PresentState`].
     latest: LatestRecords,
+    /// The messages that the receiver of a refill lacks, and on which a plugin now fails.
+    pub(super) set_aside: Vec<TopicMessage>,
     caller: Caller,
     reader: HistoryReader,
     pub(super) evaluator: ReplayEvaluator,
@@ -109,6 +111,7 @@ impl Replay {
                 spec,
                 purpose,
                 latest: LatestRecords::default(),
+                set_aside: Vec::new(),
                 evaluator,
                 end_ms,
                 batch_records: FIRST_BATCH_RECORDS,
@@ -147,6 +150,7 @@ impl Replay {
         while result.is_ok()
             && self.progress.outcome.is_none()
             && 2 * messages.len() < limits.messages
+            && self.set_aside.len() < ReplayEvaluator::MAX_BATCH_MESSAGES
             && bytes < limits.bytes
             && started.elapsed() < STEP_TIME
         {
@@ -231,18 +235,31 @@ impl Replay {
         if self.reader.round.is_some() && self.progress.results == 0 { ReplayEvaluator::MAX_BATCH_MESSAGES } else { 1 }
     }
 
-    /// Adds the results that the receiver gets to `messages`. A refill goes on after an error, and its count of results
-    /// shows what is lacking.
+    /// Adds the results that the receiver gets to `messages`. A refill only stops at errors that may pass. After the
+    /// others, its count of results shows what is lacking.
     fn accept(
-        &self,
+        &mut self,
         results: Vec<ReplayResult>,
         outcome: Result<(), EvaluationError>,
         messages: &mut Vec<ReplayedMessage>,
     ) -> Result<(), StepError> {
-        let round = self.reader.round.as_ref();
-        let wanted = results.into_iter().filter(|result| round.is_none_or(|round| round.lacks(result)));
+        let Some(round) = &self.reader.round else {
+            messages.extend(results.into_iter().map(|result| result.message));
+            return outcome.map_err(|error| self.describe(error));
+        };
+        let wanted = results.into_iter().filter(|result| round.lacks(result.subscription, result.message.record));
         messages.extend(wanted.map(|result| result.message));
-        if round.is_some() { Ok(()) } else { outcome.map_err(|error| self.describe(error)) }
+        for (subscription, message) in self.evaluator.take_set_aside() {
+            if round.lacks(subscription, message.record) {
+                self.progress.results += 1;
+                self.set_aside.push(message);
+            }
+        }
+        match outcome {
+            Err(EvaluationError::ResultsTooLarge) => Ok(()),
+            Err(EvaluationError::Fault { fault, .. }) if fault.is_from_call() => Ok(()),
+            outcome => outcome.map_err(|error| self.describe(error)),
+        }
     }
 
     /// Adds the results of the latest records that a round has collected.

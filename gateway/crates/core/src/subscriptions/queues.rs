@@ -2,16 +2,35 @@
 
 use std::sync::Arc;
 
-use tidegate_engine::backlog::{FIRST_CONSUMER, QueueOrigin, TopicKey};
+use tidegate_engine::backlog::{FIRST_CONSUMER, QueueOrigin, TopicKey, TopicSettings};
 use tidegate_engine::writer::WriteError;
 
 use crate::App;
 
 /// Makes the queue of a new subscription keep its messages. Cumulocity's queues start with their first consumer, and an
 /// output's own queue starts with the output.
-pub(super) async fn keep_from_now(app: &App, queue: &Arc<TopicKey>) -> Result<(), WriteError> {
+///
+/// # Errors
+/// Fails if the store refuses the change.
+pub async fn keep_from_now(app: &App, queue: &Arc<TopicKey>) -> Result<(), WriteError> {
     if app.topics.policy(queue).origin == QueueOrigin::Tidegate && queue.owning_output().is_none() {
         app.writer.await_first_consumer(queue.clone()).await?;
+    }
+    Ok(())
+}
+
+/// Lets a subscription of Cumulocity's API begin with that API's rules, if only the origin is left of an earlier queue
+/// with its name.
+///
+/// # Errors
+/// Fails if the store refuses the change.
+pub async fn forget_unused_origin(app: &App, queue: Arc<TopicKey>) -> Result<(), WriteError> {
+    let only_origin = TopicSettings { origin: Some(QueueOrigin::Tidegate), ..TopicSettings::default() };
+    if app.topics.topic_settings(&queue) == only_origin
+        && !app.topics.contains(&queue)
+        && !app.routes.has_route_to(&queue)
+    {
+        app.writer.set_topic_settings(queue, TopicSettings::default()).await?;
     }
     Ok(())
 }

@@ -20,8 +20,9 @@ use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
 use tidegate_core::subscriptions::subscription::{NameCheck, ROLE, Subscription, SubscriptionContext, check_name};
-use tidegate_core::subscriptions::{lookup, subscription_changes};
+use tidegate_core::subscriptions::{lookup, queues, subscription_changes};
 use tidegate_core::{App, AppState};
+use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
@@ -118,7 +119,9 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
 
 /// POST: creates a subscription.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    NewSubscription::read(&app, request, check_name).await?.create(&app, &caller).await
+    let new = NewSubscription::read(&app, request, check_name).await?;
+    queues::forget_unused_origin(&app, new.queue(&caller)).await?;
+    new.create(&app, &caller).await
 }
 
 /// A valid request to create a subscription.
@@ -141,6 +144,14 @@ impl NewSubscription {
         reject_duplicate_fields(&body, &json_limits(&app.config))?;
         let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
         Ok(Self { subscription, extension, headers })
+    }
+
+    /// The queue that the subscription will feed.
+    #[must_use]
+    pub fn queue(&self, caller: &Caller) -> Arc<TopicKey> {
+        let Subscription { subscription: name, non_persistent, .. } = &self.subscription;
+        let tenant = caller.principal.tenant.clone();
+        Arc::new(TopicKey { tenant, name: name.as_str().into(), non_persistent: *non_persistent })
     }
 
     /// Gives `includeStates` its default. Cumulocity's API does not, because its clients do not know states.

@@ -11,23 +11,14 @@
 //! anything back. It also spares the disk the messages of a queue that nobody reads.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::message::RecordRef;
-use tidegate_store::{MessageRecord, Statement, Value};
+use tidegate_store::{Statement, Value};
 
-use super::gap_messages::Gap;
 use super::history_gap::{GapKind, HistoryGap};
-use super::missed_messages::MissReason;
 use super::paged_list::PagedList;
 use super::range_set::RangeSet;
-use super::replay_receiver::ReplayReceiver;
-use super::staged_batch::StagedBatch;
-use super::topic::Topic;
-use super::topic_log::{TopicEntry, TopicLog, entries_between};
-use super::topic_registry::TopicRegistry;
-use super::topic_settings::{OnFull, QueueOrigin};
+use super::topic_entry::{TopicEntry, entries_between};
 
 /// The end of the range of an open bypass.
 const OPEN_END: u64 = u64::MAX;
@@ -50,30 +41,6 @@ pub(super) struct Bypass {
     is_drained: bool,
 }
 
-/// What a refill does to a consumer's gap in one commit.
-#[derive(Clone)]
-pub struct GapStep {
-    /// The consumer.
-    pub receiver: ReplayReceiver,
-    /// What happens to its bypass.
-    pub action: GapAction,
-    /// How many messages of the queue's gap the commit sends or gives up.
-    pub refilled: u64,
-    /// The number and the arrivals of the messages that the refill could not produce, for a gap message.
-    pub lacking: Option<(u64, RangeInclusive<i64>)>,
-}
-
-/// See [`GapStep`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum GapAction {
-    /// Seals the gap, so that a round can read it.
-    BeginRound,
-    /// Closes the bypass, unless a message has arrived since the round began.
-    EndRound,
-    /// Leaves the bypass as it is.
-    Keep,
-}
-
 /// The messages that a consumer has yet to get from history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatchingUp {
@@ -81,29 +48,6 @@ pub struct CatchingUp {
     pub messages: u64,
     /// When they arrived, in ms since the epoch.
     pub arrivals: RangeInclusive<i64>,
-}
-
-/// A batch's changes to the bypass of one consumer.
-pub(super) struct BypassUpdate {
-    pub(super) topic: Arc<Topic>,
-    pub(super) consumer: Box<str>,
-    pub(super) bypass: Bypass,
-    /// The messages of the topic that the batch moves into the gap.
-    pub(super) moved: Vec<u64>,
-}
-
-/// What a batch has to know about the records of one topic's new messages.
-pub(super) struct StagedRecords {
-    /// Whether the messages store their records.
-    is_enabled: bool,
-    /// Whether a consumer has its bypass open, and whether all have.
-    has_bypass: bool,
-    pub(super) is_bypassed_by_all: bool,
-    /// See [`TopicLog::newest_record`].
-    pub(super) newest_record: u64,
-    previous: Option<RecordRef>,
-    /// The messages for the open bypasses.
-    bypassed: HistoryGap,
 }
 
 impl Bypass {
@@ -116,7 +60,7 @@ impl Bypass {
         entry.is_withdrawn() || (entry.is_refillable() && self.ids.contains(entry.id))
     }
 
-    /// The entries in a half-open range of ids, without those that the consumer gets from history.
+    /// The entries in a half-open range of ids, without expired commands and what the consumer gets from history.
     pub(super) fn queued(
         &self,
         entries: &PagedList<TopicEntry>,
@@ -124,13 +68,6 @@ impl Bypass {
         to: u64,
     ) -> impl Iterator<Item = TopicEntry> {
         entries_between(entries, from, to).filter(|entry| !self.skips(entry))
-    }
-
-    /// How many of the entries from `first_id` on the consumer gets from history.
-    pub(super) fn count_skipped(&self, entries: &PagedList<TopicEntry>, first_id: u64) -> usize {
-        let in_ranges =
-            self.ids.iter().flat_map(|range| entries_between(entries, range.start.max(first_id), range.end));
-        in_ranges.filter(|entry| entry.is_refillable()).count()
     }
 
     /// The id from which the open bypass applies.
@@ -158,132 +95,25 @@ impl Bypass {
         self.remaining.messages = self.remaining.messages.saturating_sub(messages);
     }
 
-    fn begin_round(&mut self, next_id: u64) {
+    pub(super) fn begin_round(&mut self, next_id: u64) {
         self.growing = HistoryGap::default();
         self.floor = next_id;
         self.is_drained = true;
     }
 
-    fn close(&mut self, next_id: u64) {
+    /// Closes the bypass, unless a message has entered the gap since the round began. Returns whether it has closed.
+    pub(super) fn end_round(&mut self, next_id: u64) -> bool {
+        if !self.is_drained {
+            return false;
+        }
         let ids = self.ids.iter().map(|range| range.start..range.end.min(next_id)).collect();
         *self = Self { ids, floor: next_id, ..Self::default() };
+        true
     }
 
     pub(super) fn save_statement(&self, consumer: i64) -> Statement {
         let json = serde_json::to_string(self).expect("invariant: numbers always serialize");
         let values = vec![Value::Text(json), Value::Int(consumer)];
         Statement { sql: "UPDATE consumer SET bypass = ? WHERE id = ?", values }
-    }
-}
-
-impl StagedRecords {
-    pub(super) fn new(log: &TopicLog) -> Self {
-        let active = || log.consumers.values().filter(|consumer| !consumer.parked);
-        let has_bypass = active().any(|consumer| consumer.bypass.is_open());
-        Self {
-            is_enabled: has_bypass
-                || log.policy.origin == QueueOrigin::Tidegate
-                || log.policy.on_full == OnFull::Refill,
-            has_bypass,
-            is_bypassed_by_all: has_bypass && active().all(|consumer| consumer.bypass.is_open()),
-            newest_record: log.newest_record,
-            previous: None,
-            bypassed: HistoryGap::default(),
-        }
-    }
-
-    /// Takes the record of the topic's next message, and returns its stored form if the message is refillable.
-    pub(super) fn add(&mut self, record: RecordRef, arrival_ms: i64) -> Option<MessageRecord> {
-        let span = record.id.saturating_sub(self.newest_record + 1);
-        self.newest_record = self.newest_record.max(record.id);
-        if self.has_bypass {
-            self.bypassed.add(record, span, arrival_ms);
-        }
-        let is_first_result = self.previous.replace(record) != Some(record);
-        self.is_enabled.then_some(MessageRecord { record, span: is_first_result.then_some(span) })
-    }
-}
-
-impl StagedBatch {
-    /// Adds the batch's messages to the open bypasses, and then takes the steps of refills. `next_id` is the first id
-    /// after the batch's messages, and `newest_record` the highest id in history.
-    pub(super) fn seal_bypasses(&mut self, topics: &TopicRegistry, next_id: u64, newest_record: u64) {
-        let statements = &mut self.transaction.statements;
-        for update in self.topic_updates.values_mut().filter(|update| update.records.bypassed.messages > 0) {
-            update.records.bypassed.records.newest_id = newest_record;
-            let log = update.topic.log();
-            for (name, consumer) in &log.consumers {
-                if consumer.bypass.is_open() && !consumer.parked {
-                    let mut bypass = consumer.bypass.clone();
-                    bypass.add(&update.records.bypassed, consumer.id.cast_unsigned(), statements);
-                    let topic = update.topic.clone();
-                    let staged = BypassUpdate { topic, consumer: name.clone(), bypass, moved: Vec::new() };
-                    self.bypass_updates.insert(consumer.id, staged);
-                }
-            }
-        }
-        for step in std::mem::take(&mut self.gap_steps) {
-            self.stage_gap_step(step, topics, next_id);
-        }
-    }
-
-    fn stage_gap_step(&mut self, step: GapStep, topics: &TopicRegistry, next_id: u64) {
-        let GapStep { receiver, action, refilled, lacking } = step;
-        let topic = &receiver.topic;
-        let log = topic.log();
-        let Some(consumer) = log.consumers.get(&receiver.name).filter(|state| state.id.cast_unsigned() == receiver.id)
-        else {
-            return;
-        };
-        if let Some((missed, arrivals)) = lacking
-            && (log.policy.gap_messages || topics.subscription_requests_gaps(topic.key()))
-        {
-            let gap = Gap { reason: MissReason::Full, missed, first_ms: *arrivals.start(), last_ms: *arrivals.end() };
-            let id = *self.gap_id.insert(next_id);
-            self.consumer_update(topic, &receiver.name, consumer).gaps.add(id, gap, None);
-        }
-        let update = self.bypass_updates.entry(consumer.id).or_insert_with(|| BypassUpdate {
-            topic: topic.clone(),
-            consumer: receiver.name.clone(),
-            bypass: consumer.bypass.clone(),
-            moved: Vec::new(),
-        });
-        update.bypass.record_refilled(refilled);
-        match action {
-            GapAction::BeginRound => {
-                self.transaction.statements.push(GapKind::Queue.seal_statement(receiver.id));
-                update.bypass.begin_round(next_id);
-            }
-            GapAction::EndRound if update.bypass.is_drained => update.bypass.close(next_id),
-            GapAction::EndRound | GapAction::Keep => return,
-        }
-        self.transaction.statements.push(update.bypass.save_statement(consumer.id));
-        self.names_next_id = true;
-    }
-}
-
-impl BypassUpdate {
-    /// Applies the update after its commit.
-    pub(super) fn apply(self, topics: &TopicRegistry) {
-        let mut log = self.topic.log();
-        let moved_bytes: u64 =
-            self.moved.iter().filter_map(|id| log.entry(*id)).map(|entry| u64::from(entry.len)).sum();
-        let Some(consumer) = log.consumers.get_mut(&self.consumer) else { return };
-        consumer.bypass = self.bypass;
-        consumer.done_bytes += moved_bytes;
-        consumer.end_trimming(&self.moved);
-        if !self.moved.is_empty() {
-            consumer.request_refill(topics);
-        }
-        for id in self.moved {
-            log.release(id);
-        }
-    }
-
-    /// Lets the consumer read on after a failed commit.
-    pub(super) fn roll_back(self) {
-        if let Some(consumer) = self.topic.log().consumers.get_mut(&self.consumer) {
-            consumer.end_trimming(&[]);
-        }
     }
 }

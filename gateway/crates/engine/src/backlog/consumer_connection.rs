@@ -20,7 +20,8 @@ use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliverySt
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
-use super::topic_log::{TopicLog, count_lost, needed_below, position};
+use super::topic_entry::position;
+use super::topic_log::{TopicLog, count_lost, needed_below};
 use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId, MessageOrigin};

@@ -12,7 +12,7 @@ use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
 use super::redeliveries::{Redeliveries, ResentMessage};
 use super::replayed_messages::ReplayedMessages;
-use super::topic_log::TopicEntry;
+use super::topic_entry::{TopicEntry, Volume};
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 
@@ -42,8 +42,8 @@ pub(super) struct ConsumerState {
     pub(super) bypass: Bypass,
     /// Whether the consumer may have a gap that no refill has seen.
     pub(super) wants_refill: bool,
-    /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
-    pub(super) done_bytes: u64,
+    /// The part of `TopicLog::pushed` that this consumer no longer needs.
+    pub(super) done: Volume,
     /// The consumer lagged and was parked. No messages are kept for it until it connects again.
     pub(super) parked: bool,
     pub(super) stats: DeliveryStats,
@@ -138,8 +138,8 @@ fn merge_by_id(
 }
 
 impl ConsumerState {
-    /// `done_bytes` is the part of `TopicLog::appended_bytes` that the consumer does not need.
-    pub(super) fn new(id: i64, cursor: Cursor, done_bytes: u64) -> Self {
+    /// `done` is the part of `TopicLog::pushed` that the consumer does not need.
+    pub(super) fn new(id: i64, cursor: Cursor, done: Volume) -> Self {
         let stats = DeliveryStats {
             delivered: 0,
             redelivered: 0,
@@ -158,7 +158,7 @@ impl ConsumerState {
             replayed: ReplayedMessages::default(),
             bypass: Bypass::default(),
             wants_refill: false,
-            done_bytes,
+            done,
             parked: false,
             stats,
             connected: None,

@@ -89,11 +89,6 @@ impl Topic {
         self.log().held.requeue(subscription, except_plugins);
     }
 
-    /// Up to `max_messages` of the oldest messages that are set aside, so that at least `limit` remain.
-    pub(crate) fn set_aside_beyond(&self, limit: u64, max_messages: usize) -> Vec<u64> {
-        self.log().held.set_aside_beyond(limit).take(max_messages).collect()
-    }
-
     /// Whether the slot has messages that are set aside and not overtaken.
     pub(crate) fn slot_has_set_aside(&self, slot: Slot) -> bool {
         self.log().held.overtaken_by(slot, u8::MAX).next().is_some()

@@ -68,6 +68,8 @@ pub(super) struct HeldQueues {
     set_aside_counts: BTreeMap<(u64, u32), u64>,
     /// The messages that are set aside and not overtaken, as (slot, position of the failed plugin, id).
     not_overtaken: BTreeSet<(Slot, u8, u64)>,
+    /// The size of the messages that history can give back.
+    refillable_bytes: u64,
 }
 
 /// A subscription with held messages.
@@ -91,7 +93,7 @@ pub(super) struct HeldTotals {
 /// Statistics of a subscription's held messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeldStatistics {
-    /// Number of held messages.
+    /// Number of held messages, including those that wait in history.
     pub messages: u64,
     /// How many of them are set aside.
     pub set_aside: u64,
@@ -102,6 +104,10 @@ pub struct HeldStatistics {
 }
 
 impl HeldEntry {
+    fn refillable_bytes(&self) -> u64 {
+        if self.state.is_refillable { self.len.into() } else { 0 }
+    }
+
     fn queue(&self) -> Option<HeldQueueKey> {
         match self.state.status {
             HeldStatus::Queued { is_late } => Some(HeldQueueKey { is_late, slot: self.slot }),
@@ -114,6 +120,7 @@ impl HeldQueues {
     pub(super) fn insert(&mut self, entry: HeldEntry) {
         let HeldEntry { id, len, slot, state: HoldState { subscription, status, .. } } = entry;
         self.entries.insert(id, entry);
+        self.refillable_bytes += entry.refillable_bytes();
         self.by_subscription.insert((subscription, id));
         let totals =
             self.totals_by_subscription.entry(subscription).or_insert(HeldTotals { messages: 0, bytes: 0, oldest: id });
@@ -145,6 +152,7 @@ impl HeldQueues {
             }
         }
         self.entries.remove(&id);
+        self.refillable_bytes -= entry.refillable_bytes();
         self.by_subscription.remove(&(subscription, id));
         let oldest = self.ids_by_subscription(subscription).next();
         match (self.totals_by_subscription.get_mut(&subscription), oldest) {
@@ -240,10 +248,12 @@ impl HeldQueues {
         }
     }
 
-    /// The oldest of the messages that are set aside, so that `limit` of them remain.
-    pub(super) fn set_aside_beyond(&self, limit: u64) -> impl Iterator<Item = u64> {
-        let excess = self.set_aside_counts.values().sum::<u64>().saturating_sub(limit);
-        self.iter().filter(|entry| entry.queue().is_none()).map(|entry| entry.id).take(excess as usize)
+    pub(super) fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn refillable_bytes(&self) -> u64 {
+        self.refillable_bytes
     }
 
     /// Oldest first.
@@ -342,7 +352,7 @@ mod tests {
     use crate::backlog::SetAside;
 
     fn entry(id: u64, subscription: u64, len: u32, slot: Slot) -> HeldEntry {
-        let state = HoldState { subscription, is_alarm: false, status: HeldStatus::Queued { is_late: false } };
+        let state = HoldState::new(subscription, "", None);
         HeldEntry { id, len, slot, state }
     }
 
@@ -372,7 +382,6 @@ mod tests {
         assert_eq!(queues.slot_status(7, 1, || 51), SlotStatus::Blocked, "a new version retries first");
         assert_eq!(queues.slot_status(8, 1, || 51), SlotStatus::Clear);
         assert_eq!(queues.overtaken_by(7, 1).collect::<Vec<_>>(), [1]);
-        assert_eq!(queues.set_aside_beyond(1).collect::<Vec<_>>(), [1, 2]);
 
         queues.mark_overtaken(1);
         queues.requeue(1, Some(50));

@@ -69,6 +69,8 @@ pub struct SetAside {
 pub(super) struct HoldState {
     pub(super) subscription: u64,
     pub(super) is_alarm: bool,
+    /// Whether history can give the message back.
+    pub(super) is_refillable: bool,
     pub(super) status: HeldStatus,
 }
 
@@ -84,13 +86,14 @@ pub(super) enum HeldStatus {
 impl HoldState {
     pub(super) fn new(subscription: u64, api: &str, set_aside: Option<SetAside>) -> Self {
         let status = set_aside.map_or(HeldStatus::Queued { is_late: false }, HeldStatus::SetAside);
-        Self { subscription, is_alarm: api == ALARMS_API, status }
+        Self { subscription, is_alarm: api == ALARMS_API, is_refillable: false, status }
     }
 }
 
 impl HeldMetadata {
     pub(super) fn state(&self) -> HoldState {
-        HoldState::new(self.subscription, self.api.as_str(), self.set_aside)
+        let is_refillable = self.processors == 0 && self.record.is_some_and(|record| record.id != RecordRef::TIMER_ID);
+        HoldState { is_refillable, ..HoldState::new(self.subscription, self.api.as_str(), self.set_aside) }
     }
 
     pub(super) fn to_json(&self) -> String {

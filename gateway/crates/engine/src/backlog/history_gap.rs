@@ -65,6 +65,18 @@ pub struct GapRecords {
     pub first_timer_ms: Option<i64>,
 }
 
+impl GapRecords {
+    /// A damaged text gives no records, so that a refill counts their messages as lost.
+    #[must_use]
+    pub fn from_json(json: &str) -> Self {
+        serde_json::from_str(json).unwrap_or_default()
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("invariant: numbers always serialize")
+    }
+}
+
 impl Default for HistoryGap {
     fn default() -> Self {
         Self { messages: 0, arrivals: RangeInclusive::new(i64::MAX, i64::MIN), records: GapRecords::default() }
@@ -122,8 +134,7 @@ impl GapKind {
         let mut joined = HistoryGap::default();
         let mut last_part = None;
         for (part, messages, first_ms, last_ms, records) in rows {
-            // A damaged row gives no message, so the refill counts its messages as lost.
-            let records = serde_json::from_str(&records).unwrap_or_default();
+            let records = GapRecords::from_json(&records);
             joined.merge(&HistoryGap { messages, arrivals: first_ms..=last_ms, records });
             last_part = Some(part);
         }
@@ -204,7 +215,7 @@ impl HistoryGap {
     fn statement(&self, sql: &'static str, consumer: u64, kind: GapKind) -> Statement {
         let mut values = kind.row_key(consumer);
         values.extend([self.messages.cast_signed(), *self.arrivals.start(), *self.arrivals.end()].map(Value::Int));
-        values.push(Value::Text(serde_json::to_string(&self.records).expect("invariant: numbers always serialize")));
+        values.push(Value::Text(self.records.to_json()));
         Statement { sql, values }
     }
 }

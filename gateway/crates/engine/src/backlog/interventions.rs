@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::redeliveries::ResentMessage;
 use super::topic::Topic;
-use super::topic_log::body_len;
+use super::topic_entry::body_len;
 use crate::consumer::{MessageOrigin, MessageRef, Slot};
 
 /// Why a dead letter cannot be sent now.

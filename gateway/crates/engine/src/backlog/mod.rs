@@ -28,7 +28,7 @@
 //!   `settled` is the time of the last acknowledgement. While new messages arrive, the row can lag by
 //!   ten seconds, but only behind messages that are deleted.
 //! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
-//! - `history_gap`, and the columns `record…` of `msg`: see `history_gap.rs`.
+//! - `history_gap`, and the columns `record…` of `msg`: see `history_gap.rs`. `held_gap`: see `held_gap.rs`.
 //! - `topic_setting` and `tenant_setting`: overrides of the defaults, where NULL inherits. A topic without an
 //!   `origin` is Cumulocity's, unless an output owns it.
 //! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
@@ -39,12 +39,15 @@
 mod backlog_clock;
 mod body_cache;
 mod bypass;
+mod bypass_sealing;
+mod bypass_update;
 mod consumer_connection;
 mod consumer_state;
 mod dropped_deliveries;
 mod first_consumer;
 mod gap_messages;
 mod held_access;
+mod held_gap;
 mod held_messages;
 mod held_metadata;
 mod history_gap;
@@ -67,6 +70,7 @@ mod shared_quota;
 mod staged_batch;
 mod statistics;
 mod topic;
+mod topic_entry;
 mod topic_key;
 mod topic_log;
 mod topic_registry;
@@ -76,7 +80,8 @@ mod watchers;
 use std::sync::Arc;
 
 pub use body_cache::BodyCache;
-pub use bypass::{CatchingUp, GapAction, GapStep};
+pub use bypass::CatchingUp;
+pub use bypass_update::{RefillAction, RefillStep};
 use bytes::Bytes;
 pub use consumer_connection::AttachRequest;
 pub(crate) use consumer_connection::ConsumerConnection;
@@ -84,6 +89,8 @@ pub use consumer_state::Demand;
 pub use first_consumer::{FIRST_CONSUMER, TEMPORARY_MARKER};
 pub use gap_messages::message_id;
 pub(crate) use gap_messages::{gap_id, is_gap};
+pub(crate) use held_gap::ExcessHeld;
+pub use held_gap::HeldGap;
 pub use held_messages::HeldStatistics;
 pub(crate) use held_messages::{HeldQueueKey, SlotStatus};
 pub(crate) use held_metadata::{HeldMetadata, HeldResult, SetAside};

@@ -5,7 +5,8 @@ use tidegate_store::StoreError;
 
 use super::body_cache::BodyCache;
 use super::topic::Topic;
-use super::topic_log::{TopicEntry, TopicLog, entries_between, needed_below};
+use super::topic_entry::{TopicEntry, entries_between};
+use super::topic_log::{TopicLog, needed_below};
 
 /// A result ends once its messages reach this size.
 const MAX_PEEK_BYTES: usize = 4 << 20;

@@ -4,7 +4,8 @@
 
 use super::QuotaExceeded;
 use super::consumer_state::ConsumerState;
-use super::topic_log::{TopicEntry, TopicLog};
+use super::topic_entry::TopicEntry;
+use super::topic_log::TopicLog;
 use super::topic_settings::OnFull;
 use crate::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 

@@ -11,7 +11,7 @@ use super::consumer_state::ConsumerState;
 use super::replayed_messages::{ReplayKind, ReplayedMessage};
 use super::topic::Topic;
 use super::topic_key::TopicKey;
-use super::topic_log::{TopicLog, entries_between};
+use super::topic_log::TopicLog;
 use super::topic_registry::TopicRegistry;
 
 /// A batch that a consumer gets once its [`crate::writer::Change`] is committed.
@@ -60,7 +60,8 @@ impl ConsumerState {
     pub(super) fn catching_up(&self) -> Option<CatchingUp> {
         let remaining = &self.bypass.remaining;
         let messages = remaining.messages + self.replayed.count(ReplayKind::Refill) as u64;
-        (!remaining.arrivals.is_empty()).then(|| CatchingUp { messages, arrivals: remaining.arrivals.clone() })
+        (messages > 0 && !remaining.arrivals.is_empty())
+            .then(|| CatchingUp { messages, arrivals: remaining.arrivals.clone() })
     }
 }
 
@@ -238,11 +239,21 @@ impl ReplayReceiver {
         self.with_state(|state| state.bypass.is_open()).unwrap_or_default()
     }
 
+    /// The message id at which the consumer began to get its readings from history, if it still does.
+    pub fn bypass_start(&self) -> Option<u64> {
+        self.with_state(|state| state.bypass.first_id()).flatten()
+    }
+
+    /// Whether the topic has held messages, whose records a refill must leave out.
+    pub fn topic_holds_messages(&self) -> bool {
+        self.topic.holds_messages()
+    }
+
     /// Whether the clients have begun to read all messages that come before the gap.
     pub fn has_reached_gap(&self) -> bool {
         let has_reached = |log: &TopicLog, state: &ConsumerState| {
-            let next = entries_between(&log.entries, state.group()?.next_id(), u64::MAX).next();
-            Some(next.zip(state.bypass.first_id()).is_none_or(|(next, first_id)| next.id >= first_id))
+            let mut before_gap = state.bypass.queued(&log.entries, state.group()?.next_id(), state.bypass.first_id()?);
+            Some(before_gap.next().is_none())
         };
         self.with_log(has_reached).unwrap_or_default()
     }

@@ -38,6 +38,8 @@ const NEARLY_FULL_PERCENT: u64 = 95;
 /// The shares are computed again after this time, or once the store has grown by this part of the limit.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const UPDATE_AFTER_LIMIT_DIVISOR: u64 = 32;
+/// A commit with more messages than this part of the limit might not fit into the store.
+const COMMIT_LIMIT_DIVISOR: u64 = 8;
 /// How much all topics together shrink in one commit, so that producers do not wait for a large deletion.
 const SHRINK_STEP_BYTES: u64 = 1 << 20;
 
@@ -46,13 +48,22 @@ pub(super) struct SharedQuota {
     deletes_oldest: bool,
     next_update_at: Instant,
     bytes_until_update: u64,
+    /// Each of many empty topics could grow to the whole limit. So beyond this size, a commit stores no more refillable
+    /// messages for topics that nobody reads.
+    pub(super) commit_limit: u64,
     /// The topics that the last update has found too large, until a batch takes them.
     pub(super) oversized: Vec<Arc<Topic>>,
 }
 
 impl SharedQuota {
     pub(super) fn new(deletes_oldest: bool) -> Self {
-        Self { deletes_oldest, next_update_at: Instant::now(), bytes_until_update: 0, oversized: Vec::new() }
+        Self {
+            deletes_oldest,
+            next_update_at: Instant::now(),
+            bytes_until_update: 0,
+            commit_limit: u64::MAX,
+            oversized: Vec::new(),
+        }
     }
 
     pub(super) fn record_growth(&mut self, bytes: u64) {
@@ -94,6 +105,7 @@ impl SharedQuota {
         }
         self.next_update_at = Instant::now() + UPDATE_INTERVAL;
         self.bytes_until_update = division.tidegate.limit / UPDATE_AFTER_LIMIT_DIVISOR;
+        self.commit_limit = division.tidegate.limit / COMMIT_LIMIT_DIVISOR;
     }
 }
 

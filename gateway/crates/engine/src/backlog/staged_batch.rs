@@ -9,7 +9,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_store::{CursorRow, Statement, Transaction, Value};
 
 use super::backlog_clock::BacklogTimeCheckpoint;
-use super::bypass::{BypassUpdate, GapStep, StagedRecords};
+use super::bypass_update::{BypassUpdate, RefillStep, StagedRecords};
 use super::consumer_state::ConsumerState;
 use super::gap_messages::{Gap, Gaps};
 use super::held_metadata::HoldState;
@@ -19,8 +19,9 @@ use super::paged_list::PagedList;
 use super::quota_errors::{MissedTopics, QuotaExceeded};
 use super::replay_receiver::ReplayBatch;
 use super::topic::Topic;
+use super::topic_entry::{TopicEntry, Volume};
 use super::topic_key::TopicKey;
-use super::topic_log::{TopicEntry, TopicLog};
+use super::topic_log::TopicLog;
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::QueueOrigin;
 use super::{TopicMessage, gap_messages};
@@ -39,6 +40,8 @@ pub(crate) struct StagedBatch {
     /// When the batch was begun, in ms since the epoch.
     pub(super) wall_ms: i64,
     pub(super) appended: Vec<AppendedMessage>,
+    /// Their total size.
+    pub(super) appended_bytes: u64,
     pub(super) non_persistent: Vec<(Arc<Topic>, TopicMessage)>,
     /// Messages that no consumer needs, and that only watchers get.
     pub(super) unconsumed: Vec<(Arc<TopicKey>, Bytes)>,
@@ -60,11 +63,11 @@ pub(crate) struct StagedBatch {
     pub(super) gap_id: Option<u64>,
     /// They get the ids after those of `appended` and `gap_id`.
     pub(crate) replay_batches: Vec<ReplayBatch>,
-    pub(crate) gap_steps: Vec<GapStep>,
+    pub(crate) refill_steps: Vec<RefillStep>,
     /// By consumer row id.
     pub(super) bypass_updates: FastHashMap<i64, BypassUpdate>,
     /// Whether a row names the next message id, which a restart must then not fall behind.
-    pub(super) names_next_id: bool,
+    pub(super) must_store_next_id: bool,
     /// The consumers that may have lost an open alarm, with their topics.
     pub(super) dropping_consumers: Vec<(Arc<Topic>, Box<str>)>,
     /// The losses that the commit causes.
@@ -90,6 +93,8 @@ pub(super) struct ConsumerUpdate {
     /// The messages that the batch acknowledges.
     pub(super) acknowledged: Vec<u64>,
     pub(super) missed: Vec<MissedMessages>,
+    /// Those of the missed messages that were in its backlog, and so not held.
+    pub(super) dropped: Volume,
     /// Those of the missed messages that the cursor does not pass.
     pub(super) expired_commands: Vec<u64>,
     pub(super) parked: Option<ParkMode>,
@@ -143,6 +148,7 @@ impl StagedBatch {
             cursor: consumer.cursor.clone(),
             acknowledged: Vec::new(),
             missed: Vec::new(),
+            dropped: Volume::default(),
             expired_commands: Vec::new(),
             parked: None,
             has_acks: false,
@@ -280,7 +286,9 @@ impl StagedBatch {
             let gaps: Vec<_> = gaps.chain(skipped).collect();
             self.losses.extend(gaps.iter().map(|gap| gap.to_loss(topic.key(), name)));
             let Some(gap) = gaps.into_iter().reduce(Gap::merge) else { continue };
-            if resends_alarms {
+            let has_only_commands =
+                consumer_update.is_some_and(|update| update.expired_commands.len() as u64 == gap.missed);
+            if resends_alarms && !has_only_commands {
                 let arrivals = gap.first_ms - topics.times().max_error_ms()..=gap.last_ms;
                 let dropped = HistoryGap { messages: gap.missed, arrivals, ..HistoryGap::default() };
                 self.transaction.statements.push(dropped.drop_statement(consumer.id.cast_unsigned()));
@@ -322,21 +330,23 @@ impl StagedBatch {
                 .consumer_updates
                 .get(&consumer.id)
                 .map_or(&consumer.cursor, |consumer_update| &consumer_update.cursor);
-            let expired = MissedMessages::merge(
-                log.missed_below(consumer, cursor, update.expired_below, MissReason::Expired),
-                held_expired,
-            );
+            let expired = log.missed_below(consumer, cursor, update.expired_below, MissReason::Expired);
             let evicted = log.missed_below(
                 consumer,
                 &cursor.skip_below(update.expired_below),
                 deleted_below,
                 MissReason::Evicted,
             );
+            let from_backlog = expired.into_iter().chain(evicted);
+            let expired = MissedMessages::merge(expired, held_expired);
             let evicted = MissedMessages::merge(evicted, held_evicted);
             if expired.or(evicted).is_some() {
                 let cursor = cursor.skip_below(deleted_below);
                 let consumer_update = self.consumer_update(topic, name, consumer);
                 consumer_update.missed.extend(expired.into_iter().chain(evicted));
+                for MissedMessages { messages, bytes, .. } in from_backlog {
+                    consumer_update.dropped += Volume { messages, bytes };
+                }
                 consumer_update.cursor = cursor;
             }
         }
@@ -355,10 +365,10 @@ impl ConsumerUpdate {
     /// Applies the update after the commit, which deleted all messages below `below`. Returns the messages that became
     /// unreferenced but still have rows.
     pub(super) fn apply(self, log: &mut TopicLog, below: u64) -> PagedList<u64> {
-        let Self { consumer, cursor, acknowledged, missed, parked, cursor_row_due_ms, gaps, withdrawn, .. } = self;
+        let Self { consumer, cursor, acknowledged, dropped, parked, cursor_row_due_ms, gaps, withdrawn, .. } = self;
         let garbage = match parked {
             None => {
-                log.acknowledge(&consumer, cursor, &acknowledged, missed.iter().map(|missed| missed.bytes).sum());
+                log.acknowledge(&consumer, cursor, &acknowledged, dropped);
                 PagedList::default()
             }
             Some(mode) => log.park(&consumer, cursor, mode),

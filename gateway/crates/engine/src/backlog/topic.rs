@@ -13,7 +13,8 @@ use super::consumer_state::Demand;
 use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
 use super::paged_list::PagedList;
-use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
+use super::topic_entry::{TopicEntry, Volume, body_len};
+use super::topic_log::{TopicLog, count_lost};
 use super::topic_settings::{OnFull, TopicPolicy};
 use crate::backlog::rate_meter::RateMeter;
 use crate::backlog::topic_key::TopicKey;
@@ -39,10 +40,11 @@ impl Topic {
             commands: VecDeque::new(),
             max_len: 0,
             held: HeldQueues::default(),
+            held_in_history: BTreeMap::new(),
             non_persistent_bodies: VecDeque::new(),
             messages: 0,
             bytes: 0,
-            appended_bytes: 0,
+            pushed: Volume::default(),
             appended: RateMeter::new(now),
             delivered: RateMeter::new(now),
             consumers: FastHashMap::default(),
@@ -110,7 +112,7 @@ impl Topic {
             log.bytes -= u64::from(entry.len);
             log.refillable_bytes -= entry.refillable_bytes();
         }
-        log.trim();
+        log.remove_unreferenced();
         let expired = log.held.ids_below(held_below);
         log.remove_held(expired);
         log.consumers.values_mut().for_each(|consumer| consumer.skip_below(below));

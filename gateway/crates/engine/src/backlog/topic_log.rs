@@ -9,39 +9,25 @@ use super::bypass::Bypass;
 use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
 use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
-use super::paged_list::{PagedList, Record};
+use super::paged_list::PagedList;
+use super::topic_entry::{TopicEntry, Volume, position};
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
-use crate::consumer::{Cursor, MessageOrigin, MessageRef, Slot};
+use crate::consumer::Cursor;
 
 /// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
 /// than a commit has messages.
 pub(super) const NON_PERSISTENT_ID_BITS: u32 = 20;
 
-/// Marks a message that history can give back. It shares a field with the count, so that an entry has 16 bytes.
-const REFILLABLE: u16 = 1 << 15;
-/// Marks a command that has expired. No consumer needs it, whatever its cursor says.
-const WITHDRAWN: u16 = 1 << 14;
-const REFS: u16 = WITHDRAWN - 1;
 /// Entries that no consumer needs are removed from the middle of the list once they exceed the others by this number.
 const MAX_EXCESS_ENTRIES: usize = 1024;
-
-/// A message in a topic.
-#[derive(Clone, Copy)]
-pub(super) struct TopicEntry {
-    pub(super) id: u64,
-    pub(super) len: u32,
-    /// The number of consumers that still need it, and [`REFILLABLE`].
-    state: u16,
-    pub(super) slot: Slot,
-}
 
 /// The mutable state of a topic. The writer updates it after each commit.
 pub(super) struct TopicLog {
     pub(super) policy: TopicPolicy,
     /// The topic's share of the limit on all backlogs; see [`super::shared_quota`].
     pub(super) shared_quota_bytes: u64,
-    /// Sorted by id. Unreferenced entries stay for a while; see [`TopicLog::trim`].
+    /// Sorted by id. Unreferenced entries stay for a while; see [`TopicLog::remove_unreferenced`].
     pub(super) entries: PagedList<TopicEntry>,
     /// The size of the largest message since the topic was last empty.
     pub(super) max_len: u32,
@@ -51,14 +37,16 @@ pub(super) struct TopicLog {
     pub(super) commands: VecDeque<u64>,
     /// Messages that await evaluation.
     pub(super) held: HeldQueues,
+    /// By subscription, the number of further held messages; see [`super::held_gap`].
+    pub(super) held_in_history: BTreeMap<u64, u64>,
     /// The bodies of `entries`. Only used by non-persistent topics.
     pub(super) non_persistent_bodies: VecDeque<Bytes>,
     /// Number of messages in the backlog, including held ones.
     pub(super) messages: u64,
     /// Total size of their bodies.
     pub(super) bytes: u64,
-    /// Total size of all entries pushed since the process started.
-    pub(super) appended_bytes: u64,
+    /// All entries pushed since the process started.
+    pub(super) pushed: Volume,
     pub(super) appended: RateMeter,
     pub(super) delivered: RateMeter,
     pub(super) drops: DropStatistics,
@@ -74,69 +62,9 @@ pub(super) struct TopicLog {
 /// Limit on the disconnected consumers that a non-persistent topic remembers.
 const MAX_DEPARTED_CONSUMERS: usize = 1000;
 
-impl Record for TopicEntry {
-    fn to_bits(self) -> u128 {
-        let Self { id, len, state, slot } = self;
-        u128::from(id) | (u128::from(len) << 64) | (u128::from(state) << 96) | (u128::from(slot) << 112)
-    }
-
-    #[expect(clippy::cast_possible_truncation, reason = "each cast selects one field")]
-    fn from_bits(bits: u128) -> Self {
-        Self { id: bits as u64, len: (bits >> 64) as u32, state: (bits >> 96) as u16, slot: (bits >> 112) as Slot }
-    }
-}
-
-impl TopicEntry {
-    pub(super) fn new(id: u64, len: u32, slot: Slot, is_refillable: bool) -> Self {
-        Self { id, len, slot, state: if is_refillable { REFILLABLE } else { 0 } }
-    }
-
-    /// The number of consumers that still need the message.
-    pub(super) fn refs(self) -> u16 {
-        self.state & REFS
-    }
-
-    pub(super) fn with_refs(self, refs: usize) -> Self {
-        let refs = u16::try_from(refs).unwrap_or(u16::MAX).min(REFS);
-        Self { state: (self.state & !REFS) | refs, ..self }
-    }
-
-    /// Whether history can give the message back.
-    pub(super) fn is_refillable(self) -> bool {
-        self.state & REFILLABLE != 0
-    }
-
-    pub(super) fn is_withdrawn(self) -> bool {
-        self.state & WITHDRAWN != 0
-    }
-
-    pub(super) fn refillable_bytes(self) -> u64 {
-        if self.is_refillable() { self.len.into() } else { 0 }
-    }
-
-    pub(super) fn message_ref(self, origin: MessageOrigin) -> MessageRef {
-        MessageRef { id: self.id, slot: self.slot, len: self.len, origin }
-    }
-}
-
-pub(super) fn body_len(body: &Bytes) -> u32 {
-    u32::try_from(body.len()).unwrap_or(u32::MAX)
-}
-
-pub(super) fn position(entries: &PagedList<TopicEntry>, id: u64) -> Option<usize> {
-    let index = entries.partition_point(|entry| entry.id < id);
-    entries.get(index).filter(|entry| entry.id == id).map(|_| index)
-}
-
 /// Extracts the backlog time from a message id of a non-persistent topic.
 pub(super) fn non_persistent_id_to_ms(id: u64) -> i64 {
     (id >> NON_PERSISTENT_ID_BITS).cast_signed()
-}
-
-/// The entries in a half-open range of ids.
-pub(super) fn entries_between(entries: &PagedList<TopicEntry>, from: u64, to: u64) -> impl Iterator<Item = TopicEntry> {
-    let start = entries.partition_point(|entry| entry.id < from);
-    entries.range(start..).take_while(move |entry| entry.id < to)
 }
 
 /// The entries below `below` that a consumer at `cursor` needs, in ascending order.
@@ -176,7 +104,7 @@ impl TopicLog {
     pub(super) fn push(&mut self, entry: TopicEntry) {
         self.refillable_bytes += entry.refillable_bytes();
         self.count_message(entry.len);
-        self.appended_bytes += u64::from(entry.len);
+        self.pushed += Volume::of([entry.len]);
         self.entries.push_back(entry);
     }
 
@@ -188,7 +116,7 @@ impl TopicLog {
 
     /// Adds a consumer that needs none of the current messages.
     pub(super) fn add_consumer(&mut self, name: &str, row_id: i64, cursor: Cursor) -> &mut ConsumerState {
-        let consumer = ConsumerState::new(row_id, cursor, self.appended_bytes);
+        let consumer = ConsumerState::new(row_id, cursor, self.pushed);
         self.consumers.entry(name.into()).insert_entry(consumer).into_mut()
     }
 
@@ -305,13 +233,13 @@ impl TopicLog {
         lost
     }
 
-    /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.
-    pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed_bytes: u64) {
-        let bytes = |id: &u64| self.position(*id).map_or(0, |index| u64::from(self.entries.at(index).len));
-        let done_bytes = ids.iter().map(bytes).sum::<u64>() + missed_bytes;
+    /// Moves a consumer's cursor after it has acknowledged `ids` and missed other messages.
+    pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed: Volume) {
+        let mut done = Volume::of(ids.iter().filter_map(|id| Some(self.entry(*id)?.len)));
+        done += missed;
         let Some(consumer) = self.consumers.get_mut(consumer) else { return };
         consumer.cursor = cursor;
-        consumer.done_bytes += done_bytes;
+        consumer.done += done;
         for id in ids {
             self.release(*id);
         }
@@ -340,7 +268,7 @@ impl TopicLog {
         let Some(consumer) = self.consumers.get_mut(name) else { return garbage };
         consumer.skip_below(cursor.hi);
         consumer.cursor = cursor;
-        consumer.done_bytes = self.appended_bytes;
+        consumer.done = self.pushed;
         consumer.parked = mode == ParkMode::UntilReconnect;
         self.parked_count += usize::from(consumer.parked);
         garbage
@@ -350,7 +278,7 @@ impl TopicLog {
     pub(super) fn unpark(&mut self, name: &str, next_id: u64) {
         let Some(consumer) = self.consumers.get_mut(name).filter(|consumer| consumer.parked) else { return };
         consumer.cursor = Cursor::starting_at(next_id);
-        consumer.done_bytes = self.appended_bytes;
+        consumer.done = self.pushed;
         consumer.parked = false;
         self.parked_count -= 1;
     }
@@ -366,7 +294,7 @@ impl TopicLog {
         self.messages -= 1;
         self.refillable_bytes -= entry.refillable_bytes();
         self.bytes -= u64::from(std::mem::take(&mut entry.len));
-        self.trim();
+        self.remove_unreferenced();
         true
     }
 
@@ -375,7 +303,8 @@ impl TopicLog {
         for &id in ids {
             self.commands.pop_front_if(|oldest| *oldest == id);
             if let Some(position) = self.position(id).filter(|position| self.entries.at(*position).refs() > 0) {
-                self.entries.at_mut(position).state = WITHDRAWN | 1;
+                let entry = self.entries.at_mut(position);
+                *entry = entry.withdrawn();
                 self.release(id);
             } else if self.held.get(id).is_some() {
                 self.remove_held(vec![id]);
@@ -385,7 +314,7 @@ impl TopicLog {
 
     /// Removes unreferenced entries from the front. An absent consumer can hold the front for ever, so the others are
     /// removed too once they are the majority.
-    pub(super) fn trim(&mut self) {
+    pub(super) fn remove_unreferenced(&mut self) {
         while self.entries.front().is_some_and(|entry| entry.refs() == 0) {
             self.entries.pop_front();
         }

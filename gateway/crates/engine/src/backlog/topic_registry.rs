@@ -171,10 +171,10 @@ impl TopicRegistry {
         TopicPolicy { gap_messages: policy.gap_messages || self.subscription_requests_gaps(key), ..policy }
     }
 
-    /// Records that a topic's consumers lack messages on which a plugin has failed.
-    pub(crate) fn record_plugin_loss(&self, key: &TopicKey, count: u64) {
+    /// Records that all consumers of a topic lack messages that are dropped now.
+    pub(crate) fn record_queue_loss(&self, key: &TopicKey, reason: LossReason, count: u64) {
         let now_ms = self.wall_ms();
-        self.losses().record(Loss::of_queue(key, LossReason::PluginFault, count, now_ms..=now_ms));
+        self.losses().record(Loss::of_queue(key, reason, count, now_ms..=now_ms));
     }
 
     /// Whose defaults a topic has. The topic need not exist.

@@ -119,6 +119,8 @@ pub enum LossReason {
     Superseded,
     /// A plugin failed on them, and they were not kept.
     PluginFault,
+    /// An output's format could not use what a transform had returned.
+    Skipped,
     /// They exceeded a limit on the size of a message.
     TooLarge,
     /// The receiver refused them, and they were not kept.
@@ -163,6 +165,7 @@ impl LossReason {
             Self::NotInHistory => "history no longer had them for a refill, or the subscription was changed or deleted",
             Self::Superseded => "the queue was full, and the output got the present state instead",
             Self::PluginFault => "a plugin failed, and such messages are dropped",
+            Self::Skipped => "the output's format could not use the result of a transform",
             Self::TooLarge => "a limit on the size of a message was exceeded",
             Self::Refused => "the receiver refused the data",
             Self::SessionQueueFull => {

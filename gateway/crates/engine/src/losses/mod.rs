@@ -93,22 +93,25 @@ impl Losses {
         }
     }
 
-    /// Takes back a part of a consumer's loss, because its client has acknowledged the messages after all.
-    pub(crate) fn retract(&self, queue: &TopicKey, consumer: &str, reason: LossReason, count: u64) {
+    /// Takes back a part of a consumer's loss, because its client has acknowledged the messages after all. Returns
+    /// the size of that part.
+    pub(crate) fn retract(&self, queue: &TopicKey, consumer: &str, reason: LossReason, count: u64) -> u64 {
         let key = (LossSubject::consumer(queue, consumer), reason);
         let mut record = self.record.lock();
         let Some(entry) = record.tenants.get_mut(&queue.tenant).and_then(|entries| entries.get_mut(&key)) else {
-            return;
+            return 0;
         };
-        entry.settled = entry.total.min(entry.settled.saturating_add(count));
+        let retracted = count.min(entry.total - entry.settled);
+        entry.settled += retracted;
         record.remove_if_empty(&queue.tenant, &key);
         self.mark_unsaved(&mut record, queue.tenant.clone(), key);
+        retracted
     }
 
-    /// Takes back what a consumer's queue has dropped, because history replaces it after all.
-    pub fn retract_drops(&self, queue: &TopicKey, consumer: &str) {
+    /// Takes back up to `count` messages that a consumer's queue has dropped, because history replaces them after all.
+    pub fn retract_drops(&self, queue: &TopicKey, consumer: &str, mut count: u64) {
         for reason in [LossReason::Expired, LossReason::Evicted, LossReason::Parked, LossReason::Full] {
-            self.retract(queue, consumer, reason, u64::MAX);
+            count -= self.retract(queue, consumer, reason, count);
         }
     }
 

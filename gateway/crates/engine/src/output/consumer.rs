@@ -18,12 +18,14 @@ use tokio_util::sync::CancellationToken;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, Rendered, test_frame};
-use super::skips::{SkipCount, SkipCounter};
+use super::skips::{SkipCount, SkipCounter, SkipReason};
 use super::status::OutputStatus;
 use super::target_options::OutputTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, OutputNotifier, Transport};
-use crate::backlog::{Demand, TopicKey, message_id};
+use crate::backlog::{Demand, TopicKey, TopicRegistry, message_id};
 use crate::dead_letters::DeadLetters;
+use crate::losses::{Loss, LossReason};
+use crate::routing_table::RoutingTable;
 
 /// What a user can change about an output.
 pub struct OutputSettings {
@@ -53,6 +55,8 @@ pub struct Output {
     pub(super) active: Mutex<ActiveSettings>,
     pub(super) changed: Notify,
     pub(super) skipped: SkipCounter,
+    pub(super) topics: TopicRegistry,
+    pub(super) routes: Arc<RoutingTable>,
     pub(super) influx_points: InfluxPoints,
     /// Replaced together with the target.
     pub(super) loop_guard: Mutex<Arc<OutputLoopGuard>>,
@@ -171,7 +175,13 @@ impl OutputNotifier for Output {
     }
 
     fn record_skip(&self, id: u64) {
-        self.skipped.record(message_id(id));
+        let reason = self.skipped.record(message_id(id));
+        // Other skips are the purpose of a format. But nobody writes a transform to have its results discarded.
+        if reason.is_some_and(SkipReason::concerns_body) && self.routes.has_uploaded_transforms(&self.topic) {
+            let now_ms = self.topics.wall_ms();
+            let loss = Loss::of_consumer(&self.topic, &self.consumer, LossReason::Skipped, 1, now_ms..=now_ms);
+            self.topics.losses().record(loss);
+        }
     }
 
     fn status_statement(&self) -> Option<Statement> {

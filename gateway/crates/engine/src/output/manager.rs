@@ -46,6 +46,7 @@ use crate::audit;
 use crate::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey, TopicRegistry};
 use crate::consumer::ConsumerKind;
 use crate::dead_letters::{DeadLetterStore, DeadLetters, OwnerKind};
+use crate::routing_table::RoutingTable;
 use crate::writer::{AttachError, WriteError, Writer};
 
 /// Why an output could not be created or edited.
@@ -72,6 +73,8 @@ pub struct OutputManager(Arc<OutputManagerState>);
 struct OutputManagerState {
     services: OutputServices,
     sources: Arc<dyn SourceDirectory>,
+    topics: TopicRegistry,
+    routes: Arc<RoutingTable>,
     dead_letters: DeadLetterStore,
     loops: Arc<LoopDetector>,
     gateway_ids: Arc<GatewayIds>,
@@ -100,6 +103,7 @@ impl OutputManager {
         sources: Arc<dyn SourceDirectory>,
         writer: Writer,
         topics: TopicRegistry,
+        routes: Arc<RoutingTable>,
         bodies: BodyCache,
         clock: Clock,
         stopping: CancellationToken,
@@ -119,6 +123,8 @@ impl OutputManager {
                 links: OnceLock::new(),
             },
             sources,
+            topics: topics.clone(),
+            routes,
             dead_letters: DeadLetterStore::new(
                 OwnerKind::Output,
                 config,
@@ -361,6 +367,8 @@ impl OutputManager {
             active: Mutex::new(ActiveSettings { settings: Arc::new(settings), options: None }),
             changed: Notify::new(),
             skipped: SkipCounter::default(),
+            topics: self.0.topics.clone(),
+            routes: self.0.routes.clone(),
         }
     }
 

@@ -119,17 +119,19 @@ impl SkipCounter {
     }
 
     /// Counts a message. Without a noted reason, it was rendered and the transport has no use for it.
-    pub(super) fn record(&self, message_id: u64) {
+    /// Returns the reason, unless the message has been counted before.
+    pub(super) fn record(&self, message_id: u64) -> Option<SkipReason> {
         let mut state = self.0.lock();
         let noted = state.noted.take().filter(|(id, _)| *id == message_id);
         let reason = noted.map_or(SkipReason::UnsupportedKind, |(_, reason)| reason);
         if message_id <= state.newest_id {
-            return;
+            return None;
         }
         state.newest_id = message_id;
         let entry = state.by_reason.entry(reason).or_insert(SkipCount { reason, count: 0, last_at: None });
         entry.count += 1;
         entry.last_at = Some(Instant::now());
+        Some(reason)
     }
 
     pub(super) fn counts(&self) -> Vec<SkipCount> {

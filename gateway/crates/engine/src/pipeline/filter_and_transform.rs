@@ -11,6 +11,7 @@ use tidegate_plugin::{NewBody, PluginFault, World};
 use super::evaluation::{Evaluation, plugin_index};
 use super::plugin_calls::PluginCalls;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
+use crate::losses::LossReason;
 use crate::subscription_extension::OnFault;
 
 impl PipelineState {
@@ -139,7 +140,7 @@ impl PipelineState {
                 let consumers = self.topics.get(&routed.route.topic).map_or(0, |topic| topic.active_consumer_count());
                 messages_dropped("plugin_fault").increment(consumers as u64);
                 if consumers > 0 {
-                    self.topics.record_plugin_loss(&routed.route.topic, 1);
+                    self.topics.record_queue_loss(&routed.route.topic, LossReason::PluginFault, 1);
                 }
                 RouteOutcome::Dropped
             }

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::backlog::{HeldMetadata, HeldQueueKey, HeldRelease, SetAside, Topic};
 use crate::delivery::decode_held;
+use crate::losses::LossReason;
 use crate::subscription_state::StateTransaction;
 use crate::writer::WriteError;
 
@@ -152,6 +153,7 @@ impl PipelineState {
             let Some((metadata, (message, kind))) = held.zip(decoded) else {
                 tracing::error!(%tenant, topic = %topic.key().name, id, "dropping a corrupt held message; check the disk");
                 messages_dropped(CORRUPT_REASON).increment(consumers);
+                self.topics.record_queue_loss(topic.key(), LossReason::Unreadable, 1);
                 continue;
             };
             let Some(route) = self.routes.get(tenant, metadata.subscription) else {

@@ -101,6 +101,8 @@ pub struct ReplayEvaluator {
     clock_ms: i64,
     earliest_tick_ms: i64,
     ignored_faults: u64,
+    /// The messages of a refill on which a plugin has failed, each with its subscription.
+    set_aside: Vec<(u64, TopicMessage)>,
     /// Declared last, because it must be dropped after the routes.
     _instances: ReplayInstances,
 }
@@ -145,6 +147,7 @@ impl ReplayEvaluator {
             clock_ms: i64::MIN,
             earliest_tick_ms: i64::MIN,
             ignored_faults: 0,
+            set_aside: Vec::new(),
             pipeline,
             _instances: instances,
         })
@@ -191,6 +194,12 @@ impl ReplayEvaluator {
     /// Returns how many faults `onFault` has skipped or passed since the last call.
     pub fn take_ignored_faults(&mut self) -> u64 {
         std::mem::take(&mut self.ignored_faults)
+    }
+
+    /// Returns the messages that a refill has set aside since the last call, each with its subscription. The caller must
+    /// give them their topic.
+    pub fn take_set_aside(&mut self) -> Vec<(u64, TopicMessage)> {
+        std::mem::take(&mut self.set_aside)
     }
 
     /// Runs the next timers, and adds their results to `results`. Returns false if none is due by `until_ms`.
@@ -298,7 +307,13 @@ impl ReplayEvaluator {
         }
         let mut error = None;
         let mut last_held = None;
-        for routed in evaluation.routed {
+        for mut routed in evaluation.routed {
+            if self.purpose == ReplayPurpose::Refill && routed.is_set_aside() {
+                // The refill goes on, so the result of a retry will be late.
+                routed.is_late = true;
+                let held = self.pipeline.build_topic_message(&routed, &evaluation.remembered, &mut None);
+                self.set_aside.extend(held.ok().flatten().map(|message| (routed.route.id, message)));
+            }
             let fault = routed.fault.as_deref().filter(|fault| **fault != PluginFault::Stopped);
             if routed.outcome != RouteOutcome::Held {
                 self.ignored_faults += u64::from(fault.is_some());

@@ -15,7 +15,7 @@ use super::state_joining::StateJoiner;
 use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
 use crate::backlog::{TopicKey, TopicMessage};
 use crate::consumer;
-use crate::losses::{Loss, LossReason};
+use crate::losses::LossReason;
 use crate::writer::{Change, CommitReply, WriteError};
 
 impl PipelineState {
@@ -55,9 +55,7 @@ impl PipelineState {
                     // already happened.
                     Err(WriteError::FrameTooLarge { .. }) if routed.is_notification => {
                         messages_dropped("too_large").increment(1);
-                        let now_ms = self.topics.wall_ms();
-                        let loss = Loss::of_queue(&routed.route.topic, LossReason::TooLarge, 1, now_ms..=now_ms);
-                        self.topics.losses().record(loss);
+                        self.topics.record_queue_loss(&routed.route.topic, LossReason::TooLarge, 1);
                     }
                     Err(error) => topic_messages[routed.request_index] = Err(error),
                 }

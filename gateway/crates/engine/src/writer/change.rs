@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::chain::ChainLink;
 use crate::audit;
-use crate::backlog::{GapStep, QuotaExceeded, ReplayBatch, TopicMessage};
+use crate::backlog::{QuotaExceeded, RefillStep, ReplayBatch, TopicMessage};
 use crate::consumer::JoinError;
 use crate::losses::Loss;
 use crate::store_admission::StoreAdmission;
@@ -58,7 +58,7 @@ pub struct Change {
     /// Messages from history for one consumer. Boxed, because few changes have any.
     pub replayed: Option<Box<ReplayBatch>>,
     /// What a refill does to the gap of that consumer.
-    pub gap_step: Option<Box<GapStep>>,
+    pub refill_step: Option<Box<RefillStep>>,
     /// Set if the measurements have no messages on purpose, so that no refill must send them either.
     pub is_unforwarded: bool,
     /// The messages that the change drops. They count unless it fails, or a full topic rejects it.

@@ -150,7 +150,10 @@ async fn notifications_keep_a_silent_client_connected() {
     let started = Instant::now();
     while started.elapsed() < 2 * IDLE_TIMEOUT {
         advance(PING_INTERVAL * 3 / 4).await;
+        // The writer has its own runtime, so a paused clock would jump ahead while it commits.
+        resume();
         backlog.append().await;
+        pause();
         // Read the bytes, because the WebSocket client would answer the first ping.
         loop {
             let [opcode, length] = client.get_mut().read_u16().await.unwrap().to_be_bytes();

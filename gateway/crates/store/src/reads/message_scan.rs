@@ -19,7 +19,8 @@ const MIN_BLOCK_IDS: u64 = (BATCH_ROWS * QUEUED_BATCHES) as u64;
 /// An old message can be billions of ids before the next one. The blocks are then wider.
 const MAX_BLOCKS: u64 = 4096;
 
-/// Fetching a column costs more than computing one, so the last column holds four fields.
+/// Fetching a column costs more than computing one, so the last column has the slot in its lowest 16 bits, then
+/// `has_record`, `is_command` and the length. The test for a command mirrors `notification_frame::is_command`.
 const SELECT_BLOCK: &str = "
     SELECT id, topic, ts, (length(body) << 18) | slot | CASE WHEN record IS NOT NULL THEN 1 << 16
         WHEN substr(body, instr(substr(body, 2, 256), x'2f') + 1, 12) = CAST('/operations/' AS BLOB) THEN 1 << 17

@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 98] = [
+pub(super) const TABLES: [TableSpec; 100] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -242,11 +242,16 @@ pub(super) const TABLES: [TableSpec; 98] = [
         recognizes: |values| starts_with(&values[0], "{\"broker\":"),
         ..table("home_assistant_topics", "announcements to Home Assistant", "json_valid(topics)")
     },
+    table("kept_account", "accounts of removed tenants", "account_id >= 0"),
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
     TableSpec {
         advice: "Replay the period of the outage to the consumers and outputs that were catching up.",
         ..table("history_gap", "gaps to refill from history", "json_valid(records)")
+    },
+    TableSpec {
+        advice: "Replay the period in which a plugin has failed to the consumers and outputs behind it.",
+        ..table("held_gap", "records of held messages", "json_valid(records)")
     },
     TableSpec {
         recognizes: |values| starts_with(&values[1], "{\"kind\":"),

@@ -58,15 +58,6 @@ impl SkippedMessages {
 /// nobody writes a transform in order to have its results discarded.
 pub(crate) fn problem_age(app: &AdminState, output: &Output, skips: &SkipCount) -> Option<Duration> {
     let age = skips.last_at?.elapsed();
-    (skips.reason.concerns_body() && age < REFUSAL_WARNING_PERIOD && has_uploaded_transforms(app, output))
+    (skips.reason.concerns_body() && age < REFUSAL_WARNING_PERIOD && app.routes.has_uploaded_transforms(&output.topic))
         .then_some(age)
-}
-
-/// Built-in plugins do not count: `fragmentsToCopy` is meant to remove values, and the others pass on a message that
-/// has none.
-fn has_uploaded_transforms(app: &AdminState, output: &Output) -> bool {
-    let routes = app.routes.list(&output.topic.tenant);
-    let feeding = routes.iter().filter(|route| route.topic == output.topic);
-    let mut transforms = feeding.flat_map(|route| &route.extension.transforms);
-    transforms.any(|transform| transform.version.is_some())
 }

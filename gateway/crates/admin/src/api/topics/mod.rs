@@ -188,8 +188,13 @@ pub(crate) async fn store_settings(
         let message = format!("A tenant may have settings for at most {limit} topics (limits.topics_per_tenant).");
         return Err(ApiError::unprocessable(message));
     }
-    audit_change("queue", &key.name, app.topics.topic_settings(key), settings);
-    Ok(app.writer.set_topic_settings(key.clone(), settings).await?)
+    let before = app.topics.topic_settings(key);
+    audit_change("queue", &key.name, before, settings);
+    app.writer.set_topic_settings(key.clone(), settings).await?;
+    if before.origin != settings.origin && app.routes.has_route_to(key) {
+        tidegate_core::subscriptions::queues::keep_from_now(app, key).await?;
+    }
+    Ok(())
 }
 
 fn describe_delete() -> Operation {

@@ -37,13 +37,14 @@ impl Ledger {
             oldest = oldest.min(first);
             if log.policy.ttl_seconds.is_none() {
                 drop(log);
-                self.expire_commands(staged, &topic);
+                self.expire_commands(staged, &topic, self.topics.command_ttl_ms());
                 continue;
             }
             let end = self.topics.times().first_id_after(end_ms);
             let expired = log.expiring_ids().take_while(|id| *id < end).take(budget);
             let last_expired = (1..).zip(expired).last();
             let expires_held = log.policy.expires_held;
+            let ttl_ms = log.policy.ttl_ms();
             drop(log);
             if let Some((count, last_id)) = last_expired {
                 budget -= count;
@@ -53,6 +54,8 @@ impl Ledger {
                 if expires_held {
                     update.held_expired_below = update.expired_below;
                 }
+            } else if !expires_held {
+                self.expire_commands(staged, &topic, ttl_ms);
             }
         }
         // If the budget ran out, the next commit continues the sweep.

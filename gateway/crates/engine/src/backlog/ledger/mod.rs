@@ -17,7 +17,7 @@ use tidegate_base::notification_frame::is_command;
 use tidegate_store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
 
 use super::backlog_clock::BacklogTimeCheckpoint;
-use super::bypass::BypassUpdate;
+use super::bypass_update::BypassUpdate;
 use super::held_messages::HeldEntry;
 use super::missed_messages::MissReason;
 use super::paged_list::PagedList;
@@ -25,7 +25,8 @@ use super::quota_enforcement::{ReclaimError, StageError};
 use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
 use super::topic::Topic;
-use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, TopicLog, body_len};
+use super::topic_entry::{TopicEntry, Volume, body_len};
+use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicLog};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::{SettingsScope, TopicSettings};
 use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
@@ -223,13 +224,19 @@ impl Ledger {
     ) {
         let has_consumers = staged.has_active_consumers(&topic);
         let arrival_ms = staged.wall_ms;
+        let id = self.next_id + staged.appended.len() as u64;
+        let is_commit_full = staged.appended_bytes > self.shared_quota.commit_limit;
         let update = staged.topic_update(&topic);
-        let record = record.filter(|_| held.is_none()).and_then(|record| update.records.add(record, arrival_ms));
+        let record = record.filter(|_| held.is_none());
+        if let Some(record) = record.filter(|_| is_commit_full) {
+            update.records.open_bypasses_if_unread(record, id);
+        }
+        let record = record.and_then(|record| update.records.add(record, arrival_ms));
         // Parked consumers miss a held message only when it is released.
         update.messages += u64::from(held.is_none() || !has_consumers);
         if has_consumers && !(record.is_some() && update.records.is_bypassed_by_all) {
             update.bytes += body.len() as u64;
-            let id = self.next_id + staged.appended.len() as u64;
+            staged.appended_bytes += body.len() as u64;
             let held_json = held.map(HeldMetadata::to_json);
             staged.transaction.messages.push(MessageRow {
                 id,
@@ -290,10 +297,8 @@ impl Ledger {
         for topic in std::mem::take(&mut self.shared_quota.oversized) {
             self.check_fill(&topic);
             let plan = quota_enforcement::plan_reclaim(&topic.log(), staged.topic_updates.get(&topic.id), 0);
-            let Ok(plan) = plan else { continue };
-            if plan != ReclaimPlan::default() {
-                staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
-            }
+            let Some(plan) = plan.ok().filter(|plan| *plan != ReclaimPlan::default()) else { continue };
+            staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
             self.is_shrinking = true;
             self.shared_quota.make_due();
         }
@@ -304,7 +309,7 @@ impl Ledger {
         let after_appended = self.next_id + staged.appended.len() as u64;
         staged.seal_bypasses(&self.topics, after_appended, self.newest_record_after(staged));
         staged.seal(&self.topics, after_appended);
-        staged.transaction.statements.extend(staged.names_next_id.then(|| id_watermark_statement(after_appended)));
+        staged.transaction.statements.extend(staged.must_store_next_id.then(|| id_watermark_statement(after_appended)));
         staged.transaction.statements.extend(staged.gap_id.map(|id| id_watermark_statement(id + 1)));
         let mut next_id = self.next_id + staged.id_count();
         for batch in &staged.replay_batches {
@@ -446,12 +451,12 @@ fn append_to_topics(appended: &[AppendedMessage]) {
 /// Returns the id of the newest message that is not held.
 fn append_to_log(log: &mut TopicLog, messages: &[AppendedMessage], now: Instant) -> Option<u64> {
     let active = log.consumers.len() - log.parked_count;
-    let refillable_bytes: u64 =
-        messages.iter().filter(|message| message.is_refillable).map(|message| message.body.len() as u64).sum();
+    let refillable = messages.iter().filter(|message| message.is_refillable);
+    let refillable = Volume::of(refillable.map(|message| body_len(&message.body)));
     let mut bypassing = 0;
-    if refillable_bytes > 0 {
+    if refillable.messages > 0 {
         for consumer in log.consumers.values_mut().filter(|consumer| !consumer.parked && consumer.bypass.is_open()) {
-            consumer.done_bytes += refillable_bytes;
+            consumer.done += refillable;
             bypassing += 1;
         }
     }

@@ -18,8 +18,9 @@ use crate::backlog::history_gap::{GapKind, HistoryGap};
 use crate::backlog::paged_list::{PageFile, PagedList};
 use crate::backlog::shared_quota::SharedQuota;
 use crate::backlog::topic::Topic;
+use crate::backlog::topic_entry::{TopicEntry, Volume};
 use crate::backlog::topic_key::TopicKey;
-use crate::backlog::topic_log::TopicEntry;
+use crate::backlog::topic_log::TopicLog;
 use crate::backlog::topic_registry::TopicRegistry;
 use crate::backlog::topic_settings::{SettingsRegistry, TopicPolicy};
 use crate::backlog::{BodyCache, gap_messages};
@@ -123,7 +124,8 @@ async fn load_consumers(
         consumer.stats.last_ack_ms = row.try_get(5)?;
         consumer.parked = row.try_get(6)?;
         if let Some(json) = row.try_get::<Option<&str>, _>(7)? {
-            consumer.bypass = serde_json::from_str(json).map_err(|error| StoreError::Database(error.into()))?;
+            // If the column is damaged, the consumer's gap opens the bypass again.
+            consumer.bypass = serde_json::from_str(json).unwrap_or_default();
             consumer.wants_refill = consumer.bypass.is_open();
         }
         log.parked_count += usize::from(consumer.parked);
@@ -137,7 +139,7 @@ async fn load_consumers(
     Ok(next_id_floor)
 }
 
-/// Loads what the consumers have to get from history.
+/// Loads what the consumers have to get from history, and the number of held messages that wait there.
 async fn load_history_gaps(
     write_connection: &mut WriteConnection,
     topics: &FastHashMap<i64, Arc<Topic>>,
@@ -146,17 +148,29 @@ async fn load_history_gaps(
                FROM history_gap JOIN consumer ON consumer.id = history_gap.consumer GROUP BY consumer, kind";
     let rows: Vec<(i64, String, u64, String, u64, i64, i64)> =
         sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
+    let sql = "SELECT ifnull(max(id), 0) + 1 FROM msg";
+    let unused_id: u64 = sqlx::query_scalar(sql).fetch_one(write_connection.connection()).await?;
     for (topic, name, id, kind, messages, first_ms, last_ms) in rows {
         let Some(topic) = topics.get(&topic) else { continue };
         let is_queue = kind == GapKind::Queue.as_str();
         let growing =
             if is_queue { GapKind::Queue.load(write_connection.connection(), id, 0..=0, 1).await? } else { None };
-        let mut log = topic.log();
-        let Some(consumer) = log.consumers.get_mut(&*name) else { continue };
+        let TopicLog { consumers, entries, .. } = &mut *topic.log();
+        let Some(consumer) = consumers.get_mut(&*name) else { continue };
         consumer.wants_refill = true;
         if is_queue {
+            if !consumer.bypass.is_open() {
+                consumer.bypass.open_at(unused_id, entries);
+            }
             consumer.bypass.growing = growing.map(|(gap, _)| gap).unwrap_or_default();
             consumer.bypass.remaining = HistoryGap { messages, arrivals: first_ms..=last_ms, ..HistoryGap::default() };
+        }
+    }
+    let sql = "SELECT topic, subscription, sum(messages) FROM held_gap GROUP BY topic, subscription";
+    let rows: Vec<(i64, u64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
+    for (topic, subscription, messages) in rows {
+        if let Some(topic) = topics.get(&topic) {
+            topic.count_held_in_history(subscription, messages);
         }
     }
     Ok(())
@@ -185,7 +199,7 @@ async fn load_messages(
                 if consumer.needs(&entry) {
                     refs += 1;
                 } else {
-                    consumer.done_bytes += u64::from(len);
+                    consumer.done += Volume::of([len]);
                 }
             }
             log.push(entry.with_refs(refs));

@@ -10,13 +10,14 @@ use tidegate_base::message::RecordRef;
 use tidegate_store::{StoreError, WriteConnection};
 
 use super::Ledger;
-use crate::backlog::bypass::BypassUpdate;
+use crate::backlog::bypass_update::BypassUpdate;
 use crate::backlog::consumer_state::ConsumerState;
 use crate::backlog::history_gap::HistoryGap;
 use crate::backlog::quota_enforcement::plan_eviction;
 use crate::backlog::staged_batch::StagedBatch;
 use crate::backlog::topic::Topic;
-use crate::backlog::topic_log::{TopicEntry, TopicLog};
+use crate::backlog::topic_entry::TopicEntry;
+use crate::backlog::topic_log::TopicLog;
 use crate::backlog::topic_settings::OnFull;
 use crate::consumer::ConsumerGroup;
 
@@ -27,7 +28,8 @@ const MAX_SLACK_BYTES: u64 = 256 << 10;
 const MAX_MESSAGES_PER_COMMIT: usize = 4096;
 /// How many further messages are read to find one that does not share its record with the message before it.
 const SPARE_MESSAGES: usize = 256;
-/// Refillable messages that are older than one that the consumer has been sent cannot move. They may exceed the quota by this much.
+/// Refillable messages may exceed the quota by this much. Those that are older than one that the consumer has been sent
+/// cannot move, and held ones leave only once a second.
 const MAX_TOLERATED_BYTES: u64 = 16 << 20;
 
 /// The newest messages of one consumer that could move into its gap.
@@ -66,6 +68,7 @@ impl Ledger {
             self.roll_back(staged);
             return Ok(None);
         }
+        self.shared_quota.make_due();
         self.finish_batch(&mut staged);
         Ok(Some(staged))
     }
@@ -98,9 +101,9 @@ impl Ledger {
         }
         let plan = {
             let log = topic.log();
-            let tolerated = log.refillable_bytes.min(MAX_TOLERATED_BYTES);
-            let excess = excess_bytes(&log).filter(|_| log.bytes > log.quota_bytes() + tolerated);
-            excess.and_then(|excess| plan_eviction(&log, 0, (excess - tolerated).min(log.bytes)))
+            let tolerated = (log.refillable_bytes + log.held.refillable_bytes()).min(MAX_TOLERATED_BYTES);
+            let excess = log.bytes.saturating_sub(log.quota_bytes() + tolerated);
+            (excess > 0).then(|| plan_eviction(&log, 0, excess)).flatten()
         };
         let Some(plan) = plan else { return Ok(0) };
         let count = topic.log().stored_messages().take_while(|(id, _)| *id < plan.evict_below).count();
@@ -142,7 +145,7 @@ impl Ledger {
         bypass.add(&gap, consumer.id.cast_unsigned(), &mut staged.transaction.statements);
         staged.transaction.statements.push(bypass.save_statement(consumer.id));
         staged.transaction.freed.extend(moved.iter().filter(|entry| entry.refs() == 1).map(|entry| entry.id));
-        staged.names_next_id = true;
+        staged.must_store_next_id = true;
         let moved = moved.into_iter().map(|entry| entry.id).collect();
         staged
             .bypass_updates
@@ -162,7 +165,7 @@ fn excess_bytes(log: &TopicLog) -> Option<u64> {
 fn reserve_movable(log: &mut TopicLog, budget: usize) -> Option<MovableMessages> {
     let excess = excess_bytes(log).filter(|_| log.refillable_bytes > 0)?;
     let mut consumers: Vec<_> = log.consumers.iter().collect();
-    consumers.sort_unstable_by_key(|(name, consumer)| (consumer.done_bytes, Reverse(*name)));
+    consumers.sort_unstable_by_key(|(name, consumer)| (consumer.done.bytes, Reverse(*name)));
     let movable = consumers.into_iter().find_map(|(name, consumer)| {
         let mut newest_first = movable_entries(log, consumer);
         let mut entries = Vec::new();

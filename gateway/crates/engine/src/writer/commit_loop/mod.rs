@@ -374,7 +374,7 @@ impl CommitLoop {
                     staged.mark_deferred(messages_before, since.into_std());
                 }
                 staged.replay_batches.extend(change.replayed.as_deref().cloned());
-                staged.gap_steps.extend(change.gap_step.as_deref().cloned());
+                staged.refill_steps.extend(change.refill_step.as_deref().cloned());
                 if let Some(last) = change.measurements.last().filter(|_| change.is_unforwarded) {
                     self.ledger.skip_records(staged, &last.tenant, last.id);
                 }

@@ -101,8 +101,16 @@ impl SiteLink {
         let app = &self.app;
         let Some(receiver) = self.receiver() else { return Ok(()) };
         tracing::info!(id = self.output, "the central gateway lacks data; sending it from history");
-        let delay_ms = ReplaySubject::of_topic(app, receiver.topic()).processor_delay_ms();
-        let from_ms = from_ms - ARRIVAL_MARGIN_MS - delay_ms;
+        let subject = ReplaySubject::of_topic(app, receiver.topic());
+        let from_ms = from_ms - ARRIVAL_MARGIN_MS - subject.processor_delay_ms();
+        let mut replaced = 0;
+        if let Some(HistoryGap { arrivals, .. }) = &dropped {
+            let counting = subject.count_history(app, ALL_TIMES.start..arrivals.end() + ARRIVAL_MARGIN_MS);
+            let (records, oldest_ms) = counting.await.map_err(local_failure)?;
+            // If retention has deleted a part of the period, only the remaining records replace messages.
+            let is_complete = oldest_ms.is_some_and(|oldest_ms| oldest_ms <= arrivals.start() + ARRIVAL_MARGIN_MS);
+            replaced = if is_complete { u64::MAX } else { records };
+        }
         self.send_ended_alarms(from_ms).await?;
         let waiting_id = receiver.next_waiting_id();
         let last_record = self.last_delivered_record(waiting_id).await.map_err(local_failure)?;
@@ -120,7 +128,7 @@ impl SiteLink {
             .enter(app.writer.commit_bookkeeping(statements))
             .await
             .map_err(local_failure)?;
-        app.topics.losses().retract_drops(receiver.topic(), &receiver.name);
+        app.topics.losses().retract_drops(receiver.topic(), &receiver.name, replaced);
         self.first_id_after_repair.store(self.confirmed_id(&receiver) + 1, Ordering::Relaxed);
         receiver.request_refill(&app.topics);
         Ok(())
@@ -159,7 +167,7 @@ impl SiteLink {
             let dropped = self.queue().map_or(0, |queue| queue.dropped_count());
             if dropped != seen && self.epoch.borrow().is_some() {
                 match self.compare_if_needed().await {
-                    Ok(compared) => seen = if self.client.can_compare() { compared.dropped } else { dropped },
+                    Ok(compared) => seen = compared.dropped,
                     // The poll shows why the link fails.
                     Err(_) => sleep(self.heartbeat()).await,
                 }

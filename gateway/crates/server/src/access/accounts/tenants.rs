@@ -57,21 +57,19 @@ pub async fn pending_tenant_cleanups(store: &SqlitePool) -> Result<Vec<RemovedTe
 
 /// Remembers the users that a tenant has at its removal, because only their consumer tokens stay valid.
 fn keep_accounts_statement(tenant: &Tenant) -> Statement {
-    let sql = "INSERT OR IGNORE INTO meta(k, v)
-               SELECT 'kept_account:' || tenant || ':' || account_id, account_id FROM user
-               WHERE tenant = ? AND NOT mqtt_only";
+    let sql = "INSERT INTO kept_account SELECT tenant, account_id FROM user WHERE tenant = ? AND NOT mqtt_only";
     Statement { sql, values: vec![Value::Text(tenant.to_string())] }
 }
 
 fn forget_accounts_statement(tenant: &Tenant) -> Statement {
-    Statement { sql: "DELETE FROM meta WHERE k GLOB ?", values: vec![Value::Text(format!("kept_account:{tenant}:*"))] }
+    Statement { sql: "DELETE FROM kept_account WHERE tenant = ?", values: vec![Value::Text(tenant.to_string())] }
 }
 
 /// The accounts that the removed tenants had at their removal.
 pub(super) async fn load_kept_accounts(store: &SqlitePool) -> sqlx::Result<Vec<(Tenant, AccountId)>> {
-    let query = sqlx::query_as("SELECT k, v FROM meta WHERE k GLOB 'kept_account:*'");
+    let query = sqlx::query_as("SELECT tenant, account_id FROM kept_account");
     let rows: Vec<(String, i64)> = query.fetch_all(store).await?;
-    Ok(rows.iter().filter_map(|(key, id)| Some((key.split(':').nth(1)?.into(), AccountId(*id)))).collect())
+    Ok(rows.iter().map(|(tenant, id)| (tenant.as_str().into(), AccountId(*id))).collect())
 }
 
 impl RemovedTenant {
