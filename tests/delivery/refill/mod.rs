@@ -221,7 +221,12 @@ async fn held_messages_that_do_not_fit_wait_in_history_and_displace_no_alarm() {
         let mut gateway = Gateway::start().await;
         let (pump, valve) = (named_device(&gateway, "pump").await, named_device(&gateway, "valve").await);
         subscribe(&gateway, &format!("--apis measurements,alarms --on-fault {on_fault}")).await;
-        change_filter(&gateway, "export default ({ values }) => { if ('level' in values) throw 'no'; return true }");
+        let failing = "export default ({ values }) => { if ('level' in values) throw 'no'; return true }";
+        fs::write(gateway.path("check.js"), failing).unwrap();
+        succeed(
+            &gateway,
+            r#"subscription update hot --filter threshold={"value":"level","above":-1} --filter check.js"#,
+        );
         gateway.post("/alarm/alarms", &alarm(&valve, "fire", "MAJOR")).await.expect(201);
         post_levels(&gateway, &pump, 0..60).await;
         let has_shrunk = async || (select_number(&gateway, "SELECT count(*) FROM msg").await < 12).then_some(());
@@ -231,8 +236,9 @@ async fn held_messages_that_do_not_fit_wait_in_history_and_displace_no_alarm() {
 
         let mut client = connect(&gateway, "hot", "").await;
         assert_eq!(receive(&mut client).await["api"], "alarms");
-        change_filter(&gateway, "export default () => true");
-        expect_unordered(&mut client, 0..60).await;
+        // It takes the position of the filter that the messages have passed, and they must not skip it.
+        change_filter(&gateway, "export default ({ values }) => values.level >= 5");
+        expect_unordered(&mut client, 5..60).await;
         expect_nothing_more(&gateway, &mut client, &pump).await;
         assert_eq!(losses(&gateway).await, json!([]));
     }

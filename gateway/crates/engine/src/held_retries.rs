@@ -100,7 +100,6 @@ impl HeldRetrier {
 
     /// Moves the held messages that a topic has too many of into history, or else drops them.
     async fn remove_excess(&self, topic: &Arc<Topic>) -> Result<(), WriteError> {
-        let without_results = |ids: &[u64]| ids.iter().copied().map(HeldRelease::without_result).collect();
         // With an end, so that a flood of one topic does not stop the retries of the others.
         for _ in 0..MAX_EXCESS_BATCHES {
             match topic.excess_held() {
@@ -110,11 +109,11 @@ impl HeldRetrier {
                     let messages =
                         Vec::from_iter(read.into_iter().filter_map(|(_, body, held)| Some((body.len(), held?))));
                     let statements = topic.held_gap_statements(subscription, &messages);
-                    self.writer.release_with(topic.clone(), without_results(&ids), statements, None).await?;
+                    self.writer.replace_held(topic.clone(), &ids, statements).await?;
                     topic.count_held_in_history(subscription, messages.len().cast_signed() as i64);
                 }
                 Some(ExcessHeld::Lost(ids)) => {
-                    self.writer.release(topic.clone(), without_results(&ids)).await?;
+                    self.writer.replace_held(topic.clone(), &ids, Vec::new()).await?;
                     messages_dropped("plugin_fault").increment((ids.len() * topic.active_consumer_count()) as u64);
                     self.topics.record_queue_loss(topic.key(), LossReason::PluginFault, ids.len() as u64);
                 }

@@ -71,7 +71,8 @@ async fn restore_oldest(app: &Arc<App>, base_url: &str, topic: &Arc<Topic>, id: 
     let selector = subject.selector(app);
     let mut messages = Vec::new();
     for message in run_at_low_priority(app, reading).await?? {
-        let selected = selector(&message, &|_, _| false)?;
+        // A message whose subscriptions cannot be determined counts as lacking.
+        let selected = selector(&message, &|_, _| false).unwrap_or_default();
         messages.extend(selected.into_iter().map(|(_, kind)| held.hold_again(&app.topics, route, &message, kind)));
     }
     let lacking = held.gap.messages.saturating_sub(messages.len() as u64);

@@ -8,6 +8,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::{ReplayedMessage, TopicMessage};
 use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator, ReplayPurpose, ReplayResult};
+use tidegate_engine::writer::WriteError;
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{StoreError, damaged_chunks};
@@ -256,7 +257,9 @@ impl Replay {
             }
         }
         match outcome {
-            Err(EvaluationError::ResultsTooLarge) => Ok(()),
+            Err(EvaluationError::ResultsTooLarge | EvaluationError::Pipeline(WriteError::SelectionFailed { .. })) => {
+                Ok(())
+            }
             Err(EvaluationError::Fault { fault, .. }) if fault.is_from_call() => Ok(()),
             outcome => outcome.map_err(|error| self.describe(error)),
         }

@@ -33,6 +33,11 @@ impl Topic {
         self.log().held.ids_in(queue, id + 1).next().is_some()
     }
 
+    pub(crate) fn holds_all(&self, mut ids: impl Iterator<Item = u64>) -> bool {
+        let log = self.log();
+        ids.all(|id| log.held.get(id).is_some())
+    }
+
     pub(crate) fn has_held_alarm(&self, queue: HeldQueueKey) -> bool {
         let held = &self.log().held;
         held.ids_in(queue, 0).filter_map(|id| held.get(id)).any(|entry| entry.state.is_alarm)

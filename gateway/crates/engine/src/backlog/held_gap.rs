@@ -56,8 +56,11 @@ impl Topic {
     pub(crate) fn excess_held(&self) -> Option<ExcessHeld> {
         let log = self.log();
         let is_too_many = log.policy.origin == QueueOrigin::Tidegate && log.held.count() > MAX_HELD;
-        let is_too_large = log.policy.on_full == OnFull::Refill && log.bytes > log.quota_bytes();
-        if !(is_too_many || is_too_large && log.held.refillable_bytes() > 0) {
+        // A few messages are often held only for a moment, and would return late.
+        let is_too_large = log.policy.on_full == OnFull::Refill
+            && log.bytes > log.quota_bytes()
+            && log.held.refillable_bytes() > (log.quota_bytes() / 16).min(MAX_ROW_BYTES);
+        if !is_too_many && !is_too_large {
             return None;
         }
         let is_refillable = |entry: &&HeldEntry| {
@@ -130,7 +133,8 @@ impl Topic {
     #[must_use]
     pub fn has_space_for(&self, gap: &HeldGap) -> bool {
         let log = self.log();
-        log.messages == 0 || (log.held.count() <= MAX_HELD / 2 && log.bytes + gap.bytes <= log.quota_bytes() / 4 * 3)
+        log.messages == 0
+            || (log.held.count() <= MAX_HELD / 10 * 9 && log.bytes + gap.bytes <= log.quota_bytes() / 4 * 3)
     }
 }
 

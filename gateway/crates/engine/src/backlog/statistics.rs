@@ -137,12 +137,12 @@ impl TopicRegistry {
     }
 
     fn collect_held_statistics(&self, log: &TopicLog, subscription: u64, now_ms: i64) -> HeldStatistics {
+        let in_history = log.held_in_history.get(&subscription).copied().unwrap_or(0);
         let Some(&HeldTotals { messages, bytes, oldest }) = log.held.totals_by_subscription().get(&subscription) else {
-            return HeldStatistics::default();
+            return HeldStatistics { messages: in_history, set_aside: in_history, ..HeldStatistics::default() };
         };
         let created_ms = self.times().time_of(oldest);
         let oldest_age_ms = created_ms.map(|ms| u64::try_from(now_ms - ms).unwrap_or_default());
-        let in_history = log.held_in_history.get(&subscription).copied().unwrap_or(0);
         let set_aside = log.held.set_aside_count(subscription, None) + in_history;
         HeldStatistics { messages: messages + in_history, set_aside, bytes, oldest_age_ms }
     }
@@ -200,6 +200,7 @@ impl TopicRegistry {
                 .held
                 .totals_by_subscription()
                 .keys()
+                .chain(log.held_in_history.keys())
                 .map(|id| (*id, self.collect_held_statistics(&log, *id, now_ms)))
                 .collect(),
             appended: log.appended.total,

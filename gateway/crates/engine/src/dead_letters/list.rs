@@ -241,11 +241,10 @@ impl DeadLetters {
     pub(crate) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
         let mut overflow = self.change_lock.lock().await;
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
-        let evicted = self.entries_to_evict(message_id, frame.len() as u64);
-        if evicted.iter().any(|id| *id >= last_delivered) {
+        let Some(evicted) = self.entries_to_evict(message_id, frame.len() as u64, last_delivered) else {
             self.index.lock().is_full = true;
             return Err(SetAsideError::Full);
-        }
+        };
         let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
         let record = self.read_record(message_id).await?;
         statements.push(Statement {
@@ -315,24 +314,24 @@ impl DeadLetters {
         Ok(rows.into_iter().map(to_letter).collect())
     }
 
-    /// The entries that must go to make space for a message: the oldest, but first those that history can give back. An
-    /// empty list takes a message of any size.
-    fn entries_to_evict(&self, message_id: u64, new_bytes: u64) -> Vec<u64> {
+    /// The entries that must go to make space for a message: the oldest, but first those that history can give back.
+    /// `None` if those below the id `last_delivered` are not enough. An empty list takes a message of any size.
+    fn entries_to_evict(&self, message_id: u64, new_bytes: u64, last_delivered: u64) -> Option<Vec<u64>> {
         let index = self.index.lock();
         let others = index.entries.iter().filter(|(id, _)| **id != message_id);
         let mut count = others.clone().count() + 1;
         let mut bytes = others.clone().map(|(_, entry)| entry.bytes).sum::<u64>() + new_bytes;
-        let refillable = others.clone().filter(|(_, entry)| entry.is_refillable);
+        let older = others.take_while(|(id, _)| **id < last_delivered);
+        let refillable = older.clone().filter(|(_, entry)| entry.is_refillable);
+        let mut candidates = refillable.chain(older.filter(|(_, entry)| !entry.is_refillable));
         let mut evicted = Vec::new();
-        for (id, entry) in refillable.chain(others.filter(|(_, entry)| !entry.is_refillable)) {
-            if count <= self.store.max_count && bytes <= self.store.max_bytes {
-                break;
-            }
+        while count > 1 && (count > self.store.max_count || bytes > self.store.max_bytes) {
+            let (id, entry) = candidates.next()?;
             count -= 1;
             bytes -= entry.bytes;
             evicted.push(*id);
         }
-        evicted
+        Some(evicted)
     }
 
     /// Returns up to `limit` entries, oldest first.

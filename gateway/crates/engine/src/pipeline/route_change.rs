@@ -166,8 +166,8 @@ fn step_after_stateful(passed: &[PluginInstance], new: &[PluginInstance]) -> usi
     positions.max().map_or(0, |position| position + 1)
 }
 
-/// Returns the statement that updates the steps of the subscription's held messages, unless they all stay the same.
-fn renumber_held_messages(old: &SubscriptionRoute, new: &SubscriptionRoute) -> Option<Statement> {
+/// Returns the statements that update the steps of the subscription's held messages, unless they all stay the same.
+fn renumber_held_messages(old: &SubscriptionRoute, new: &SubscriptionRoute) -> Vec<Statement> {
     let old_chain = (old.implicit_filters, &old.extension.filters[..]);
     let new_chain = (new.implicit_filters, &new.extension.filters[..]);
     let steps: Vec<usize> = (0..=old.filters.len())
@@ -175,11 +175,16 @@ fn renumber_held_messages(old: &SubscriptionRoute, new: &SubscriptionRoute) -> O
             resume_step(step, old_chain, new_chain).max(step_after_stateful(&old.filters[..step], &new.filters))
         })
         .collect();
-    steps.iter().enumerate().any(|(before, after)| before != *after).then(|| Statement {
-        sql: "UPDATE msg INDEXED BY msg_held SET held = json_set(held, '$.step', ?2 ->> (held ->> 'step'))
-              WHERE held IS NOT NULL AND held ->> 'subscription' = ?1 AND ?2 ->> (held ->> 'step') <> held ->> 'step'",
-        values: vec![Value::Int(new.id.cast_signed()), Value::Text(serde_json::json!(steps).to_string())],
-    })
+    if steps.iter().enumerate().all(|(before, after)| before == *after) {
+        return Vec::new();
+    }
+    let values = vec![Value::Int(new.id.cast_signed()), Value::Text(serde_json::json!(steps).to_string())];
+    let updates = [
+        "UPDATE msg INDEXED BY msg_held SET held = json_set(held, '$.step', ?2 ->> (held ->> 'step'))
+         WHERE held IS NOT NULL AND held ->> 'subscription' = ?1 AND ?2 ->> (held ->> 'step') <> held ->> 'step'",
+        "UPDATE held_gap SET step = ?2 ->> step WHERE subscription = ?1 AND ?2 ->> step <> step",
+    ];
+    updates.map(|sql| Statement { sql, values: values.clone() }).into()
 }
 
 #[cfg(test)]

@@ -141,6 +141,8 @@ enum WriterCommand {
         releases: Vec<HeldRelease>,
         statements: Vec<Statement>,
         states: Option<StateTransaction>,
+        /// Whether the command fails if one of the messages is no longer held.
+        needs_all: bool,
         reply: CommitReply,
     },
     ManageSpace {
@@ -409,7 +411,22 @@ impl Writer {
         states: Option<StateTransaction>,
     ) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, states, reply }).await;
+        let command = WriterCommand::Release { topic, releases, statements, states, needs_all: false, reply };
+        let _ = self.commands.send(command).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Replaces held messages with the rows of `statements`. Fails if one of them has been released meanwhile.
+    pub(crate) async fn replace_held(
+        &self,
+        topic: Arc<Topic>,
+        ids: &[u64],
+        statements: Vec<Statement>,
+    ) -> Result<(), WriteError> {
+        let (reply, result) = oneshot::channel();
+        let releases = ids.iter().copied().map(HeldRelease::without_result).collect();
+        let command = WriterCommand::Release { topic, releases, statements, states: None, needs_all: true, reply };
+        let _ = self.commands.send(command).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 

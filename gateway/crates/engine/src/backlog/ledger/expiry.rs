@@ -41,10 +41,17 @@ impl Ledger {
                 continue;
             }
             let end = self.topics.times().first_id_after(end_ms);
+            let mut due_commands = log.commands.iter().take_while(|id| **id < end);
+            if !log.policy.expires_held && due_commands.any(|id| log.held.get(*id).is_some()) {
+                let ttl_ms = log.policy.ttl_ms();
+                drop(log);
+                // The other messages expire in the next sweep.
+                self.expire_commands(staged, &topic, ttl_ms);
+                continue;
+            }
             let expired = log.expiring_ids().take_while(|id| *id < end).take(budget);
             let last_expired = (1..).zip(expired).last();
             let expires_held = log.policy.expires_held;
-            let ttl_ms = log.policy.ttl_ms();
             drop(log);
             if let Some((count, last_id)) = last_expired {
                 budget -= count;
@@ -54,8 +61,6 @@ impl Ledger {
                 if expires_held {
                     update.held_expired_below = update.expired_below;
                 }
-            } else if !expires_held {
-                self.expire_commands(staged, &topic, ttl_ms);
             }
         }
         // If the budget ran out, the next commit continues the sweep.

@@ -101,7 +101,12 @@ impl CommitLoop {
                         .await;
                     let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::Release { topic, releases, statements, states, reply }) => {
+                Some(WriterCommand::Release { topic, releases, needs_all: true, reply, .. })
+                    if !topic.holds_all(releases.iter().map(|release| release.id)) =>
+                {
+                    let _ = reply.send(Err(WriteError::Failed));
+                }
+                Some(WriterCommand::Release { topic, releases, statements, states, reply, .. }) => {
                     let mut staged = self.ledger.release(&topic, releases);
                     staged.transaction.statements.extend(statements);
                     fault_points::point("release-staged");
