@@ -81,14 +81,18 @@ impl Consumer {
 
     /// Waits for the next message of the JSON protocol. The error is the reason in the gateway's close frame.
     pub(crate) async fn next_json(&mut self) -> Result<Value, String> {
-        loop {
-            match with_timeout("the next message", self.socket.next()).await {
-                Some(Ok(Message::Text(text))) => return Ok(serde_json::from_str(&text).unwrap()),
-                Some(Ok(Message::Close(Some(frame)))) => return Err(frame.reason.to_string()),
-                Some(Ok(_)) => {}
-                Some(Err(_)) | None => return Err("the connection was lost".to_owned()),
+        // One timeout for all frames, because the gateway keeps sending pings.
+        with_timeout("the next message", async {
+            loop {
+                match self.socket.next().await {
+                    Some(Ok(Message::Text(text))) => return Ok(serde_json::from_str(&text).unwrap()),
+                    Some(Ok(Message::Close(Some(frame)))) => return Err(frame.reason.to_string()),
+                    Some(Ok(_)) => {}
+                    Some(Err(_)) | None => return Err("the connection was lost".to_owned()),
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Waits for the next notification, without acknowledging it.
