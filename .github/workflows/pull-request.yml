@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # .ci/run installs Debian's packages.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount small file systems, and create namespaces.
       options: --init --privileged
     timeout-minutes: 120
@@ -28,7 +28,7 @@ jobs:
       # Debian's Node.js is too old for the peers and linters.
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - name: Prepare the container
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -15,7 +15,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # A package runs on the Debian release that it was built on, and on newer ones.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     strategy:
       matrix:

@@ -1,18 +1,17 @@
 // Shows and changes how long history is kept.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { DatabaseSync } from "node:sqlite";
 import { test } from "node:test";
 
 import { PASSWORD, actionsOn, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
 
 const MEASUREMENTS = "/measurement/measurements";
 
-/** Stands in for the uptime that a forecast needs. Node.js 20 has no SQLite module. */
+/** Stands in for the uptime that a forecast needs. */
 function recordSixQuietHours(gateway) {
-  const sql = "INSERT INTO meta(k, v) SELECT 'growth_' || value, 0 FROM json_each('[0,1,2,3,4,5]')";
-  const script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])";
-  execFileSync("python3", ["-c", script, `${gateway.directory}/data/tidegate.db`, sql]);
+  using database = new DatabaseSync(`${gateway.directory}/data/tidegate.db`, { timeout: 5000 });
+  database.exec("INSERT INTO meta(k, v) SELECT 'growth_' || value, 0 FROM json_each('[0,1,2,3,4,5]')");
 }
 
 test("an operator sees what the history takes, and shortens it only after a confirmation", async (t) => {
