@@ -83,7 +83,7 @@ test("monthly record", async (t) => {
     assert.equal((await cells(0, 1))[0], format(firstDay, { weekday: "short", day: "numeric", month: "short" }));
     const marked = await sheets.first().locator("td:has(.badge)").allTextContents();
     assert.match(marked.join(), /^\w+,? 3 \w+Beyond limit,\w+,? 5 \w+No readings$/);
-    assert.deepEqual((await cells(0, 32)).slice(0, 5), ["Month", "4.00", "4.05", "9.50", "120"]);
+    assert.deepEqual((await cells(0, 32)).slice(0, 5), ["Month", "4.00", "4.04", "9.50", "120"]);
     await see("There are no readings on 1 day.", sheets.first());
     await see(/Made on \d{4}-\d\d-\d\d \d\d:\d\d from fridge\/temperature/, sheets.first());
     assert.deepEqual((await cells(2, 0)).slice(1), ["Consumption (kWh)", "Last (kWh)", "Readings"]);

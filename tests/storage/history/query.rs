@@ -91,7 +91,7 @@ async fn a_counter_increases_by_local_day_across_a_reset() {
         assert_eq!(csv(&gateway, &format!("{increase}&step=1d&from=2026-03-28")).await, expected);
         assert_eq!(cells(&gateway, &format!("{increase}&step=1mo")).await, ["6.7", "2.5"]);
         assert_eq!(cells(&gateway, &format!("{increase}&step=1mo&timeZone=UTC")).await, ["9.2"]);
-        assert_eq!(cells(&gateway, "value=meter/energy&step=1w&from=2026-03-30").await, ["2.75,1.5,4"]);
+        assert_eq!(cells(&gateway, "value=meter/energy&step=1w&from=2026-03-30").await, ["3.27827380952381,1.5,4"]);
         compact(&gateway).await;
     }
     let relative = history(&gateway, "value=meter/energy&from=7d&step=1d").await.expect(200).json();

@@ -56,16 +56,17 @@ async fn a_month_has_each_local_day_with_units_gaps_and_excursions() {
         (0, "Record of 2026-10, with days in Europe/Berlin. Made on 2026-12-03 10:00."),
         (2, "Air (room/t)"),
         (3, "Day|Minimum (°C)|Mean (°C)|Maximum (°C)|Readings|Below -2 °C|Above 8 °C"),
-        (4, "2026-10-01|4.00|4.02|4.05|3|0 min|0 min"),
+        (4, "2026-10-01|4.00|4.00|4.05|3|0 min|0 min"),
         (5, "2026-10-02|no readings"),
-        (27, "2026-10-24|9.50|9.50|9.50|1|0 min|30 min"),
+        (27, "2026-10-24|9.50|4.16|9.50|1|0 min|30 min"),
         (28, "2026-10-25|no readings|25 h 00 min"),
-        (29, "2026-10-26|5.00|5.00|5.00|1|0 min|10 min"),
+        (29, "2026-10-26|5.00|5.03|5.00|1|0 min|10 min"),
         (34, "2026-10-31|no readings"),
-        (35, "Month|4.00|5.31|9.50|5|0 min|25 h 40 min"),
+        (35, "Month|4.00|4.42|9.50|5|0 min|25 h 40 min"),
         (36, "There are no readings on 28 days."),
         (37, "The time beyond a limit on such days assumes that the last reading still held."),
         (38, "The longest time without a reading is 551 h 31 min, from 2026-10-01."),
+        (39, "The mean is weighted by time. A reading counts until the next one, also on later days."),
     ];
     assert_eq!(expected.map(|(index, _)| (index, lines[index].as_str())), expected);
     compact(&gateway).await;
@@ -90,6 +91,33 @@ async fn a_month_has_each_local_day_with_units_gaps_and_excursions() {
     let sql = "UPDATE measurement_chunk SET data = x'00'";
     sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();
     assert!(print(&gateway, "history room/t --month 2026-10 --above 8").join("\n").contains("history is damaged"));
+}
+
+#[tokio::test]
+async fn frequent_reports_do_not_distort_the_mean() {
+    let clock = StoppedClock::at("2026-12-03T09:00:00Z");
+    let gateway = clock.gateway().start().await;
+    let room = create_device(&gateway, "room").await;
+    let start_ms = "2026-11-01T00:00Z".parse::<jiff::Timestamp>().unwrap().as_millisecond();
+    let at = |seconds: i64, number: f64| reading(&room, "t", start_ms + seconds * 1000, number);
+    // 4 degrees with hourly reports, and 14 degrees for ten minutes with a report every 10 seconds.
+    let mut readings = Vec::from_iter((0..24).map(|hour| at(hour * 3600, 4.0)));
+    readings.extend((0..60).map(|index| at(3000 + index * 10, 14.0)));
+    // Forecasts for 10 December.
+    readings.extend([at(39 * 86_400, 1.0), at(39 * 86_400 + 3600, 2.0)]);
+    post_all(&gateway, &readings).await;
+    for _ in ["unsealed", "sealed"] {
+        assert_eq!(print(&gateway, "history room/t --month 2026-11")[4], "2026-11-01|4.00|4.07|14.00|84");
+        let by_reading = print(&gateway, "history room/t --month 2026-11 --aggregate mean");
+        assert_eq!(by_reading[3..5], ["Day|Mean of readings", "2026-11-01|11.1"]);
+        let days = [
+            "time,room/t:average,room/t:min,room/t:max",
+            "2026-11-01T00:00:00.000Z,4.0694444444444,4,14",
+            "2026-12-10T00:00:00.000Z,1.5,1,2",
+        ];
+        assert_eq!(print(&gateway, "history room/t --step 1d"), days);
+        compact(&gateway).await;
+    }
 }
 
 #[tokio::test]

@@ -83,7 +83,7 @@ export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, tim
   },
   muted(periodText(span.start, span.end, timeZone)),
   field("Rows", select("step", [["", "Every reading"], ...steps], hasBars ? PERIOD_STEPS[period] : ""),
-    "A row has the mean, minimum and maximum, or the consumption, of its whole period."));
+    "A row has the average, minimum and maximum, or the consumption, of its whole period."));
   element.addEventListener("close", () => closed.abort());
 }
 

@@ -90,7 +90,7 @@ fn compare_daily_statistics(sealed: &SealedGateway<'_>, influx: &InfluxDb) -> Re
     let from = sealed.fleet.first_day_ms;
     let to = sealed.fleet.start_of_day_ms(sealed.days);
     let value = sealed.value_name(0);
-    let path = format!("/tidegate/v1/history?value={value}&from={from}&to={to}&step=1d");
+    let path = format!("/tidegate/v1/history?value={value}&from={from}&to={to}&step=1d&aggregate=mean,min,max");
     let query = influxdb::query_request(&format!(
         "SELECT mean(v0), min(v0), max(v0) FROM data \
          WHERE device = '0' AND time >= {from}ms AND time < {to}ms GROUP BY time(1d)"

@@ -64,6 +64,8 @@ pub struct NumberNeeds {
     pub increase: bool,
     /// Set if the average is needed.
     pub holding: Option<Holding>,
+    /// Whether only the steps with readings have an average.
+    pub skips_empty_steps: bool,
     /// The unit to convert readings to, if any. An empty one stands for the first that a reading has.
     pub unit: Option<String>,
 }

@@ -40,6 +40,7 @@ pub enum TableEvent {
 struct ValueCells {
     device: u64,
     is_text: bool,
+    skips_empty_steps: bool,
     has_reading: bool,
     digits: Vec<u8>,
     numbers: NumberStep,
@@ -53,6 +54,7 @@ impl ValueCells {
         Self {
             device: value.device(),
             is_text: matches!(value, StoredValue::Discrete { is_text: true, .. }),
+            skips_empty_steps: matches!(value, StoredValue::Number { needs, .. } if needs.skips_empty_steps),
             average: value.holding().map(|holding| AverageStep::new(holding, period.start, period.end)),
             ..Self::default()
         }
@@ -77,7 +79,14 @@ impl ValueCells {
     }
 
     fn average(&self) -> Option<TableCell<'_>> {
-        let (average, magnitude) = self.average.as_ref()?.get()?;
+        let step = self.average.as_ref().filter(|_| self.has_reading || !self.skips_empty_steps)?;
+        // Forecasts have not held for any time yet, so they get equal weights.
+        if step.known_ms() == 0
+            && let Some(mean) = self.numbers.get(Aggregate::Mean)
+        {
+            return Some(mean);
+        }
+        let (average, magnitude) = step.get()?;
         if self.is_text { self.states.get(Aggregate::Last) } else { round(average, magnitude).map(TableCell::Number) }
     }
 
@@ -212,7 +221,8 @@ impl HistoryTable {
         }
         let time_ms = self.previous_row_end_ms.unwrap_or(self.from_ms);
         let is_filled = self.values.iter().any(|value| {
-            value.states.state.is_some() || value.average.as_ref().is_some_and(|average| average.holds_at(time_ms))
+            let is_held = value.average.as_ref().is_some_and(|average| average.holds_at(time_ms));
+            value.states.state.is_some() || (is_held && !value.skips_empty_steps)
         });
         (is_filled && time_ms < self.states_end_ms).then_some(time_ms)
     }

@@ -36,7 +36,7 @@ pub(super) struct ResolvedValue {
     pub(super) stored: StoredValue,
     pub(super) kind: ValueKind,
     pub(super) unit: String,
-    /// Empty unless the request has the average of this value.
+    /// Empty unless the request may need the average of this value.
     pub(super) description: ValueDescription,
     /// The name and the aggregate of each column.
     pub(super) columns: Vec<(String, Option<Aggregate>)>,
@@ -60,7 +60,7 @@ pub(super) async fn resolve(
 ) -> Result<Vec<ResolvedValue>, ApiError> {
     let all_candidates = find_candidates(app, caller, &request.values).await?;
     let tenant = &caller.principal.tenant;
-    let averaged = request.values.iter().zip(&all_candidates).filter(|(value, _)| value.aggregates.contains(&Average));
+    let averaged = request.values.iter().zip(&all_candidates).filter(|(value, _)| may_need_average(request, value));
     let averaged: Vec<u64> = averaged.map(|(_, candidates)| candidates.device).collect();
     let described =
         if averaged.is_empty() { BTreeMap::new() } else { descriptions::load(app, tenant, &averaged).await? };
@@ -71,7 +71,7 @@ pub(super) async fn resolve(
         let description = described.get(&candidates.device).and_then(|device| device.values.get(&candidates.name));
         let description = description.cloned().unwrap_or_default();
         let max_age_ms = description.max_age_seconds.map(|seconds| i64::from(seconds) * 1000);
-        let holding = requested.aggregates.contains(&Average).then_some(Holding { max_age_ms, now_ms });
+        let holding = may_need_average(request, requested).then_some(Holding { max_age_ms, now_ms });
         let settings = app.device_settings.of_device(tenant, candidates.device);
         let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
         let (stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;
@@ -91,6 +91,11 @@ pub(super) async fn resolve(
     }
     add_units(app, &mut values, request.period().end).await?;
     Ok(values)
+}
+
+/// The default aggregates depend on the value's kind, and those of a number include the average.
+fn may_need_average(request: &HistoryRequest, value: &RequestedValue) -> bool {
+    value.aggregates.contains(&Average) || (request.steps.is_some() && value.aggregates.is_empty())
 }
 
 async fn find_candidates(app: &App, caller: &Caller, values: &[RequestedValue]) -> Result<Vec<Candidates>, ApiError> {
@@ -132,6 +137,7 @@ async fn choose(
             || value_names::announced_on_off(&app.store, &[device]).await?.contains(&(device, name.clone())))
     {
         check_filled_steps(request, address, first_ms, app.clock.now_ms())?;
+        let holding = holding.filter(|_| requested.aggregates.contains(&Average));
         // Only the changes of a state are stored, so its age is unknown.
         let holding = holding.map(|holding| Holding { max_age_ms: None, ..holding });
         return Ok((StoredValue::Discrete { device, name, is_text: kind == ValueKind::Text, holding }, kind));
@@ -160,9 +166,12 @@ async fn choose(
         previous: holding.is_some(),
         increase: requested.aggregates.contains(&Increase),
         holding,
+        // The default also has the minimum and the maximum, which a step without readings lacks.
+        skips_empty_steps: requested.aggregates.is_empty(),
         unit: Some(String::new()),
     };
     if let Some(Holding { now_ms, .. }) = holding
+        && !needs.skips_empty_steps
         && check_filled_steps(request, address, 0, now_ms).is_err()
         && let Some(first_ms) = find_first_reading(app, device, name.clone(), request.period().end).await?
     {
@@ -212,7 +221,7 @@ fn aggregate_columns(
 ) -> Result<Vec<(String, Option<Aggregate>)>, ApiError> {
     check_aggregates(address, kind, chosen)?;
     let default: &[Aggregate] = match kind {
-        ValueKind::Number => &[Mean, Min, Max],
+        ValueKind::Number => &[Average, Min, Max],
         ValueKind::OnOff => &[Mean],
         ValueKind::Text => &[Last],
     };

@@ -203,6 +203,23 @@ impl MonthOfValue {
         }
     }
 
+    /// Whether a reading of an earlier day visibly affects the mean: it lies outside a row's extremes, or covers days
+    /// without readings.
+    fn mean_needs_note(&self) -> bool {
+        let number = |aggregate: Aggregate, row: usize| {
+            let (_, cells) = self.columns.iter().find(|(other, _)| *other == aggregate)?;
+            if let Some(Cell::Number(number)) = cells[row] { Some(number) } else { None }
+        };
+        let is_affected = |row: usize| {
+            number(Aggregate::Average, row).is_some_and(|mean| {
+                let is_below = number(Aggregate::Min, row).is_some_and(|min| mean < min);
+                let is_above = number(Aggregate::Max, row).is_some_and(|max| mean > max);
+                is_below || is_above || self.has_readings.contains(&false)
+            })
+        };
+        self.is_number && (0..self.has_readings.len()).any(is_affected)
+    }
+
     fn notes(&self, request: &RecordRequest, value: &ResolvedValue) -> Vec<String> {
         let zone = &request.history.zone;
         let date_of = |local_time: &str| local_time.split('T').next().unwrap_or_default().to_owned();
@@ -224,6 +241,11 @@ impl MonthOfValue {
                 "The longest time without a reading is {duration}, from {}.",
                 date_of(&format_local(start, zone))
             ));
+        }
+        if self.mean_needs_note() {
+            notes.push(
+                "The mean is weighted by time. A reading counts until the next one, also on later days.".to_owned(),
+            );
         }
         if self.unknown_ms.iter().any(|unknown_ms| *unknown_ms > 0) {
             let max_age = value.description.max_age_seconds.map(|seconds| format_duration(seconds.into()));

@@ -35,7 +35,7 @@ pub(super) fn limit_heading(limit: Limit, unit: &str) -> String {
 pub(super) fn default_aggregates(value: &ResolvedValue) -> &'static [Aggregate] {
     match value.kind {
         ValueKind::Number if value.description.class == Some(ValueClass::Counter) => &[Increase, Last, Count],
-        ValueKind::Number => &[Min, Mean, Max, Count],
+        ValueKind::Number => &[Min, Average, Max, Count],
         ValueKind::OnOff => &[Average, Count],
         ValueKind::Text => &[Last, Count],
     }
@@ -46,8 +46,8 @@ pub(super) fn heading(aggregate: Aggregate, kind: ValueKind, unit: &str) -> Stri
         (Count, ValueKind::Number) => return "Readings".to_owned(),
         (Count, _) => "Changes",
         (Mean | Average, ValueKind::OnOff) => "On (%)",
-        (Mean, _) => "Mean",
-        (Average, _) => "Average",
+        (Mean, _) => "Mean of readings",
+        (Average, _) => "Mean",
         (Min, _) => "Minimum",
         (Max, _) => "Maximum",
         (Sum, _) => "Sum",
