@@ -110,6 +110,7 @@ test("charts", async (t) => {
     const whole = address();
     await visit(page, whole.replace(FOUR_DAYS, `per=day&from=${timeAt(5)}&to=${timeAt(90)}`));
     await seeHours(5, 90);
+    await see("42.5 kWh in total");
     await page.evaluate(() => (window.showSaveFilePicker = undefined));
     await click("Download CSV");
     const [download] = await Promise.all([page.waitForEvent("download"), confirm("Download")]);

@@ -3,7 +3,7 @@
 import { request } from "../api.js";
 import { DAY_MS, HOUR_MS, periodText } from "../chart/time.js";
 import { LINE_AGGREGATES, linePoints, rowsOf, stepPoints, toPoint, withGaps } from "./series.js";
-import { PERIOD_STEPS, barPeriod, isoTime, lengthOf, spanOf, stepFor } from "./spec.js";
+import { PERIOD_STEPS, barPeriod, isoTime, spanOf, stepFor } from "./spec.js";
 
 /** @import { ChartSpec, Span } from "./spec.js" */
 /**
@@ -109,11 +109,6 @@ export class ChartHistory {
     const withStyle = (/** @type {string} */ wanted) => sources.filter(({ style }) => style === wanted);
 
     await this.forValid(withStyle("bars"), (some) => this.loadBars(some));
-    // A range up to now grows to whole bars, unless it is shorter than one.
-    const keepsSpan = spec.from || this.span.end - this.span.start < lengthOf(PERIOD_STEPS[this.period]);
-    for (const [, , bar = this.span] of keepsSpan ? [] : this.tracks.flatMap(({ points }) => points)) {
-      this.span = { start: Math.min(this.span.start, bar.start), end: Math.max(this.span.end, bar.end) };
-    }
     const bars = this.tracks.splice(0);
     await this.forValid(withStyle("line"), (some) => this.loadLines(some, isShort));
     for (const source of withStyle("steps")) await this.forValid([source], () => this.loadSteps(source, now));
@@ -183,12 +178,11 @@ export class ChartHistory {
   async loadBars(sources) {
     const { start, end } = this.span;
     const step = PERIOD_STEPS[this.period];
-    // A bar at an edge shows the consumption of its whole period. A day can have 25 hours.
-    const margin = lengthOf(step) + HOUR_MS;
-    const times = timeParameters({ start: start - margin, end: end + margin });
-    const response = await this.query(sources, { ...times, step, aggregate: "increase" });
+    const response = await this.query(sources, { ...timeParameters(this.span), step, aggregate: "increase" });
     for (const [index, source] of sources.entries()) {
-      const rows = rowsOf(response, index).filter((row) => row.end > start && row.start < end);
+      // A bar at an edge covers only the part of its period that is in the range, so the bars add up to the range.
+      const rows = rowsOf(response, index)
+        .map((row) => ({ ...row, start: Math.max(row.start, start), end: Math.min(row.end, end) }));
       this.tracks.push({ ...inUnitOf(response, index, source), points: rows.map(toPoint) });
     }
   }
