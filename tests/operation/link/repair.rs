@@ -166,6 +166,9 @@ async fn the_centre_keeps_one_history_when_a_device_is_replaced() {
     site.wait_for(&centre, json!({"values": {"Count": {"value": 2}}})).await;
     site.wait_for_counts(&centre, 0..3).await;
     wait_for_json(&centre, spare, "", &json!({"settable": null})).await;
+    // The counts are 0, 1 and 2, but the step to the new hardware's first one is no consumption.
+    let path = "/tidegate/v1/history?value=north:device:fan/Count&step=100y&aggregate=increase";
+    wait_for_json(&centre, path, "/rows/0", &json!({"north:device:fan/Count": 1})).await;
 }
 
 #[tokio::test]

@@ -204,6 +204,45 @@ async fn a_jump_counts_in_its_own_step_although_later_steps_confirm_it() {
 }
 
 #[tokio::test]
+async fn a_replaced_meter_starts_a_new_baseline() {
+    let clock = StoppedClock::at(NOW);
+    let gateway = clock.gateway().start().await;
+    // Three readings a month, so the replacement lies within a chunk or between two.
+    let time_of = |index: i64| ms(&format!("2027-0{}-{:02}T00:00Z", 1 + index / 3, 1 + index % 3 * 10));
+    let meters = [("high", 9000, 7), ("edge", 9000, 9), ("low", 470, 7), ("zero", 0, 7)];
+    for (name, baseline, first_new) in meters {
+        let meter = create_device(&gateway, name).await;
+        let at = |index: i64, number: i64| reading(&meter, "gas", time_of(index), number as f64);
+        post_all(&gateway, &Vec::from_iter((0..first_new).map(|index| at(index, 500 + index)))).await;
+        if name == "edge" {
+            compact(&gateway).await;
+        }
+        let spare = format!("new-{name}");
+        create_device(&gateway, &spare).await;
+        gateway.post(&format!("/tidegate/v1/devices/{name}/replacement"), &json!({"with": spare})).await.expect(200);
+        post_all(&gateway, &Vec::from_iter((first_new..18).map(|index| at(index, baseline + index - first_new)))).await;
+    }
+    for _ in ["unsealed", "sealed"] {
+        for (name, baseline, first_new) in meters {
+            let query = format!("value={name}/gas&aggregate=increase");
+            let mut months = [2, 3, 3, 3, 3, 3];
+            months[first_new as usize / 3] -= 1;
+            let whole = table(&gateway, &format!("{query}&step=1mo")).await;
+            assert_eq!(column(&whole), json!(months), "{name}");
+            let notice = format!("the device was replaced, so counting starts again at {baseline}");
+            assert_eq!(whole["notices"][0]["text"], notice);
+            for (period, cells) in [("to=2027-04", &months[..3]), ("from=2027-04", &months[3..])] {
+                let part = table(&gateway, &format!("{query}&step=1mo&{period}")).await;
+                assert_eq!(column(&part), json!(cells), "{name} {period}");
+            }
+            let record = gateway.get(&format!("/tidegate/v1/history/record?{query}&month=2027-03")).await.expect(200);
+            assert_eq!(record.json()["values"][0]["total"][0], months[2].to_string(), "{name}");
+        }
+        compact(&gateway).await;
+    }
+}
+
+#[tokio::test]
 async fn units_are_converted_and_doubts_are_named() {
     let gateway = Gateway::start().await;
     let meter = create_device(&gateway, "meter").await;

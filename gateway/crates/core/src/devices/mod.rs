@@ -12,6 +12,7 @@ pub mod descriptions;
 pub mod external_id;
 pub mod external_id_index;
 mod former_addresses;
+pub mod hardware_changes;
 pub mod hidden;
 pub mod hierarchy;
 mod kept_addresses;

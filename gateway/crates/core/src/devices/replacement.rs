@@ -8,7 +8,8 @@
 //! still sends. The rules' last safe commands reach the old hardware through it. Its alarms are cleared, and it is in
 //! maintenance, so it raises no new ones.
 //!
-//! Numbers are not carried over, because the new sensor may have measured them somewhere else.
+//! Numbers are not carried over, because the new sensor may have measured them somewhere else. For the same reason,
+//! both objects record the change, so that their counters start a new baseline.
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use super::address::candidates;
 use super::external_id::ExternalId;
 use super::external_id_index::{ADDRESS_TYPE, SERIES_ID_TYPE};
 use super::former_addresses::FormerAddress;
+use super::hardware_changes::{self, HARDWARE_CHANGES_FIELD};
 use super::kept_addresses::keep_statement;
 use super::managed_object::ManagedObject;
 use super::pair::DevicePair;
@@ -136,7 +138,14 @@ impl Replacement {
         let old = load(app, tenant, Some(kept)).await?;
         let new = load(app, tenant, Some(retired)).await?;
         let now_ms = app.clock.now_ms();
-        let mut updates = vec![(kept, to_update(&hardware_fields(&new))), (retired, to_update(&retired_fields(&old)))];
+        let mut updates = Vec::new();
+        for (object, mut fields) in [(&old, hardware_fields(&new)), (&new, retired_fields(&old))] {
+            let changes = hardware_changes::with_new_change(app, object, now_ms).await?;
+            if !changes.is_empty() {
+                write_field(HARDWARE_CHANGES_FIELD, &json!(changes).to_string(), &mut fields);
+            }
+            updates.push((object.id, to_update(&fields)));
+        }
         updates.extend(clear_alarms(app, retired, now_ms).await?.into_iter().map(|alarm| (retired, alarm)));
         let values = current_values::get(app, &self.devices.both()).await?;
         let kept_values = carry_states(&values[1], &values[0]);

@@ -6,6 +6,8 @@
 //! A chunk whose statistics show a steady rise is a *run*, and its first and last reading stand for all. But the end of
 //! a run may be a spike, and what follows it is judged by its last steps. So the last runs are held back, and are
 //! decoded unless further runs continue them.
+//!
+//! The first reading of new hardware is a new baseline: the step to it is not counted.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -76,6 +78,8 @@ pub(super) struct IncreaseCursor {
     has_phase_ended: bool,
     runs: VecDeque<Run>,
     counter: Counter,
+    /// The changes of hardware that the readings have not reached yet. Ascending.
+    hardware_changes: VecDeque<i64>,
     /// Whether the readings have a unit that cannot be converted.
     has_foreign_unit: bool,
     /// The step of the newest reading.
@@ -113,11 +117,16 @@ impl IncreaseCursor {
             has_phase_ended: period.start <= 0,
             runs: VecDeque::new(),
             counter: Counter::default(),
+            hardware_changes: VecDeque::new(),
             has_foreign_unit: false,
             step: None,
             jump_step: None,
             earlier_damage: None,
         }
+    }
+
+    pub(super) fn with_hardware_changes(self, times: &[i64]) -> Self {
+        Self { hardware_changes: times.iter().copied().collect(), ..self }
     }
 
     /// Returns whether this was the last page. After an interruption, it can be called again.
@@ -226,7 +235,9 @@ impl IncreaseCursor {
             Some(previous) => first >= previous.statistics.last.number,
             None => self.counter.rises_steadily_to(first),
         };
-        continues && first > 0.0 && self.phase != Phase::After
+        let is_same_hardware =
+            self.hardware_changes.front().is_none_or(|time_ms| run.statistics.last.time_ms < *time_ms);
+        continues && is_same_hardware && first > 0.0 && self.phase != Phase::After
     }
 
     fn hold(&mut self, run: Run, page: &mut HistoryPage) {
@@ -292,8 +303,7 @@ impl IncreaseCursor {
                 let is_foreign = matches!(*notice, Notice::Unit { conversion: Conversion::Impossible, .. });
                 // Numbers in unrelated units say nothing about each other.
                 if is_foreign || self.has_foreign_unit {
-                    self.apply(self.counter.provisional(), page);
-                    self.counter = Counter::default();
+                    self.restart_counter(page);
                 }
                 self.has_foreign_unit = is_foreign;
                 if self.phase != Phase::After {
@@ -309,7 +319,18 @@ impl IncreaseCursor {
         }
     }
 
+    /// Settles the open readings, and makes the next one the baseline.
+    fn restart_counter(&mut self, page: &mut HistoryPage) {
+        self.apply(self.counter.provisional(), page);
+        self.counter = Counter::default();
+    }
+
     fn add_reading(&mut self, position: Position, Point { time_ms, number }: Point, page: &mut HistoryPage) {
+        let mut is_new_baseline = false;
+        while self.hardware_changes.pop_front_if(|change_ms| *change_ms <= time_ms).is_some() {
+            is_new_baseline |= self.counter != Counter::default();
+            self.restart_counter(page);
+        }
         let verdicts = self.counter.add(time_ms, number);
         self.apply(verdicts, page);
         if self.step.as_ref().is_some_and(|step| time_ms >= step.end_ms) {
@@ -322,6 +343,10 @@ impl IncreaseCursor {
         if self.step.is_none() && self.period.contains(&time_ms) {
             let end_ms = self.steps.containing(time_ms).end.min(self.period.end);
             self.step = Some(OpenStep { position, end_ms, increase: Increase::default() });
+        }
+        if is_new_baseline && self.period.contains(&time_ms) {
+            let notice = Notice::NewHardware { time_ms: self.steps.containing(time_ms).start, baseline: number };
+            self.push(EntryData::Notice(Box::new(notice)), page);
         }
         if number != 0.0 {
             self.earlier_damage = None;

@@ -70,6 +70,13 @@ pub enum Notice {
         /// What is uncertain.
         doubt: CounterDoubt,
     },
+    /// A counter has started a new baseline, because its device was replaced.
+    NewHardware {
+        /// The start of the step.
+        time_ms: i64,
+        /// The first reading of the new hardware.
+        baseline: f64,
+    },
 }
 
 pub(super) struct HistoryPage {
@@ -98,7 +105,7 @@ impl HistoryPage {
             EntryData::Increase(_) => size_of::<Increase>(),
             EntryData::Notice(notice) => match &**notice {
                 Notice::Unit { from, to, .. } => size_of::<Notice>() + from.len() + to.len(),
-                Notice::FirstUnit | Notice::Counter { .. } => size_of::<Notice>(),
+                Notice::FirstUnit | Notice::Counter { .. } | Notice::NewHardware { .. } => size_of::<Notice>(),
             },
             EntryData::Number { .. } | EntryData::Gap(_) | EntryData::Damaged { .. } => 0,
         };

@@ -62,6 +62,8 @@ pub struct NumberNeeds {
     pub previous: bool,
     /// The increase in each step.
     pub increase: bool,
+    /// The times at which the increase starts a new baseline, because the device has new hardware. Ascending.
+    pub hardware_changes: Vec<i64>,
     /// Set if the average is needed.
     pub holding: Option<Holding>,
     /// Whether only the steps with readings have an average.
@@ -138,8 +140,16 @@ impl HistoryReader {
                 add_cursor(outages, bytes_per_value / GAP_PAGE_DIVISOR);
             }
             if let Some(steps) = steps.filter(|_| needs.increase) {
-                let unit = needs.unit.clone();
-                let cursor = IncreaseCursor::new(device, name.clone(), index, unit, period, steps, bytes_per_value);
+                let cursor = IncreaseCursor::new(
+                    device,
+                    name.clone(),
+                    index,
+                    needs.unit.clone(),
+                    period,
+                    steps,
+                    bytes_per_value,
+                )
+                .with_hardware_changes(&needs.hardware_changes);
                 add_cursor(ValueCursor::Increases(Box::new(cursor)), bytes_per_value);
             }
             if needs.previous && period.start > 0 {

@@ -215,4 +215,7 @@ pub(super) struct DeviceProfile {
     /// Whether its hardware has moved to another device.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) retired: bool,
+    /// The times from which its readings come from other hardware.
+    #[serde(default, rename = "hardwareChanges", skip_serializing_if = "Vec::is_empty")]
+    pub(super) hardware_changes: Vec<i64>,
 }

@@ -16,6 +16,7 @@ enum NoticeKind {
     Converted,
     MixedUnits,
     KeepsFalling,
+    NewHardware,
     NewLevel,
     Unconfirmed,
 }
@@ -33,6 +34,7 @@ impl Notices {
             Notice::Counter { doubt: CounterDoubt::KeepsFalling, .. } => NoticeKind::KeepsFalling,
             Notice::Counter { doubt: CounterDoubt::NewLevel { .. }, .. } => NoticeKind::NewLevel,
             Notice::Counter { doubt: CounterDoubt::Unconfirmed { .. }, .. } => NoticeKind::Unconfirmed,
+            Notice::NewHardware { .. } => NoticeKind::NewHardware,
         };
         self.0.insert((value, kind), notice);
     }
@@ -43,6 +45,10 @@ impl Notices {
                 Notice::FirstUnit => return None,
                 Notice::Unit { from, to, conversion } => (conversion.describe(from, to)?, None),
                 Notice::Counter { time_ms, doubt } => (doubt.to_string(), Some(format_local(*time_ms, zone))),
+                Notice::NewHardware { time_ms, baseline } => {
+                    let text = format!("the device was replaced, so counting starts again at {baseline}");
+                    (text, Some(format_local(*time_ms, zone)))
+                }
             };
             Some(HistoryNotice { value: values[value].address.clone(), time, text })
         };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::StatusCode;
+use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueName;
 use tidegate_base::text::{join_with_or, suggestion};
 use tidegate_base::units::Conversion;
@@ -10,7 +11,7 @@ use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::value_address;
 use tidegate_core::devices::descriptions::ValueDescription;
-use tidegate_core::devices::{descriptions, listing};
+use tidegate_core::devices::{descriptions, hardware_changes, listing};
 use tidegate_core::discrete::history_sql;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::Aggregate;
@@ -74,7 +75,10 @@ pub(super) async fn resolve(
         let holding = may_need_average(request, requested).then_some(Holding { max_age_ms, now_ms });
         let settings = app.device_settings.of_device(tenant, candidates.device);
         let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
-        let (stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;
+        let (mut stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;
+        if requested.aggregates.contains(&Increase) {
+            add_increase(app, tenant, &mut stored).await?;
+        }
         let unit = unit.filter(|_| kind == ValueKind::Number).unwrap_or_default();
         let columns = match request.steps {
             Some(_) => aggregate_columns(&address, kind, &requested.aggregates)?,
@@ -91,6 +95,15 @@ pub(super) async fn resolve(
     }
     add_units(app, &mut values, request.period().end).await?;
     Ok(values)
+}
+
+/// Makes the query read the increase of a number. Other values have none.
+pub(super) async fn add_increase(app: &App, tenant: &Tenant, value: &mut StoredValue) -> Result<(), ApiError> {
+    if let StoredValue::Number { device, needs, .. } = value {
+        needs.increase = true;
+        needs.hardware_changes = hardware_changes::load(app, tenant, *device).await?;
+    }
+    Ok(())
 }
 
 /// The default aggregates depend on the value's kind, and those of a number include the average.
@@ -164,11 +177,11 @@ async fn choose(
     let needs = NumberNeeds {
         readings: requested.aggregates != [Increase],
         previous: holding.is_some(),
-        increase: requested.aggregates.contains(&Increase),
         holding,
         // The default also has the minimum and the maximum, which a step without readings lacks.
         skips_empty_steps: requested.aggregates.is_empty(),
         unit: Some(String::new()),
+        ..NumberNeeds::default()
     };
     if let Some(Holding { now_ms, .. }) = holding
         && !needs.skips_empty_steps

@@ -10,6 +10,7 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
+use tidegate_core::devices::hardware_changes::HARDWARE_CHANGES_FIELD;
 use tidegate_core::devices::replacement::RETIRED_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
@@ -65,6 +66,9 @@ fn patch_for(site: &Site, profile: &DeviceProfile) -> String {
     let mut patch = json!({"name": site.device_name(profile.name.as_ref().unwrap_or(&profile.address))});
     if profile.model.is_some() || profile.manufacturer.is_some() {
         patch["c8y_Hardware"] = json!({"model": profile.model, "manufacturer": profile.manufacturer});
+    }
+    if !profile.hardware_changes.is_empty() {
+        patch[HARDWARE_CHANGES_FIELD] = json!(profile.hardware_changes);
     }
     if profile.retired {
         patch["type"] = RETIRED_TYPE.into();

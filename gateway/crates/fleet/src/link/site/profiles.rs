@@ -12,6 +12,7 @@ use tidegate_base::text::shorten;
 use tidegate_client::failure::ClientFailure;
 use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
+use tidegate_core::devices::hardware_changes;
 use tidegate_core::devices::listing::{self, DeviceEntry, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
 use tidegate_core::paging::PageRequest;
@@ -215,6 +216,9 @@ impl SiteLink {
             settable,
             series: self.app.inventory.is_series(device.id),
             retired,
+            hardware_changes: hardware_changes::load(&self.app, &self.tenant, device.id)
+                .await
+                .map_err(local_failure)?,
         })
     }
 }

@@ -8,7 +8,6 @@ use tidegate_base::time::timestamps::{format_duration, format_local};
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
 use tidegate_core::history_query::excursions::{Excursions, Limit};
-use tidegate_core::history_query::reader::StoredValue;
 use tidegate_core::history_query::steps::Steps;
 use tidegate_core::history_query::table::{HistoryTable, TableEvent};
 use tidegate_server::http::caller::Caller;
@@ -60,13 +59,12 @@ pub(super) async fn build_tables(
             chosen => chosen,
         };
         check_aggregates(&value.address, value.kind, aggregates)?;
-        match &mut value.stored {
-            StoredValue::Number { needs, .. } => needs.increase = aggregates.contains(&Aggregate::Increase),
-            StoredValue::Discrete { .. } if request.limits[index].is_empty() => {}
-            StoredValue::Discrete { .. } => {
-                let message = format!("{} is not a number; give it an empty `above` and `below`", value.address);
-                return Err(ApiError::unprocessable(message));
-            }
+        if value.kind != ValueKind::Number && !request.limits[index].is_empty() {
+            let message = format!("{} is not a number; give it an empty `above` and `below`", value.address);
+            return Err(ApiError::unprocessable(message));
+        }
+        if aggregates.contains(&Aggregate::Increase) {
+            values::add_increase(app, &caller.principal.tenant, &mut value.stored).await?;
         }
         months.push(MonthOfValue::new(request, value, aggregates));
     }
