@@ -9,6 +9,7 @@ use crate::harness::{Gateway, PASSWORD, TestRequest};
 
 const START: &str = "2027-01-10T12:00:00Z";
 const DEVICES: &str = "/tidegate/v1/devices";
+const PINS: &str = "/tidegate/v1/pins";
 
 fn replace(gateway: &Gateway, old: &str, new: &str) -> TestRequest {
     gateway.post(&format!("{DEVICES}/{old}/replacement"), &json!({"with": new}))
@@ -29,13 +30,14 @@ async fn temperatures(gateway: &Gateway, address: &str) -> Value {
 #[tokio::test]
 async fn a_new_sensor_keeps_the_history_settings_and_rules() {
     let mut site = PlugSite::start(START, &["heater"]).await;
-    site.apply("[devices.room]\nname = 'Cellar'\nvalues.t = { unit = 'K' }");
+    site.apply("[devices.room]\nname = 'Cellar'\nvalues.t = { unit = 'K' }\n[devices.0x51]\nname = 'New sensor'");
     site.add_rule("heat", &thermostat(set_plug, "heater")).await;
     site.expect_at_temperature(18, &["heater ON"]).await;
     site.report("room", json!({"battery": 3})).await;
     site.report("0x51", json!({"t": 25})).await;
     site.expect(&[]).await;
     let retired = format!("id:{}", get_device(&site.gateway, "0x51").await["objectId"].as_str().unwrap());
+    site.gateway.put(PINS, &json!({"pins": [{"device": "0x51", "value": "t"}]})).await.expect(200);
 
     let (succeeded, stdout, stderr) = site.gateway.run(&["device", "replace", "room", "0x51"], "");
     assert!(succeeded && stdout.contains("rules that use it: heat") && stdout.contains(&retired), "{stdout}{stderr}");
@@ -43,6 +45,8 @@ async fn a_new_sensor_keeps_the_history_settings_and_rules() {
     site.expect(&[]).await;
     assert_eq!(get_device(&site.gateway, &retired).await["values"]["t"]["quality"], "unavailable");
     assert_eq!(get_device(&site.gateway, "room").await["values"]["t"]["quality"], "unavailable");
+    assert_eq!(get_device(&site.gateway, &retired).await["name"], "Cellar (retired)");
+    assert_eq!(site.gateway.get(PINS).await.expect(200).json()["pins"][0]["device"], "room");
     site.report("0x51", json!({"t": 22})).await;
     site.expect(&["heater OFF"]).await;
 

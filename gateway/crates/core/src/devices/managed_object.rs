@@ -23,6 +23,10 @@ use crate::device_data::table_mapping::id_list;
 use crate::device_data::update_rules::{FieldUpdate, merge};
 use crate::fields::{MANAGED_OBJECT_PATH, check_name, push_self, scalar_text};
 
+/// The type of an object that a replacement has retired.
+pub const RETIRED_TYPE: &str = "tidegate_Retired";
+/// The end of the name that a replacement gives such an object.
+pub(super) const RETIRED_SUFFIX: &str = " (retired)";
 /// Standard string fields. Null does not remove them.
 const STRING_FIELDS: [&str; 3] = ["name", "type", "owner"];
 /// Maximum length of the [`STRING_FIELDS`].

@@ -30,7 +30,7 @@ use super::external_id_index::{ADDRESS_TYPE, SERIES_ID_TYPE};
 use super::former_addresses::FormerAddress;
 use super::hardware_changes::{self, HARDWARE_CHANGES_FIELD};
 use super::kept_addresses::keep_statement;
-use super::managed_object::ManagedObject;
+use super::managed_object::{ManagedObject, RETIRED_SUFFIX, RETIRED_TYPE};
 use super::pair::DevicePair;
 use super::storage::load;
 use crate::current_values::{self, CurrentValue, ValueData};
@@ -46,8 +46,6 @@ use crate::{App, exchange_statements};
 
 /// The type of the external ids with which a device keeps its other addresses.
 const ALIAS_TYPE: &str = "tidegate_Alias";
-/// The type of a retired object.
-pub const RETIRED_TYPE: &str = "tidegate_Retired";
 /// The fields of a managed object that belong to the hardware. The owner is the user with which a device logs in.
 const HARDWARE_FIELDS: [&str; 4] = ["owner", "c8y_Hardware", "c8y_Firmware", "c8y_SupportedOperations"];
 const MAX_NAME_CHARS: usize = 200;
@@ -182,6 +180,12 @@ impl Replacement {
         statements.extend(self.addresses.iter().map(|address| keep_statement(tenant, address, kept)));
         statements.extend(exchange_statements!("value_description", self.devices));
         statements.extend(exchange_statements!("source_clock", self.devices));
+        // Otherwise Home would show the old hardware's readings where the user has pinned those of the new one.
+        let sql = "UPDATE OR IGNORE pinned_value SET device = ? WHERE device = ?";
+        statements
+            .push(Statement { sql, values: vec![Value::Int(kept.cast_signed()), Value::Int(retired.cast_signed())] });
+        let sql = "DELETE FROM pinned_value WHERE device = ?";
+        statements.push(Statement { sql, values: vec![Value::Int(retired.cast_signed())] });
         statements.extend(self.devices.both().map(current_values::schedule::cancel_statement));
         statements
     }
@@ -226,7 +230,7 @@ fn hardware_fields(object: &ManagedObject) -> Vec<u8> {
 fn retired_fields(old: &ManagedObject) -> Vec<u8> {
     let mut fields = hardware_fields(old);
     let name = old.name().map_or_else(|| format!("id:{}", old.id), String::from);
-    write_string_field("name", &format!("{} (retired)", shorten(&name, MAX_NAME_CHARS)), &mut fields);
+    write_string_field("name", &format!("{}{RETIRED_SUFFIX}", shorten(&name, MAX_NAME_CHARS)), &mut fields);
     write_string_field("type", RETIRED_TYPE, &mut fields);
     write_field("c8y_RequiredAvailability", r#"{"responseInterval":0}"#, &mut fields);
     fields

@@ -12,7 +12,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
 use super::managed_object;
-use super::managed_object::ManagedObject;
+use super::managed_object::{ManagedObject, RETIRED_SUFFIX, RETIRED_TYPE};
 use crate::App;
 use crate::api::Api;
 use crate::error::ApiError;
@@ -20,8 +20,11 @@ use crate::processing_mode::ProcessingOptions;
 
 /// Restores the fields of an updated object that clients cannot change: its availability, and a name from its settings.
 pub fn prepare_update(app: &App, tenant: &Tenant, object: &mut ManagedObject) {
-    if let Some(name) = app.device_settings.of_device(tenant, object.id).as_ref().and_then(|found| found.name.as_ref())
-    {
+    // While a replacement is committed, the retired object still has the settings of the new hardware.
+    let has_retired_name = object.kind.as_deref() == Some(RETIRED_TYPE)
+        && object.name().is_some_and(|name| name.ends_with(RETIRED_SUFFIX));
+    let settings = app.device_settings.of_device(tenant, object.id).filter(|_| !has_retired_name);
+    if let Some(name) = settings.as_ref().and_then(|found| found.name.as_ref()) {
         object.set_name(name);
     }
     object.body = app.availability.prepare_for_store(object.id, &object.body, &app.clock);

@@ -11,7 +11,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
 use tidegate_core::devices::hardware_changes::HARDWARE_CHANGES_FIELD;
-use tidegate_core::devices::replacement::RETIRED_TYPE;
+use tidegate_core::devices::managed_object::RETIRED_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
 use tidegate_engine::writer::Change;
