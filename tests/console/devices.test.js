@@ -348,6 +348,8 @@ test("the values of an ordinary device", async (t) => {
     await click("Replace");
     await page.getByRole("searchbox", { name: "Find a device by name or ID" }).fill("0x51");
     await click("Choose 0x51");
+    await see(/0x51.* is retired and hidden on Home/, page.getByRole("dialog"));
+    await see(/has never reported (?!.*temperature).*battery/, page.getByRole("dialog"));
     await confirm("Replace");
     await see("The device now uses the new hardware.");
     await reportNew(17.5);

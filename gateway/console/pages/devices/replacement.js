@@ -1,10 +1,20 @@
 // The button that moves a device to new hardware.
 
-import { path, request } from "../../lib/api.js";
+import { get, path, request } from "../../lib/api.js";
 import { deviceName, deviceSearch } from "../../lib/devices.js";
 import { h, isolate } from "../../lib/dom.js";
 import { DEVICES } from "../../lib/resources.js";
-import { button, confirmAction, dialog, row, toast } from "../../lib/ui.js";
+import { button, confirmAction, dialog, notice, row, toast } from "../../lib/ui.js";
+
+/**
+ * The names of a device's values, except its availability, which the gateway carries over.
+ * @param {any} device A managed object.
+ * @param {AbortSignal} signal
+ */
+async function valueNames(device, signal) {
+  const { values } = await get(DEVICES + path`/id:${device.id}`, {}, signal);
+  return Object.keys(values ?? {}).filter((name) => name !== "online");
+}
 
 /**
  * @param {import("../../lib/page.js").Page} page
@@ -18,7 +28,14 @@ async function replace(page, device, successor) {
     "off, as when its rules are deleted. Check it before you remove it. Numbers are unavailable until the new ",
     "hardware reports again, which can put a rule into its safe state.",
   ];
-  if (!await confirmAction("Replace the device?", consequence, "Replace")) return;
+  const retirement = h("p", null, "The device ", isolate(deviceName(successor)), " is retired and hidden on Home, " +
+    "and its settings are deleted. It keeps its earlier readings, and gets what the old hardware still sends. You " +
+    "can delete it once the old hardware is disconnected.");
+  const [oldNames, newNames] = await Promise.all([device, successor].map((one) => valueNames(one, page.signal)));
+  const missing = oldNames.filter((name) => !newNames.includes(name));
+  const warning = missing.length > 0 && notice("warning", `The new hardware has never reported ${missing.join(", ")}. ` +
+    "These values stay unavailable unless it reports them under the same names.");
+  if (!await confirmAction("Replace the device?", consequence, "Replace", retirement, warning)) return;
   await request("POST", DEVICES + path`/id:${device.id}/replacement`, { json: { with: `id:${successor.id}` } });
   toast("The device now uses the new hardware.");
   if (!page.signal.aborted) await page.reload();
