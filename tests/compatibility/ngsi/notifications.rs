@@ -256,6 +256,18 @@ async fn refused_login_loses_no_notification() {
 }
 
 #[tokio::test]
+async fn status_401_loses_no_notification() {
+    let gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let mut endpoint = MockEndpoint::start().await;
+    endpoint.script((0..4).map(|_| MockReply::Status(401)));
+    gateway.post(SUBSCRIPTIONS, &subscription(&endpoint.url("/"))).await.expect(201);
+    gateway.post(ENTITIES, &room()).await.expect(201);
+    set_temperature(&gateway, 1).await;
+    assert_eq!(endpoint.take(5).await[4].json()["data"], json!([room()]));
+    assert_eq!(endpoint.next().await.json()["data"][0]["temperature"]["value"], 1);
+}
+
+#[tokio::test]
 async fn unresponsive_broker_does_not_block_others() {
     let gateway = Gateway::with_config(PUSH_CONFIG).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -12,7 +12,7 @@ use flate2::write::GzEncoder;
 use futures_util::future::BoxFuture;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
-use tidegate_client::failure::{ClientFailure, ClientFailureKind};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_client::http::{EndpointClient, SplittableRequest};
 
 use super::batch::BatchEncoding;
@@ -30,7 +30,8 @@ pub(crate) struct HttpTransport {
     pub(crate) uri: Uri,
     pub(crate) gzip: bool,
     pub(crate) accepts_redirects: bool,
-    /// Whether every 4xx status that is not temporary counts as a refusal of the message, as NGSI-LD needs.
+    /// Whether a 4xx status counts as a refusal of the message, as NGSI-LD needs, unless it is temporary or cannot be
+    /// due to the message, like a failed login.
     pub(crate) blames_message_for_client_errors: bool,
 }
 
@@ -71,6 +72,7 @@ impl HttpTransport {
         failure.is_message_specific |= destination.is_some() && url_errors.contains(&status);
         failure.is_message_specific |= self.blames_message_for_client_errors
             && failure.kind == ClientFailureKind::Refused
+            && failure.suspicion != Suspicion::None
             && status.is_client_error();
         Err(failure)
     }
