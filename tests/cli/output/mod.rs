@@ -179,13 +179,14 @@ password = {{ env = "SITE_SECRET" }}
     let applied = gateway.cli_command(&["apply", "copy/site.toml"], "").env(variable, SECRET).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&applied.stdout), "no changes, 3 unchanged\n", "{applied:?}");
 
-    // An invalid file stops the start. What the command can check itself is checked before the data is touched.
+    // An invalid file stops a first start, and with `stop` any other. The command checks it before it creates any data.
     fs::write(&file, invalid).unwrap();
     expect(&gateway, "serve --data unused --http 127.0.0.1:0 --mqtt off --site copy/site.toml", 1, &["is not set"]);
     assert!(!gateway.path("unused").exists());
     gateway.stop().await;
     let arguments = [gateway.serve_arguments(), vec!["--site".to_owned(), file.display().to_string()]].concat();
-    let environment = [("SITE_SECRET".to_owned(), SECRET.to_owned())];
+    let environment = [("SITE_SECRET", SECRET), ("TIDEGATE_STARTUP__ON_SITE_ERROR", "stop")];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut process = ChildProcess::spawn(&arguments, &environment, folder.path(), "invalid");
     assert_eq!(process.wait().await.code(), Some(1));
     assert!(process.stderr().contains(errors[0]) && !gateway.path("ready.json").exists(), "{}", process.stderr());

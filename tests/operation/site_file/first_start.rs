@@ -29,3 +29,17 @@ async fn failure_after_the_first_commits_prints_its_reason() {
     let stderr = process.stderr();
     assert!(stderr.contains("cannot write the ready file") && !stderr.contains("panicked"), "{stderr}");
 }
+
+#[tokio::test]
+async fn faulty_file_stops_a_gateway_whose_stored_setup_is_empty() {
+    let directory = tempfile::tempdir().unwrap();
+    // Only the running gateway finds this error, so the second start has a database.
+    fs::write(directory.path().join("site.toml"), "[devices.hall]\nnmae = 'Hall'").unwrap();
+    let addr = loopback().to_string();
+    let arguments = ["serve", "--http", &addr, "--mqtt", "off", "--site", "site.toml"];
+    for name in ["first", "second"] {
+        let mut process = ChildProcess::spawn(&arguments, &[], directory.path(), name);
+        assert_eq!(process.wait().await.code(), Some(1));
+        assert!(process.stderr().contains("devices.hall.nmae"), "{}", process.stderr());
+    }
+}

@@ -452,7 +452,8 @@ async fn serve_applies_the_site_before_it_is_ready() {
     write(&gateway, "token.txt", "Bearer one");
     let site = meter_site(&endpoint.url("/"), false, r#"["measurements"]"#);
     let arguments = [gateway.serve_arguments(), vec!["--site".to_owned(), "site.toml".to_owned()]].concat();
-    let env = [("HOOK".to_owned(), WEBHOOK_SECRET.to_owned())];
+    let env = [("HOOK", WEBHOOK_SECRET), ("TIDEGATE_STARTUP__ON_SITE_ERROR", "stop")];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let serve = |site: &str| {
         write(&gateway, "site.toml", site);
         let _ = fs::remove_file(gateway.path("ready.json"));

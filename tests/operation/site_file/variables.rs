@@ -112,7 +112,7 @@ async fn drivers_get_typed_settings_and_secrets_only_where_they_hide_them() {
 
 #[tokio::test]
 async fn stored_rules_keep_running_after_an_error_in_the_startup_file() {
-    let mut gateway = Gateway::with_config("[startup]\non_site_error = 'continue'").await;
+    let mut gateway = Gateway::start().await;
     let endpoint = MockEndpoint::start().await;
     let problems = |gateway: &Gateway| -> Vec<String> {
         let (is_healthy, status, _) = gateway.run(&["status"], "");

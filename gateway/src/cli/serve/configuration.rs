@@ -59,7 +59,7 @@ pub(super) fn load(args: &ServeArgs, site_file_paths: &SiteFilePaths) -> anyhow:
     }
     errors.check(check_directory("plugins.builtin_dir", config.plugins.builtin_dir.as_deref()));
     errors.check(check_directory("ngsi.contexts", config.ngsi.contexts.as_deref()));
-    let site = errors.check(site_file::read(site_file_paths, &config)).flatten();
+    let site = errors.check(site_file::read(site_file_paths, &config, &args.data)).flatten();
     errors.into_result()?;
     Ok(CheckedConfig { config, tls, site })
 }

@@ -1,13 +1,13 @@
 //! `serve --site`: applies a site file at startup.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use tidegate_admin::AdminState;
 use tidegate_admin::revisions::record_startup_file;
 use tidegate_admin::site_file::source::{InvalidSiteFile, SiteFile};
-use tidegate_admin::site_file::{SiteFileError, apply_at_startup};
+use tidegate_admin::site_file::{SiteFileError, apply_at_startup, has_stored_setup};
 use tidegate_base::config::{Config, OnSiteError};
 use tidegate_base::text::shorten;
 use tidegate_server::access::DEFAULT_TENANT;
@@ -40,7 +40,7 @@ impl SiteFilePaths {
 }
 
 /// Fails only if the gateway must not start.
-pub(super) fn read(paths: &SiteFilePaths, config: &Config) -> anyhow::Result<Option<StartupSiteFile>> {
+pub(super) fn read(paths: &SiteFilePaths, config: &Config, data_dir: &Path) -> anyhow::Result<Option<StartupSiteFile>> {
     let variables = paths.variables.as_deref();
     if config.rollouts.accept_from.is_some() {
         // The errors of the file do not matter if a revision has taken its place, which only the store knows.
@@ -53,9 +53,19 @@ pub(super) fn read(paths: &SiteFilePaths, config: &Config) -> anyhow::Result<Opt
         }
         None => return Ok(None),
     };
+    // Whether a data directory with any content has a setup is known only once the store is open or recovered.
+    let may_have_setup = data_dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     match result {
-        Err(error) if config.startup.on_site_error == OnSiteError::Stop => Err(print_errors(error)),
+        Err(error) if stops_on_error(config, may_have_setup) => Err(print_errors(error)),
         result => Ok(Some(result)),
+    }
+}
+
+fn stops_on_error(config: &Config, has_setup: bool) -> bool {
+    match config.startup.on_site_error {
+        OnSiteError::Auto => !has_setup,
+        OnSiteError::Stop => true,
+        OnSiteError::Continue => false,
     }
 }
 
@@ -68,7 +78,9 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
     let Err(error) = try_apply(app, site).await else { return Ok(()) };
     // A full or failing store is no error of the file, and must not keep the stored rules from running.
     let is_store_error = app.writer.is_rejecting() && !error.is::<InvalidSiteFile>();
-    if app.config.startup.on_site_error == OnSiteError::Stop && !is_store_error {
+    // In doubt the gateway runs, because its rules may have equipment to switch off.
+    let has_setup = has_stored_setup(app).await.unwrap_or(true);
+    if stops_on_error(&app.config, has_setup) && !is_store_error {
         return Err(error);
     }
     // An interrupted file has its own problem, which ends when the gateway has applied the rest.

@@ -1,8 +1,11 @@
 //! Describes the current state as a site file.
 
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
 use tidegate_core::devices::pinned_charts;
 use tidegate_core::error::ApiError;
+use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, build_section};
@@ -19,6 +22,23 @@ use crate::AdminState;
 pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     describe(app, caller, PluginForm::Content, SecretForm::Reference).await
+}
+
+/// Whether the gateway has anything to run or to serve, beyond what its first start creates.
+pub fn has_stored_setup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiError>> {
+    Box::pin(async move {
+        // The default tenant's export does not show users, devices and other tenants.
+        let sql = "SELECT (SELECT count(*) FROM user) > 1 OR EXISTS (SELECT 1 FROM managed_object)";
+        let has_clients: bool = sqlx::query_scalar(sql).fetch_one(&app.store).await?;
+        if has_clients {
+            return Ok(true);
+        }
+        let tenant = Tenant::from(DEFAULT_TENANT);
+        let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+        caller.principal.roles = Roles::all_for_tenant(&tenant);
+        let _setup_guard = app.setup_locks.lock(tenant).await;
+        Ok(describe(app, &caller, PluginForm::Digest, SecretForm::Reference).await? != json!({}))
+    })
 }
 
 /// The caller holds the tenant's setup lock.

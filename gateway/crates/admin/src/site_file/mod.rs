@@ -64,6 +64,7 @@ use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
 pub use self::document::ItemKind;
+pub use self::export::has_stored_setup;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{DocumentErrors, FieldError};
 pub use self::hash::ShortHash;

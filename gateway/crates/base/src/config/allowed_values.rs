@@ -238,7 +238,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("rollouts.accept_from", ValueRule::Text),
     ("rollouts.environment", ValueRule::Items),
     ("rollouts.files", ValueRule::Items),
-    ("startup.on_site_error", ValueRule::Choice(&["stop", "continue"])),
+    ("startup.on_site_error", ValueRule::Choice(&["auto", "stop", "continue"])),
     ("console.enabled", ValueRule::Flag),
     ("metrics.public", ValueRule::Flag),
     ("metrics.topics", ValueRule::Number(0..=1_000_000)),

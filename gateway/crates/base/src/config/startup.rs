@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StartupConfig {
-    /// What happens if the site file has an error. With `stop`, the gateway does not start. With `continue`, it runs
-    /// with its stored setup, and `tidegate status` reports the error. A full or failing store never stops the start.
+    /// What happens if the site file has an error. With `auto`, the gateway runs with its stored setup, and `tidegate
+    /// status` reports the error; without a stored setup, it does not start. With `stop`, it never starts, and with
+    /// `continue`, it always does. A full or failing store never stops the start.
     pub on_site_error: OnSiteError,
 }
 
@@ -17,9 +18,11 @@ pub struct StartupConfig {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OnSiteError {
-    /// It exits.
+    /// It runs with its stored setup, and exits if it has none.
     #[default]
+    Auto,
+    /// It exits.
     Stop,
-    /// It runs with its stored setup.
+    /// It runs with its stored setup, even if that is empty.
     Continue,
 }
