@@ -1,8 +1,8 @@
-//! What the file that is applied at startup does to disabled items, and to those that have left it.
+//! What site files do to disabled items, and to those that have left the file that is applied at startup.
 
 use serde_json::json;
 
-use super::write;
+use super::{ALLOW_LOOPBACK, MockEndpoint, write};
 use crate::harness::Gateway;
 
 const RULE: &str = "/tidegate/v1/rules/heat";
@@ -54,8 +54,38 @@ async fn a_start_enables_only_what_the_file_itself_has_disabled() {
     }
     assert!(gateway.stderr().contains("rules.heat: stays disabled"), "{}", gateway.stderr());
     run(&gateway, &["apply", gateway.path("site.toml").to_str().unwrap()]);
+    assert!(!is_enabled(&gateway, RULE).await);
+    assert!(!is_enabled(&gateway, INPUT).await);
+}
+
+#[tokio::test]
+async fn apply_enables_only_what_a_file_has_disabled() {
+    let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
+    let endpoint = MockEndpoint::start().await;
+    let apply = |fields: &str| {
+        let others = format!("[outputs.cloud]\nuri = '{}'\napis = ['alarms']\n", endpoint.url("/"));
+        write(&gateway, "site.toml", &(others + &site("heat", &format!("when = 't < 5'\n{fields}"))));
+        let (has_succeeded, output, error) = gateway.run(&["apply", "site.toml"], "");
+        assert!(has_succeeded, "{output}{error}");
+        output + &error
+    };
+    apply("enabled = false");
+    apply("");
     assert!(is_enabled(&gateway, RULE).await);
-    assert!(is_enabled(&gateway, INPUT).await);
+
+    let stopped = [("rule", "heat"), ("input", "room"), ("output", "cloud")];
+    for (kind, name) in stopped {
+        run(&gateway, &[kind, "disable", name]);
+    }
+    // The first of these is what an export says.
+    for fields in ["enabled = false", "", "enabled = true"] {
+        assert!(apply(fields).contains("no changes"), "{fields}");
+    }
+    let report = apply("label = 'Heating'");
+    assert!(report.contains("update rule heat: label\n"), "{report}");
+    for (kind, name) in stopped {
+        assert!(report.contains(&format!("stays disabled until you run `tidegate {kind} enable {name}`")), "{report}");
+    }
 }
 
 #[tokio::test]

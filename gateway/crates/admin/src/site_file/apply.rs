@@ -14,7 +14,7 @@ use tidegate_server::http::caller::Caller;
 use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::record_file;
-use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
+use super::item_records::{DescribedItems, ItemRecords, described_items};
 use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
 use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
@@ -125,11 +125,7 @@ impl<'a> Plan<'a> {
         planner.accepted_deletions = accepted_deletions;
         let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
         let mut described = described_items(&items);
-        match options.occasion {
-            Occasion::Startup => records.keep_disabled(app, &mut items, &mut planner.warnings),
-            Occasion::Revision => records.keep_disabled_in_revision(app, &mut items, &mut described),
-            Occasion::Request | Occasion::RequestToKeep => {}
-        }
+        records.keep_disabled(&mut planner, options.occasion, &mut items, &mut described);
         planner.data = options.data;
         if options.data != DataPolicy::Delete {
             planner.stopped = records.stopped_items(app);

@@ -1,23 +1,24 @@
-//! Remembers what site files have said about the items of the default tenant, for the file that is applied at startup
-//! and for revisions.
+//! Remembers what site files have said about the items of the default tenant.
 //!
-//! Nobody watches a start. So it must not undo a maintenance stop, and must report an item that has left the file: a
-//! rule that was renamed there would otherwise keep running under its old name too.
+//! No file may undo a maintenance stop, so the records tell an item that a file has disabled from one that a person has.
+//! Nobody watches a start, so it must also report an item that has left the file: a rule that was renamed there would
+//! otherwise keep running under its old name too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_store::Statement;
 
 use super::document::{ItemKind, SiteFileItem};
-use super::field_errors::FieldErrors;
-use super::plan::ItemNames;
+use super::plan::{ItemNames, Planner};
 use crate::AdminState;
 
 /// How many leftovers the status names.
@@ -30,7 +31,7 @@ pub(super) type DescribedItems = BTreeMap<ItemKey, bool>;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 struct ItemRecord {
-    /// As the file that last described the item said.
+    /// False only if a file has disabled the item, so that a later file may enable it.
     is_enabled: bool,
     has_been_in_startup_file: bool,
 }
@@ -81,47 +82,42 @@ impl ItemRecords {
         Ok(Self(records.collect()))
     }
 
-    /// Disables the rules and inputs in `items` that a person, and not a file, has disabled on the gateway.
+    /// Disables the items in `items` that a person, and not a file, has disabled on the gateway. They stay on record as
+    /// enabled, even if this file disables them too, so that no later file takes them for its own.
     pub(super) fn keep_disabled(
         &self,
-        app: &AdminState,
-        items: &mut BTreeMap<ItemKind, Vec<SiteFileItem>>,
-        warnings: &mut FieldErrors,
-    ) {
-        for (kind, items) in items {
-            for item in items.iter_mut().filter(|item| is_enabled(item)) {
-                // Without the field, an input keeps its value anyway.
-                let is_affected =
-                    *kind == ItemKind::Rule || (*kind == ItemKind::Input && item.fields.contains_key("enabled"));
-                if is_affected
-                    && is_disabled(app, *kind, &item.name)
-                    && self.0.get(&(*kind, item.name.clone())).is_some_and(|record| record.is_enabled)
-                {
-                    item.fields.insert("enabled".to_owned(), false.into());
-                    warnings.add(&item.path, "stays disabled until you enable it or run `tidegate apply`");
-                }
-            }
-        }
-    }
-
-    /// Like [`ItemRecords::keep_disabled`], but also for outputs and bridges, and for items that no file has described.
-    /// They stay on record as enabled, so that no later revision takes them for its own.
-    pub(super) fn keep_disabled_in_revision(
-        &self,
-        app: &AdminState,
+        planner: &mut Planner<'_>,
+        occasion: Occasion,
         items: &mut BTreeMap<ItemKind, Vec<SiteFileItem>>,
         described: &mut DescribedItems,
     ) {
+        let is_revision = occasion == Occasion::Revision;
         for (kind, items) in items {
+            let (field, disabled) = if *kind == ItemKind::Output { ("paused", true) } else { ("enabled", false) };
             for item in items {
                 let key = (*kind, item.name.clone());
-                if is_disabled(app, *kind, &item.name) && self.0.get(&key).is_none_or(|record| record.is_enabled) {
-                    let (field, value) = if *kind == ItemKind::Output { ("paused", true) } else { ("enabled", false) };
-                    item.fields.insert(field.to_owned(), value.into());
-                    described.insert(key, true);
-                } else if *kind == ItemKind::Input {
-                    // An earlier revision may have disabled it, and without the field it would stay so.
-                    item.fields.entry("enabled").or_insert(true.into());
+                let has_field = item.fields.contains_key(field);
+                let may_enable = if planner.tenant.as_str() == DEFAULT_TENANT {
+                    self.0.get(&key).is_some_and(|record| !record.is_enabled)
+                } else {
+                    // Other tenants have no records, so their files must ask for it.
+                    has_field
+                };
+                if may_enable || !is_item_disabled(planner, *kind, item) {
+                    if is_revision && *kind == ItemKind::Input {
+                        // An earlier revision may have disabled it, and without the field it would stay so.
+                        item.fields.entry(field).or_insert(true.into());
+                    }
+                    continue;
+                }
+                described.insert(key, true);
+                // Without the field, an input keeps its value anyway.
+                if is_enabled(item) && (has_field || *kind != ItemKind::Input) {
+                    item.fields.insert(field.to_owned(), disabled.into());
+                    if !is_revision {
+                        let warning = format!("stays disabled until you run `{}`", enable_command(*kind, &item.name));
+                        planner.warnings.add(&item.path, warning);
+                    }
                 }
             }
         }
@@ -129,7 +125,9 @@ impl ItemRecords {
 
     /// The items that a file has enabled, and a person has disabled since.
     pub(super) fn stopped_items(&self, app: &AdminState) -> ItemNames {
-        let records = self.0.iter().filter(|((kind, name), record)| record.is_enabled && is_disabled(app, *kind, name));
+        let tenant = &Tenant::from(DEFAULT_TENANT);
+        let records =
+            self.0.iter().filter(|((kind, name), record)| record.is_enabled && is_disabled(app, tenant, *kind, name));
         records.map(|(key, _)| key.clone()).collect()
     }
 
@@ -140,7 +138,8 @@ impl ItemRecords {
         described: &DescribedItems,
         occasion: Occasion,
     ) -> Result<(), ApiError> {
-        if self.0.is_empty() && !matches!(occasion, Occasion::Startup | Occasion::Revision) {
+        let is_request = matches!(occasion, Occasion::Request | Occasion::RequestToKeep);
+        if is_request && self.0.is_empty() && described.values().all(|is_enabled| *is_enabled) {
             return Ok(());
         }
         let mut records = self.0.clone();
@@ -153,8 +152,8 @@ impl ItemRecords {
         let mut leftovers = app.leftovers.0.lock().clone();
         match occasion {
             Occasion::Startup => {
-                records.retain(|_, record| record.has_been_in_startup_file);
-                leftovers = records.keys().cloned().collect();
+                let of_startup = records.iter().filter(|(_, record)| record.has_been_in_startup_file);
+                leftovers = of_startup.map(|(key, _)| key.clone()).collect();
             }
             Occasion::RequestToKeep => {
                 for key in leftovers.drain(..) {
@@ -173,8 +172,14 @@ impl ItemRecords {
 }
 
 pub(super) fn described_items(items: &BTreeMap<ItemKind, Vec<SiteFileItem>>) -> DescribedItems {
-    let all = items.iter().flat_map(|(kind, items)| items.iter().map(move |item| (*kind, item)));
-    all.map(|(kind, item)| ((kind, item.name.clone()), is_enabled(item))).collect()
+    let mut described = DescribedItems::new();
+    for (kind, items) in items {
+        for item in items {
+            // Outputs with one name share a record, which must not let a file resume one that a person has paused.
+            *described.entry((*kind, item.name.clone())).or_default() |= is_enabled(item);
+        }
+    }
+    described
 }
 
 /// An invalid value counts as disabled, so that it stays in the file and is reported.
@@ -184,8 +189,7 @@ fn is_enabled(item: &SiteFileItem) -> bool {
 }
 
 /// Whether the item exists on the gateway, and is disabled or paused.
-fn is_disabled(app: &AdminState, kind: ItemKind, name: &str) -> bool {
-    let tenant = &Tenant::from(DEFAULT_TENANT);
+fn is_disabled(app: &AdminState, tenant: &Tenant, kind: ItemKind, name: &str) -> bool {
     match kind {
         ItemKind::Rule => app.rules.get(tenant, name).is_some_and(|rule| !rule.enabled),
         ItemKind::Input => app.inputs.get(tenant, name).is_some_and(|input| !input.active().spec.enabled),
@@ -194,6 +198,28 @@ fn is_disabled(app: &AdminState, kind: ItemKind, name: &str) -> bool {
         }
         ItemKind::Bridge => app.bridges.definition(tenant, name).is_some_and(|bridge| !bridge.is_enabled),
         _ => false,
+    }
+}
+
+/// Like [`is_disabled`], but tells apart the outputs that share a name.
+fn is_item_disabled(planner: &Planner<'_>, kind: ItemKind, item: &SiteFileItem) -> bool {
+    if kind != ItemKind::Output {
+        return is_disabled(planner.app, planner.tenant, kind, &item.name);
+    }
+    let non_persistent = item.fields.get("nonPersistent") == Some(&Value::Bool(true));
+    let topic = match item.fields.get("subscription").and_then(Value::as_str) {
+        Some(subscription) => planner.topic_key(subscription, non_persistent),
+        None => Arc::new(TopicKey::for_output(planner.tenant, &item.name)),
+    };
+    let outputs = planner.app.outputs.list(planner.tenant);
+    outputs.iter().any(|output| *output.consumer == *item.name && output.topic == topic && output.settings().paused)
+}
+
+fn enable_command(kind: ItemKind, name: &str) -> String {
+    if kind == ItemKind::Bridge {
+        format!("tidegate bridge update {name} --set enabled=true")
+    } else {
+        format!("tidegate {} enable {name}", OpenEnum::from(kind))
     }
 }
 

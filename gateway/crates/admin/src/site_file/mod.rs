@@ -93,7 +93,7 @@ pub enum SiteFileError {
     Failed(String),
 }
 
-/// Applies a site file to the default tenant, with all roles and without pruning. What a person has disabled stays so.
+/// Applies a site file to the default tenant, with all roles and without pruning.
 pub fn apply_at_startup(
     app: &Arc<AdminState>,
     document: Value,
