@@ -236,3 +236,27 @@ actions = { say = { publish = "count" } }
     assert_contains(&apply(&gateway, rule, &["--prune"]).unwrap(), &["in use or shared: plugin count", "no changes"]);
     assert_contains(&apply(&gateway, "[rules]", &["--prune"]).unwrap(), &["delete rule count\ndelete plugin count\n"]);
 }
+
+#[tokio::test]
+async fn instances_cannot_store_into_one_value_unless_the_rule_is_already_stored() {
+    let mut gateway = Gateway::start().await;
+    let site = |target: &str| {
+        format!("[rules.total]\nvalues.p = '*/power'\nevery = '1m'\nthen = [{{ store = '{target}', compute = 'p' }}]")
+    };
+    let refusal = apply(&gateway, &site("plant/total"), &[]).unwrap_err();
+    assert_contains(&refusal, &["then[0].store: ", "would overwrite plant/total", "for a sum"]);
+
+    // Earlier releases have accepted it.
+    apply(&gateway, &site("*/total"), &[]).unwrap();
+    gateway.stop().await;
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(gateway.data_dir().join("tidegate.db"));
+    let database = sqlx::SqlitePool::connect_with(options).await.unwrap();
+    sqlx::query("UPDATE rule SET spec = replace(spec, '*/total', 'plant/total')").execute(&database).await.unwrap();
+    database.close().await;
+    fs::write(gateway.path("site.toml"), site("plant/total")).unwrap();
+    gateway.set_env("TIDEGATE_SITE", "site.toml");
+    gateway.set_env("TIDEGATE_STARTUP__ON_SITE_ERROR", "stop");
+    gateway.start_process().await;
+    assert_ne!(super::rule_status(&gateway, "total").await["state"], "failed");
+    assert_contains(&apply(&gateway, &site("plant/total"), &[]).unwrap(), &["warning: ", "would overwrite"]);
+}

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
 use tidegate_core::site::{Calendar, SiteSettings};
-use tidegate_rules::spec::{Name, Rule, RuleSpec, SharedTarget, Write, find_loop, find_shared_targets};
+use tidegate_rules::spec::{Name, Rule, RuleSpec, SharedTarget, ValueRef, Write, find_loop, find_shared_targets};
 use tidegate_server::access::Principal;
 use tokio::task::coop::consume_budget;
 
@@ -139,9 +139,11 @@ impl RuleValidator<'_> {
                 self.report(candidate, field, Some(Finding::Warning(message)));
             }
         }
+        let has_instances = candidate.rule.reads().any(|(_, value)| value.is_wildcard());
         for (field, write) in candidate.rule.writes() {
             let finding = match write {
                 Write::Set(target, to) => devices.check_set(target, to).await?,
+                Write::Store(target) if has_instances && !target.is_wildcard() => Some(shared_store_error(target)),
                 Write::Store(target) => devices.check_store(target).await?,
                 _ => None,
             };
@@ -190,6 +192,15 @@ impl RuleValidator<'_> {
         };
         list.add_invalid(&candidate.path, InvalidInput::new(field, message));
     }
+}
+
+/// This is no error of [`Rule::new`], because a stored rule that has it must keep running.
+fn shared_store_error(target: &ValueRef) -> Finding {
+    Finding::Error(format!(
+        "every device that `*` matches would overwrite {target} with its own result; for a sum, name each device in \
+         `values` and compute \"a + b\"; for a value on each device, store \"*/{}\"",
+        target.value
+    ))
 }
 
 async fn check_expressions(app: &AdminState, tenant: &Tenant, candidates: &[Candidate], errors: &mut FieldErrors) {
