@@ -41,6 +41,7 @@ async fn number_from_the_list_selects_a_device_only_for_reading() {
 
     register_device(&gateway, "Meter", &id).await;
     assert_prints(&gateway, &format!("device show {id}"), "name: Meter");
-    run(&gateway, &format!("device delete {id}"));
-    assert_fails(&gateway, &format!("device delete {id}"), "number as in id:42");
+    assert_fails(&gateway, &format!("device delete {id}"), "with its history and alarms; add --yes");
+    run(&gateway, &format!("device delete {id} --yes"));
+    assert_fails(&gateway, &format!("device delete {id} --yes"), "number as in id:42");
 }

@@ -133,7 +133,7 @@ test("OPC UA", async (t) => {
     await follow("line1");
     await click("Enable");
     await click("Disable");
-    await see("Its equipment stays as it is", page.getByRole("dialog"));
+    await see("Rules switch off what they have switched on", page.getByRole("dialog"));
     await confirm("Disable");
     await stateBecomes("disabled");
     input("enable", "line1");

@@ -12,6 +12,7 @@ mod greenhouse;
 mod guide;
 mod instances;
 mod leases;
+mod lost_targets;
 mod plug_site;
 mod plugins;
 mod quality;

@@ -40,6 +40,7 @@ mod restore;
 mod retention;
 mod rollout;
 mod rule;
+mod rule_targets;
 mod save_mode;
 mod secrets;
 mod selection;

@@ -68,7 +68,7 @@ async fn deleting_a_device_frees_its_series_and_field_types() {
     write(&gateway, "new f=1\nm f=2i").await.expect_error(400, "at most 2 managed objects. (line 1) dropped=1");
     assert_eq!(rows(&gateway, "SELECT sum(f) FROM m").await, json!([[0, 3]]));
 
-    let (is_ok, _, errors) = gateway.run(&["device", "delete", "db:m"], "");
+    let (is_ok, _, errors) = gateway.run(&["device", "delete", "db:m", "--yes"], "");
     assert!(is_ok, "{errors}");
     assert_eq!(rows(&gateway, "SHOW SERIES").await, json!([[long_series]]));
     write(&gateway, "m f=0.5").await.expect(204);

@@ -137,7 +137,7 @@ async fn an_import_resumes_after_a_kill_unless_the_points_are_gone() {
         if deletes_device {
             // The third commit has also stored the first points of the second host.
             for device in ["other:cpu,host=0", "other:cpu,host=1"] {
-                assert!(gateway.run(&["device", "delete", device], "").0);
+                assert!(gateway.run(&["device", "delete", device, "--yes"], "").0);
             }
         }
         import(&gateway, arguments, &lines, true, &[if deletes_device { "6000 new values" } else { "resuming after" }]);

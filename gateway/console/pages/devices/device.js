@@ -141,6 +141,7 @@ function deviceActions(page, device) {
       consequence: "Its values, history and alarms are deleted, but its settings stay. " +
         "An input can create it again at its next message.",
       target,
+      checksRules: true,
       onDeleted: () => navigate("#/devices"),
     }),
   ];

@@ -1,6 +1,7 @@
 // Changes a part of an input from its page.
 
 import { request, requestExactly } from "../../lib/api.js";
+import { sendWithRuleConsent } from "../../lib/rule-targets.js";
 
 /**
  * Reads the input again first, because a PUT replaces all fields, and they may have changed since the page was opened.
@@ -11,7 +12,8 @@ export async function changeInput(target, edit) {
   const input = await requestExactly("GET", target);
   edit(input);
   // The status can hold a payload that exceeds the size limit of a request.
-  await request("PUT", target, { json: { ...input, status: undefined } });
+  const json = { ...input, status: undefined };
+  await sendWithRuleConsent((query) => request("PUT", target, { json, query }));
 }
 
 /**

@@ -8,6 +8,7 @@ import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { navigate } from "../../lib/page.js";
 import { INPUTS, canChange, getAll, requireChange, unusedName } from "../../lib/resources.js";
+import { sendWithRuleConsent } from "../../lib/rule-targets.js";
 import { table } from "../../lib/table.js";
 import { button, card, code, linkButton, muted, notice, pageHeader, toast } from "../../lib/ui.js";
 import { TASMOTA_STATE_FILTERS, presetsFor } from "./command-presets.js";
@@ -194,7 +195,7 @@ export async function renderCommands({ root, signal }, name) {
     for (const missing of addsInputs && model.value.length > 0 ? await missingInputs(json) : []) {
       await request("PUT", INPUTS + path`/${missing.name}`, { json: missing });
     }
-    await request("PUT", target, { json });
+    if (!(await sendWithRuleConsent((query) => request("PUT", target, { json, query })))) return;
     toast("Saved the commands. A device's page has a control once the device has reported that value.");
     navigate(back);
   }

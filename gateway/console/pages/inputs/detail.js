@@ -26,8 +26,8 @@ import { testReadCard } from "./test-read.js";
 
 /** The user of a new OPC UA input waits for each step of its connection. */
 const SETUP_REFRESH_MS = 1000;
-const WHILE_DISABLED = "A disabled input reads no data and sends no commands. Its equipment stays as it is, and " +
-  "rules' safe actions wait until you enable it.";
+const WHILE_DISABLED = "A disabled input reads no data and sends no commands. Rules switch off what they have " +
+  "switched on before it stops. Their later safe actions wait until you enable it.";
 
 /** @param {{isConnected: boolean, connections: number, restarts: number}} driver */
 function connectionStat({ isConnected, connections, restarts }) {
@@ -228,6 +228,7 @@ export async function renderInput(page, name) {
     what: `the input ${name}`,
     consequence: "Its waiting and held messages are deleted. Its devices and their data stay.",
     target,
+    checksRules: true,
     onDeleted: () => navigate("#/inputs"),
   });
   await show(input);

@@ -7,6 +7,7 @@ import { isSameJson } from "../../lib/json.js";
 import { updateSelector } from "../../lib/plugin-list.js";
 import { stepsOf } from "../../lib/plugins.js";
 import { INPUTS, checkIsNew, describeSelector, getAll, getSelectors, unusedName } from "../../lib/resources.js";
+import { sendWithRuleConsent } from "../../lib/rule-targets.js";
 import { notice, tabs } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
 import { narrow, propose, toName } from "./proposal.js";
@@ -146,7 +147,9 @@ export async function inputTarget(name, signal) {
       (readsOwnBroker(input) && filter !== input.topic ? overlapWarning(filter, name) : undefined),
     async apply(use, { filter: topic = input.topic, onFault = input.onFault }) {
       // A PUT replaces all fields, also those that this page does not show.
-      await requestExactly("PUT", url, { json: { ...(await loadUnchanged()), topic, onFault, [world]: use } });
+      const json = { ...(await loadUnchanged()), topic, onFault, [world]: use };
+      const isSaved = await sendWithRuleConsent((query) => requestExactly("PUT", url, { json, query }));
+      if (!isSaved) throw new Error("The input was not changed.");
       return {};
     },
   };

@@ -3,6 +3,7 @@
 //! The [`ValueObserver`] sees values before their commit, and its [`Reaction`] joins that commit. So a reading and its
 //! consequences are stored together or not at all, and a command waits for only one flush.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -205,6 +206,17 @@ pub trait ValueObserver: Send + Sync {
         source: Option<u64>,
         deletion: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>>;
+
+    /// Whether any running rule of the tenant sends commands to devices.
+    fn sets_values(&self, tenant: &Tenant) -> bool;
+
+    /// Sends these devices the last commands of their rules, and waits for them. The rules switch nothing on there until
+    /// the result is dropped. The caller must hold no object lock.
+    fn secure_devices<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        devices: BTreeSet<u64>,
+    ) -> BoxFuture<'a, Result<Box<dyn Send>, ApiError>>;
 
     /// Called after a client has acknowledged or cleared an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);

@@ -96,23 +96,6 @@ impl Inputs {
         Ok((self.build(queue, active, 0).await?, InputChange::Create { source_position }))
     }
 
-    /// Creates or replaces an input. Also returns whether it is new.
-    pub async fn put(&self, user: &Principal, definition: InputDefinition) -> Result<(Arc<Input>, bool), ApiError> {
-        let name = definition.name.clone();
-        let mut prepared = self.prepare(user, InputEdit { puts: vec![definition], deletions: Vec::new() }).await?;
-        let is_new = self.get(&user.tenant, &name).is_none();
-        prepared.commit().await?;
-        Ok((self.get(&user.tenant, &name).ok_or_else(conflict)?, is_new))
-    }
-
-    /// Deletes an input with its messages and state. Returns `false` if it does not exist.
-    pub async fn delete(&self, user: &Principal, name: &str) -> Result<bool, ApiError> {
-        let mut prepared = self.prepare(user, InputEdit { puts: Vec::new(), deletions: vec![name.to_owned()] }).await?;
-        let exists = self.get(&user.tenant, name).is_some();
-        prepared.commit().await?;
-        Ok(exists)
-    }
-
     /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`. `user` is `None` for an
     /// automatic rollback.
     pub async fn change_canary(

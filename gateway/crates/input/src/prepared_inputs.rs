@@ -16,6 +16,7 @@ use tokio::sync::{MutexGuard, OwnedMutexGuard};
 
 use super::command::declarations::DeclarationRecorder;
 use super::command::served_devices::Invalidation;
+use super::command::{InputLoss, RouteLoss};
 use super::handle::Input;
 use super::origins::grace_after_edit;
 use super::registry::Inputs;
@@ -82,6 +83,16 @@ impl<'a> PreparedInputs<'a> {
 
     pub(super) fn add(&mut self, input: Arc<Input>, change: InputChange) {
         self.waiting.push((input, change));
+    }
+
+    /// The routes of commands that the changes take away. Call it before the commit.
+    pub fn route_loss(&self) -> RouteLoss {
+        let loss_of = |(input, change): &(Arc<Input>, InputChange)| match change {
+            InputChange::Create { .. } => None,
+            InputChange::Replace { after, .. } => InputLoss::of(&input.queue.name, &input.active(), Some(after)),
+            InputChange::Delete => InputLoss::of(&input.queue.name, &input.active(), None),
+        };
+        RouteLoss::Inputs(self.waiting.iter().filter_map(loss_of).collect())
     }
 
     /// Makes the changes in a commit of their own.

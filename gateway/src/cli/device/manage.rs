@@ -1,12 +1,11 @@
-//! `tidegate device rename`, `replace` and `delete`
+//! `tidegate device rename` and `replace`
 
 use clap::Args;
-use serde_json::json;
 use tidegate_admin::api::devices::{Device, DeviceName, NewHardware, ReplacedDevice};
 
 use super::values::device_path;
 use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{print, print_response};
+use crate::cli::terminal::print_response;
 
 /// The arguments of a command for one device.
 #[derive(Args, Debug)]
@@ -69,15 +68,9 @@ pub(super) async fn replace(client: &GatewayClient, args: &ReplaceArgs) -> anyho
         lines.push(format!(
             "{retired} is retired; it keeps the new hardware's earlier readings, and gets those of the old hardware"
         ));
-        lines.push(format!("once the old hardware is disconnected, you can run: tidegate device delete {retired}"));
+        lines.push(format!(
+            "once the old hardware is disconnected, you can run: tidegate device delete {retired} --yes"
+        ));
         lines
     })
-}
-
-pub(super) async fn delete(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
-    client.delete(&device_path(&args.device)).await?;
-    if args.json {
-        return print(&[json!({"deleted": args.device})]);
-    }
-    print(&[format!("deleted {}", args.device)])
 }

@@ -1,6 +1,7 @@
 //! `tidegate device`: register and manage devices, show and set their values, and send data as a device.
 
 mod commands;
+mod deletion;
 mod list;
 pub(super) mod lookup;
 mod manage;
@@ -47,8 +48,8 @@ enum DeviceCommand {
     /// Change the settings of a device or of one of its values; the device need not exist yet
     #[command(alias = "configure")]
     Update(UpdateArgs),
-    /// Delete a device with its data; its settings stay
-    Delete(TargetArgs),
+    /// Delete a device with its data, after its rules have switched it off; its settings stay
+    Delete(deletion::DeleteArgs),
     /// Register a device and give it its own user; waits until the device requests credentials
     Register(RegisterArgs),
     /// Print the values of one device or of all devices as they arrive
@@ -103,7 +104,7 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Replace(args) => manage::replace(&client, &args).await,
         DeviceCommand::DeleteReadings(args) => value_deletion::delete_readings(&client, &args).await,
         DeviceCommand::DeleteValue(args) => value_deletion::delete_value(&client, &args).await,
-        DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
+        DeviceCommand::Delete(args) => deletion::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,
     }
 }

@@ -39,6 +39,7 @@ use self::options::InputOptions;
 use self::plugin_options::resolve_plugin;
 use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
 use super::plugin::arguments::parse_raw_json;
+use super::rule_targets::{RuleConsent, ask_for_consent};
 use super::terminal::{eprint, print, print_pages, print_response, print_table, text};
 
 /// `tidegate input`
@@ -62,11 +63,26 @@ enum InputCommand {
     /// Create an input; most sources need --decoder or --driver
     Create(Box<DefinitionArgs>),
     /// Change the given options of an input, and decode its held messages again
-    Update(Box<DefinitionArgs>),
+    Update {
+        #[command(flatten)]
+        definition: Box<DefinitionArgs>,
+        #[command(flatten)]
+        consent: RuleConsent,
+    },
     /// Delete an input with its waiting and held messages; the devices that it created stay
-    Delete(InputName),
-    /// Stop an input for maintenance; its equipment stays as it is, and gets no commands or safe actions
-    Disable(InputName),
+    Delete {
+        #[command(flatten)]
+        input: InputName,
+        #[command(flatten)]
+        consent: RuleConsent,
+    },
+    /// Stop an input for maintenance; rules first switch off what they have switched on, and then it sends no commands
+    Disable {
+        #[command(flatten)]
+        input: InputName,
+        #[command(flatten)]
+        consent: RuleConsent,
+    },
     /// Start a disabled input again
     Enable(InputName),
     /// Print the last messages that an input received
@@ -184,11 +200,11 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Frames(input) => equipment::print_frames(&client, &input.path("/frames"), json).await,
         InputCommand::Ports => equipment::print_ports(&client, json).await,
         InputCommand::Create(definition) => create(&client, &definition, json).await,
-        InputCommand::Update(definition) => update(&client, &definition, json).await,
-        InputCommand::Disable(input) => set_enabled(&client, &input, false, json).await,
-        InputCommand::Enable(input) => set_enabled(&client, &input, true, json).await,
-        InputCommand::Delete(input) => {
-            client.delete(&input.path("")).await?;
+        InputCommand::Update { definition, consent } => update(&client, &definition, &consent, json).await,
+        InputCommand::Disable { input, consent } => set_enabled(&client, &input, false, &consent, json).await,
+        InputCommand::Enable(input) => set_enabled(&client, &input, true, &RuleConsent { yes: false }, json).await,
+        InputCommand::Delete { input, consent } => {
+            consent.delete(&client, &input.path("")).await?;
             if json { Ok(()) } else { print(&[format!("deleted the input {}", input.name)]) }
         }
         InputCommand::Samples(input) => {
@@ -210,16 +226,22 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
     }
 }
 
-async fn set_enabled(client: &GatewayClient, input: &InputName, enabled: bool, json: bool) -> anyhow::Result<()> {
+async fn set_enabled(
+    client: &GatewayClient,
+    input: &InputName,
+    enabled: bool,
+    consent: &RuleConsent,
+    json: bool,
+) -> anyhow::Result<()> {
     let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
     // Saving an unchanged input would still interrupt its connection.
     if current.fields["enabled"] != enabled {
         current.fields["enabled"] = enabled.into();
         current.take_status()?;
-        current = request(client, Method::PUT, &input.path(""), Some(&current)).await?;
+        current = put(client, input, &current, consent).await?;
     }
     if !enabled {
-        eprint("warning: the equipment stays as it is, and rules' safe actions wait until you enable the input");
+        eprint("warning: until you enable the input, the equipment stays as it is, and rules' safe actions wait");
     }
     let state = if enabled { "enabled" } else { "disabled" };
     print(&[if json { current.to_text() } else { format!("the input {} is {state}", input.name) }])
@@ -258,7 +280,7 @@ async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
         Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error),
     }
-    let created = store(client, input, options, json!({}), None).await?;
+    let created = store(client, input, options, json!({}), None, &RuleConsent { yes: false }).await?;
     warn_of_shared_filters(client).await;
     if json { print(&[created.to_text()]) } else { print(&stored_lines("created", &created)) }
 }
@@ -281,11 +303,16 @@ pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
     }
 }
 
-async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
+async fn update(
+    client: &GatewayClient,
+    definition: &DefinitionArgs,
+    consent: &RuleConsent,
+    json: bool,
+) -> anyhow::Result<()> {
     let DefinitionArgs { input, options } = definition;
     let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
     let before = current.take_status()?;
-    let mut updated = store(client, input, options, current.fields, Some(current.decoder)).await?;
+    let mut updated = store(client, input, options, current.fields, Some(current.decoder), consent).await?;
     if !json {
         print(&stored_lines("updated", &updated))?;
     }
@@ -307,6 +334,7 @@ async fn store(
     options: &InputOptions,
     mut fields: Value,
     decoder: Option<PluginRef>,
+    consent: &RuleConsent,
 ) -> anyhow::Result<InputJson> {
     let previous_world = sources::plugin_world(&fields);
     let generated_secret = options.apply(&mut fields)?;
@@ -314,11 +342,20 @@ async fn store(
     let kept = decoder.filter(|_| sources::plugin_world(&fields) == previous_world && !options.host);
     let decoder = resolve_plugin(client, options, &fields, kept).await?;
     let body = InputJson { fields, decoder };
-    let mut stored: InputJson = request(client, Method::PUT, &input.path(""), Some(&body)).await?;
+    let mut stored = put(client, input, &body, consent).await?;
     if let Some(secret) = generated_secret {
         stored.fields["webhook"]["secret"] = secret.into();
     }
     Ok(stored)
+}
+
+async fn put(
+    client: &GatewayClient,
+    input: &InputName,
+    body: &InputJson,
+    consent: &RuleConsent,
+) -> anyhow::Result<InputJson> {
+    request(client, Method::PUT, &consent.path(&input.path("")), Some(body)).await.map_err(ask_for_consent)
 }
 
 fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String> {

@@ -54,6 +54,8 @@ impl ControlPlan {
 
         let mut inputs = app.inputs.prepare(user, input_edit).await?;
         let mut device_settings = self.device_settings.prepare(app, caller).await?;
+        // The last commands of the rules must leave through the inputs as they are now.
+        let _closed = app.rules.secure_before(&user.tenant, &inputs.route_loss()).await?;
         let previous_tables = app.tables.loaded().list(&user.tenant);
         let mut tables = app.tables.prepare(&user.tenant, self.tables, app.clock.now_ms()).await?;
         let mut others: [&mut dyn PreparedChange; 3] = [&mut tables, &mut device_settings, &mut inputs];

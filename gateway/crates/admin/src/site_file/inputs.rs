@@ -1,7 +1,6 @@
 //! `[inputs.NAME]`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidegate_base::json::JsonFields;
@@ -13,7 +12,6 @@ use tidegate_input::{Input, InputDefinition, InputEdit, InputSpec, replace_secre
 use tidegate_plugin::World;
 use tidegate_server::access::Principal;
 use tidegate_server::http::request::json_limits;
-use tokio::time::timeout;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
@@ -27,7 +25,6 @@ use crate::api::inputs::handlers::check_quota;
 use crate::api::inputs::serial_ports::PortClaims;
 
 const KIND: ItemKind = ItemKind::Input;
-const SAFE_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn plan(
     planner: &mut Planner<'_>,
@@ -256,9 +253,11 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
 async fn edit_after_safe_commands(app: &AdminState, user: &Principal, edit: InputEdit) -> Result<(), ApiError> {
     let names: Vec<_> = edit.puts.iter().map(|input| &input.name).chain(&edit.deletions).cloned().collect();
     app.rules.release_commands(&user.tenant).await?;
-    // A device that is away must not hold up the file. Its rule raises an alarm for the command.
-    let _ = timeout(SAFE_COMMAND_TIMEOUT, app.commands.wait_for_safe_commands(&user.tenant, &names)).await;
-    app.inputs.prepare(user, edit).await?.commit().await
+    // These are the last commands of the rules that the file has ended. Those that stay send theirs next.
+    app.commands.wait_for_safe_commands(&user.tenant, &names).await;
+    let mut prepared = app.inputs.prepare(user, edit).await?;
+    let _closed = app.rules.secure_before(&user.tenant, &prepared.route_loss()).await?;
+    prepared.commit().await
 }
 
 pub(super) fn export(

@@ -37,7 +37,7 @@ pub struct CascadeOptions {
 }
 
 /// Deletes an object and the descendants that `options` selects, with their subscriptions, links and external ids, in
-/// one commit. Fails unless the caller may delete them all.
+/// one commit. Fails unless the caller may delete them all. Rules first switch off what they have switched on there.
 pub async fn delete_with_descendants(
     app: &App,
     caller: &Caller,
@@ -48,14 +48,23 @@ pub async fn delete_with_descendants(
     let tenant = &caller.principal.tenant;
     app.deferred_data.commit(tenant).await;
     let mut locked = BTreeSet::from([id]);
+    let mut rules = app.observer().filter(|rules| mode.stores() && rules.sets_values(tenant));
+    let mut _secured = None;
     for _ in 0..MAX_DELETE_ATTEMPTS {
-        let _lock = app.object_locks.lock_all(locked.clone()).await;
+        let lock = app.object_locks.lock_all(locked.clone()).await;
         let to_delete = collect_deletions(app, tenant, id, options).await?;
         // Links only change under the locks of both ends, so the hierarchy is stable once all its objects are locked.
         if to_delete.is_subset(&locked) {
             ownership::require(app, caller, Role::InventoryAdmin, to_delete.iter().copied()).await?;
             rule_use::check_deletion(app, &caller.principal, &to_delete).await?;
             check_subscriptions(app, &caller.principal, &to_delete)?;
+            if let Some(rules) = rules.take() {
+                // The devices confirm their commands with reports, which need the locks.
+                drop(lock);
+                _secured = Some(rules.secure_devices(tenant, to_delete).await?);
+                app.deferred_data.commit(tenant).await;
+                continue;
+            }
             delete_objects(app, tenant, mode, id, &to_delete).await?;
             return Ok(());
         }

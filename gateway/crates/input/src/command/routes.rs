@@ -120,7 +120,9 @@ impl From<CommandToEncode> for WaitingCommand {
 impl Inputs {
     /// What a device can set, sorted by name.
     pub async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
-        self.find_routes(tenant, device, None).await
+        let mut routes = self.find_routes(tenant, device, None).await?;
+        routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
+        Ok(routes)
     }
 
     /// Whether an active announcement describes the value `name` of `device`.
@@ -138,7 +140,7 @@ impl Inputs {
         device: u64,
         name: &str,
     ) -> Result<Option<CommandRoute>, StoreError> {
-        Ok(self.find_routes(tenant, device, Some(name)).await?.pop())
+        Ok(self.find_routes(tenant, device, Some(name)).await?.into_iter().next())
     }
 
     pub(super) async fn site_device(&self, tenant: &Tenant, id: u64) -> Result<Option<SiteDevice>, StoreError> {
@@ -146,8 +148,9 @@ impl Inputs {
         sites.find(tenant, id).await
     }
 
-    /// If several inputs offer a value, the oldest one sends its commands. Those with discovery come last.
-    fn find_routes<'a>(
+    /// If several inputs offer a value, the first route sends its commands: that of the oldest input. Those with
+    /// discovery come last.
+    pub(super) fn find_routes<'a>(
         &'a self,
         tenant: &'a Tenant,
         id: u64,
@@ -195,7 +198,6 @@ impl Inputs {
                 routes.extend(announced);
             }
             routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
-            routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
             Ok(routes)
         })
     }

@@ -29,6 +29,7 @@ use super::model::{
 };
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
+use super::route_loss::TARGET_CLOSED;
 use super::{Commands, SharedOutbox, values};
 use crate::CommandRoute;
 
@@ -219,6 +220,9 @@ impl Commands {
                     && let Err(reason) = route.check_enabled()
                 {
                     return Err(ApiError::unprocessable(format!("'{name}' cannot be set: {reason}")));
+                }
+                if !options.is_safe && matches!(origin, CommandIssuer::Rule { .. }) && self.is_closed(*device, name) {
+                    return Err(ApiError::unprocessable(format!("'{name}' cannot be set: {TARGET_CLOSED}")));
                 }
                 let rounded = options.is_computed.then(|| values::round_to_step(&route.settable.kind, value)).flatten();
                 (convert(&route.settable, rounded.as_ref().unwrap_or(value))?, Some(route))

@@ -239,6 +239,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::Started { doubt, is_clock_trusted } => self.engine.review_after_start(*doubt, *is_clock_trusted),
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
             Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
+            Event::TargetsClosing(targets) => self.engine.secure_targets(targets),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {

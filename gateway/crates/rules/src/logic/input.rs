@@ -1,5 +1,7 @@
 //! What the engine reacts to.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use tidegate_base::reading::MAX_AHEAD_MS;
 use tidegate_core::reported::OwnedReading;
@@ -38,6 +40,8 @@ pub(crate) enum Event {
         /// For each existing device that the rule sets: all its addresses, the usual one first.
         devices: Vec<Vec<Name>>,
     },
+    /// Commands will soon no longer reach these targets.
+    TargetsClosing(BTreeSet<ValueRef>),
     /// A user has acknowledged or cleared the rule's alarm.
     Acknowledged {
         rule: Name,

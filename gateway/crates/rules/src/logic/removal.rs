@@ -1,13 +1,64 @@
-//! Leaves the targets of a deleted or edited instance, and replaced hardware, in a safe state.
+//! Leaves targets in a safe state: those of a deleted or edited instance, replaced hardware, and those that commands will
+//! no longer reach.
+
+use std::collections::BTreeSet;
 
 use super::actions::{is_constant_off, is_stateless_with_off_action};
+use super::engine::RuleEngine;
 use super::firing::{Cause, Effect, RULE_TYPE};
+use super::index::InstanceKey;
 use super::reconciler::{DesiredValue, Lifetime};
 use super::state::DelayedAction;
 use super::step::InstanceStep;
-use crate::spec::{Action, Branch, Name, Rule, Upkeep};
+use crate::spec::{Action, Branch, Name, Rule, Upkeep, ValueRef};
+
+impl RuleEngine {
+    /// The target of each `set` of each instance, with the name of its rule.
+    pub(crate) fn set_targets(&self) -> BTreeSet<(ValueRef, Name)> {
+        let mut targets = BTreeSet::new();
+        for running in self.rules.values() {
+            for target in running.rule.set_targets() {
+                let instances = running.instances.keys();
+                targets.extend(instances.map(|name| (target.for_instance(name), running.rule.name.clone())));
+            }
+        }
+        targets
+    }
+
+    /// Sends these targets what deleting their rules would send them.
+    pub(super) fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
+        let mut keys: Vec<InstanceKey> = Vec::new();
+        for running in self.rules.values() {
+            let sets_one = |key: &InstanceKey| {
+                running.rule.set_targets().any(|it| targets.contains(&it.for_instance(&key.instance)))
+            };
+            keys.extend(running.keys(None).into_iter().filter(sets_one));
+        }
+        keys.sort_unstable();
+        for key in keys {
+            self.step(&key, &[], |step| step.secure_targets(targets));
+        }
+    }
+}
 
 impl InstanceStep<'_> {
+    /// Unlike after [`InstanceStep::finish`], the instance goes on. It asks for the values of its state again, so that it
+    /// shows a problem while they cannot be set, and takes over once they can.
+    fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
+        let is_selected = |effect: &Effect| matches!(effect, Effect::Set { target, .. } if targets.contains(target));
+        let delayed = &mut self.instance.state.delayed;
+        let mut waiting: Vec<_> = delayed.extract_if(.., |action| is_selected(&action.effect)).collect();
+        let has_dropped_actions = !waiting.is_empty();
+        waiting.extend(self.plan_postponed_safe_actions());
+        waiting.retain(|action| action.is_safe() && is_selected(&action.effect));
+        let mut effects: Vec<_> = waiting.into_iter().filter_map(|action| self.perform(action)).collect();
+        let offs = self.plan_offs(|desired| is_selected(&desired.command));
+        effects.extend(offs.into_iter().filter_map(|off| self.perform(off)));
+        let state = &mut self.instance.state;
+        state.must_resume |= state.since_ms.is_some() && (has_dropped_actions || !effects.is_empty());
+        self.record_removal(effects);
+    }
+
     /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.
     pub(super) fn finish(&mut self) {
         let mut waiting = std::mem::take(&mut self.instance.state.delayed);

@@ -36,6 +36,7 @@ mod observer;
 mod registry;
 mod replacement;
 pub(crate) mod results;
+mod route_loss;
 mod rule_set;
 mod state_store;
 mod status;

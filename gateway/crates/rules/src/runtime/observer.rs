@@ -1,5 +1,6 @@
 //! Passes reported values to the commands that they may confirm, and to the rules that use them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -9,6 +10,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::gate::Power;
 use tidegate_core::reported::{ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_input::command::RouteLoss;
 use tidegate_plugin::DeviceValue;
 
 use super::registry::Rules;
@@ -122,6 +124,21 @@ impl ValueObserver for Rules {
         deletion: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         self.forget_deleted_measurements(tenant, source, deletion).boxed()
+    }
+
+    fn sets_values(&self, tenant: &Tenant) -> bool {
+        self.of_tenant(tenant).is_some_and(|rules| rules.sets_values())
+    }
+
+    fn secure_devices<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        devices: BTreeSet<u64>,
+    ) -> BoxFuture<'a, Result<Box<dyn Send>, ApiError>> {
+        Box::pin(async move {
+            let closed: Box<dyn Send> = Box::new(self.secure_before(tenant, &RouteLoss::Devices(devices)).await?);
+            Ok(closed)
+        })
     }
 
     fn uses_address(&self, tenant: &Tenant, address: &str) -> bool {

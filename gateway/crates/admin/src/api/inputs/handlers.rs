@@ -12,7 +12,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_input::sources::SpecOrigin;
-use tidegate_input::{HeldMessage, InputDefinition, InputSpec};
+use tidegate_input::{HeldMessage, InputDefinition, InputEdit, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
@@ -28,6 +28,7 @@ use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name, no_such_input};
 use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
+use crate::api::support::rule_targets::{check_rules, check_rules_parameter};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// Raw messages of an input.
@@ -116,6 +117,7 @@ fn describe_put() -> Operation {
             "Waiting messages, held messages and samples stay, and a canary ends. `connect`, `host`, and raising \
              `quotaBytes` above `backlog.quota_bytes` also require `ROLE_TIDEGATE_OPERATOR`.",
         )
+        .parameter(check_rules_parameter())
         .body(component("NewInput"))
         .response(200, "The input was replaced.", schema::<InputResponse>())
         .response(201, "The input was created.", schema::<InputResponse>())
@@ -131,7 +133,7 @@ async fn put(
     request: Request,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let previous = app.inputs.get(&principal.tenant, &name).map(|input| input.active());
@@ -143,14 +145,35 @@ async fn put(
     if spec.source.serial_port().is_some() {
         PortClaims::of(app.inputs.list(Some(&principal.tenant))).claim(&name, &spec)?;
     }
-    let definition = InputDefinition { name, spec, previous: previous.cloned() };
-    let (input, is_new) = app.inputs.put(principal, definition).await?;
+    let definition = InputDefinition { name: name.clone(), spec, previous: previous.cloned() };
+    let edit = InputEdit { puts: vec![definition], deletions: Vec::new() };
+    let is_new = !commit_edit(&app, &caller, &uri, &name, edit).await?;
+    let input = find_input(&app, &caller, &name)?;
     let mut rendered = InputResponse::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
         rendered.definition[kind.name][secret.field] = secret.value.into();
     }
     let response = if is_new { created_at(&rendered.link, &rendered) } else { ok(&rendered) };
     Ok(([(CACHE_CONTROL, "no-store")], response).into_response())
+}
+
+/// Changes the input `name`, once the rules have secured the values that it will no longer set. Returns whether the input
+/// has existed before.
+async fn commit_edit(
+    app: &AdminState,
+    caller: &Caller,
+    uri: &Uri,
+    name: &str,
+    edit: InputEdit,
+) -> Result<bool, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let mut prepared = app.inputs.prepare(&caller.principal, edit).await?;
+    let existed = app.inputs.get(tenant, name).is_some();
+    let loss = prepared.route_loss();
+    check_rules(app, tenant, uri, &loss).await?;
+    let _closed = app.rules.secure_before(tenant, &loss).await?;
+    prepared.commit().await?;
+    Ok(existed)
 }
 
 /// Returns the quota to store. The disk is shared by all tenants, so as for topics, only an operator can raise a quota
@@ -177,16 +200,19 @@ pub(crate) fn check_quota(
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete an input with its messages and state")
+        .parameter(check_rules_parameter())
         .empty_response(204, "The input was deleted. The devices that it created stay.")
-        .errors(&[404, 507])
+        .errors(&[404, 409, 422, 507])
 }
 
 async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
+    uri: Uri,
 ) -> Result<Response, ApiError> {
-    let existed = app.inputs.delete(&caller.principal, &name).await?;
+    let edit = InputEdit { puts: Vec::new(), deletions: vec![name.clone()] };
+    let existed = commit_edit(&app, &caller, &uri, &name, edit).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(no_such_input()) }
 }
 

@@ -5,3 +5,4 @@ pub(crate) mod pagination;
 pub(crate) mod read_only;
 pub(crate) mod receivers;
 pub(crate) mod request_body;
+pub(crate) mod rule_targets;

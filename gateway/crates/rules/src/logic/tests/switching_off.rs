@@ -3,6 +3,7 @@
 use super::faults::{CONFIRMED, failure, unconfirmed};
 use super::site::{DAY, LIMITS, Site, ms, report};
 use crate::logic::{CommandResult, Effect, Event, Freshness, Limits, StoreCondition};
+use crate::spec::ValueRef;
 use crate::spec::tests::fields;
 
 const HEAT: &str = "values.t = 'room/t'; when = 't < 19'
@@ -318,4 +319,24 @@ fn an_edit_from_any_trigger_to_any_other_leaves_no_heater_on() {
             }
         }
     }
+}
+
+#[test]
+fn closing_targets_get_what_a_deletion_would_send_them() {
+    let close = |site: &mut Site| site.send(1, Event::TargetsClosing([ValueRef::new("plug", "POWER")].into()));
+    let mut site = heating(HEAT);
+    site.send(1, Event::TargetsClosing([ValueRef::new("other", "POWER")].into()));
+    close(&mut site);
+    site.read("room/t", &[(2, 18)]);
+    site.expect(2, &["1 plug off", "2 plug on"]);
+
+    let pulse = "then = [{ set = 'plug/POWER', to = true }, { set = 'plug/POWER', to = false, after = '1h' }]";
+    let mut site = heating(&format!("values.t = 'room/t'; when = 't < 19'; {pulse}"));
+    close(&mut site);
+    site.read("room/t", &[(2, 18)]);
+    site.expect(DAY, &["1 plug off"]);
+
+    let mut frost_guard = heating(&format!("safe = 'then'; {HEAT}"));
+    close(&mut frost_guard);
+    frost_guard.expect(2, &[]);
 }

@@ -1,0 +1,46 @@
+//! `tidegate device delete`
+
+use std::collections::BTreeSet;
+
+use anyhow::bail;
+use clap::Args;
+use serde_json::json;
+use tidegate_admin::api::devices::Device;
+
+use super::manage::TargetArgs;
+use super::values::device_path;
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::rule_targets::RuleConsent;
+use crate::cli::terminal::print;
+
+/// `tidegate device delete`
+#[derive(Args, Debug)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Delete it; without this, the command only says what it would do
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn delete(client: &GatewayClient, DeleteArgs { target, yes }: &DeleteArgs) -> anyhow::Result<()> {
+    let path = device_path(&target.device);
+    if !yes {
+        let device: Device = decode(&client.get(&path).await?)?;
+        bail!("this would delete {} with its history and alarms{}; add --yes to confirm", device.id, rules_of(&device));
+    }
+    RuleConsent { yes: true }.delete(client, &path).await?;
+    if target.json {
+        return print(&[json!({"deleted": target.device})]);
+    }
+    print(&[format!("deleted {}", target.device)])
+}
+
+fn rules_of(device: &Device) -> String {
+    let rules = device.desired.values().filter_map(|desired| desired.by.get("rule"));
+    let rules: BTreeSet<&str> = rules.map(String::as_str).collect();
+    if rules.is_empty() {
+        return String::new();
+    }
+    format!(", after these rules have switched off what they have switched on: {}", Vec::from_iter(rules).join(", "))
+}
