@@ -3,6 +3,7 @@
 mod addresses;
 mod administration;
 mod bad_days;
+mod cleared_alarms;
 mod deferred_readings;
 mod deleted_readings;
 mod failing_store;

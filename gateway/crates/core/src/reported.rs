@@ -218,8 +218,11 @@ pub trait ValueObserver: Send + Sync {
         devices: BTreeSet<u64>,
     ) -> BoxFuture<'a, Result<Box<dyn Send>, ApiError>>;
 
-    /// Called after a client has acknowledged or cleared an alarm of this type.
+    /// Called after a client has acknowledged an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
+
+    /// Called after a client has cleared or deleted an open alarm of this type.
+    fn on_alarm_cleared(&self, tenant: &Tenant, kind: &str);
 
     /// Whether a rule reads or sets a value of the device with this external id. A rule with `*` uses every address.
     fn uses_address(&self, tenant: &Tenant, address: &str) -> bool;

@@ -55,8 +55,12 @@ pub struct AlarmTransaction<'a> {
     pub(crate) request: PipelineRequest,
     /// Dropped once the request is queued, or else after the request.
     pub(crate) order_guard: Option<Box<dyn Send + Sync>>,
-    /// The devices and types of the alarms that a client acknowledges or clears.
-    acknowledged: Vec<(u64, Box<str>)>,
+    /// The devices whose alarms a client acknowledges or clears.
+    handled_devices: BTreeSet<u64>,
+    /// The types of the alarms that a client acknowledges.
+    acknowledged: Vec<Box<str>>,
+    /// The types of the open alarms that a client clears or deletes.
+    cleared: Vec<Box<str>>,
     /// The devices whose alarms change.
     changed_devices: BTreeSet<u64>,
 }
@@ -93,7 +97,9 @@ impl<'a> AlarmTransaction<'a> {
             deleted: Vec::new(),
             message_bytes: 0,
             order_guard: None,
+            handled_devices: BTreeSet::new(),
             acknowledged: Vec::new(),
+            cleared: Vec::new(),
             changed_devices: BTreeSet::new(),
         }
     }
@@ -187,7 +193,9 @@ impl<'a> AlarmTransaction<'a> {
     pub fn put(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
         let is_acknowledged = |before: &Alarm| before.is_open() && before.status != after.status;
         if self.mode.stores() && before.is_some_and(is_acknowledged) && &*after.status != alarm::ACTIVE {
-            self.acknowledged.push((after.source, after.kind.clone()));
+            self.handled_devices.insert(after.source);
+            let kinds = if after.is_open() { &mut self.acknowledged } else { &mut self.cleared };
+            kinds.push(after.kind.clone());
         }
         self.stage(before, after)
     }
@@ -226,6 +234,9 @@ impl<'a> AlarmTransaction<'a> {
     pub fn delete(&mut self, alarm: &Alarm) {
         self.adjust_counts(Some(alarm), None);
         self.deleted.push(alarm.id);
+        if alarm.is_open() {
+            self.cleared.push(alarm.kind.clone());
+        }
         let times = alarm.first_occurrence_ms..=alarm.first_occurrence_ms;
         let deletion = SiteDeletion { device: Some(alarm.source), kind: DeletedKind::Alarms, times };
         self.request.change.statements.extend(deletion.statement(self.app, self.tenant));
@@ -289,10 +300,11 @@ impl<'a> AlarmTransaction<'a> {
         }
         self.app.pipeline.submit_in_order(self.tenant, self.request, self.order_guard).await?;
         if let Some(observer) = self.app.observer() {
-            self.acknowledged.iter().for_each(|(_, kind)| observer.on_alarm_acknowledged(self.tenant, kind));
+            self.acknowledged.iter().for_each(|kind| observer.on_alarm_acknowledged(self.tenant, kind));
+            self.cleared.iter().for_each(|kind| observer.on_alarm_cleared(self.tenant, kind));
         }
         for device in self.changed_devices {
-            let is_by_client = self.acknowledged.iter().any(|(source, _)| *source == device);
+            let is_by_client = self.handled_devices.contains(&device);
             // Only gateways with a link have receivers.
             let _ = self.app.alarm_changes.send(AlarmChange { device, is_by_client });
         }

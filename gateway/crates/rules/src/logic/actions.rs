@@ -9,6 +9,9 @@ use super::step::InstanceStep;
 use super::values::{Row, tidy};
 use crate::spec::{Action, ActionKind, Branch, Name, Operand, Rule, TextTemplate, WILDCARD, is_off};
 
+/// When an alarm that a user has cleared returns. Without a delay, a client that clears every alarm would spin.
+const ALARM_RETURN_MS: i64 = 5_000;
+
 /// Describes the failure of an expression, which users do not know as a plugin.
 pub(super) fn describe_fault(fault: &PluginFault) -> String {
     match fault {
@@ -274,6 +277,29 @@ impl InstanceStep<'_> {
             state.is_acknowledged = state.repeated_ms.is_some();
             state.repeated_ms = state.repeated_ms.filter(|_| has_repetition);
             state.delayed.retain(|delayed| !matches!(delayed.effect, Effect::Alarm { .. }));
+        }
+    }
+
+    /// Plans the alarms of the current state again, with the severity that they have reached. They do not wait for a
+    /// reading, because a silent sensor, or one that reports only changes, sends none.
+    pub(super) fn raise_cleared_alarms_again(&mut self) {
+        if !self.rule.trigger.has_state() {
+            // Its next firing raises the alarm.
+            return self.acknowledge();
+        }
+        let branch = self.instance.branch();
+        let planned = self.plan_branch(branch, |action| matches!(action.kind, ActionKind::Alarm { .. }));
+        let state = &mut self.instance.state;
+        for open in state.alarms.iter().filter(|open| open.branch == branch) {
+            let of_device = || planned.iter().filter(|action| action.effect.device() == Some(&*open.device));
+            let has_severity = |action: &&DelayedAction| matches!(action.effect, Effect::Alarm { severity, .. } if severity == open.severity);
+            let Some(action) = of_device().find(has_severity).or_else(|| of_device().next()) else { continue };
+            state.delayed.push(DelayedAction { after_ms: ALARM_RETURN_MS, ..action.clone() });
+        }
+        state.delayed.sort_by_key(DelayedAction::due_ms);
+        // Nobody has acknowledged the new alarm.
+        if std::mem::take(&mut state.is_acknowledged) {
+            state.repeated_ms.get_or_insert(self.now_ms);
         }
     }
 

@@ -42,7 +42,12 @@ pub(crate) enum Event {
     },
     /// Commands will soon no longer reach these targets.
     TargetsClosing(BTreeSet<ValueRef>),
-    /// A user has acknowledged or cleared the rule's alarm.
+    /// A user has cleared or deleted the rule's alarm.
+    AlarmCleared {
+        rule: Name,
+        instance: Name,
+    },
+    /// A user has acknowledged the rule's alarm.
     Acknowledged {
         rule: Name,
         instance: Name,

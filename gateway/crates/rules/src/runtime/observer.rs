@@ -168,6 +168,14 @@ impl ValueObserver for Rules {
             rules.notify(Notification::Event(Event::Acknowledged { rule: rule.into(), instance: instance.into() }));
         }
     }
+
+    fn on_alarm_cleared(&self, tenant: &Tenant, kind: &str) {
+        if let Some((rule, instance)) = alarm_owner(kind)
+            && let Some(rules) = self.of_tenant(tenant)
+        {
+            rules.notify(Notification::Event(Event::AlarmCleared { rule: rule.into(), instance: instance.into() }));
+        }
+    }
 }
 
 /// Restores the order of the messages, and joins the numbers and discrete values of each. Otherwise a rule would see a
