@@ -74,7 +74,8 @@ const CASES: &[(&str, &str)] = &[
     ("import mosquitto folder", "it is a directory"),
     ("import modbus csv", "give it to `tidegate input create --map`"),
     ("import modbus config", "has no [[inputs.modbus]]"),
-    ("restore tar --data restored", "is a tar archive, but a backup is needed"),
+    ("restore tar --data restored", "is a tar archive, but a backup is needed; a backup that was packed again"),
+    ("restore unpacked --data restored", "or unpacked/data/tidegate.db, which is only the database"),
     ("restore site --data restored", "is TOML, but a backup is needed"),
     ("check gzip", "is compressed with gzip, but a backup is needed; unpack it with gunzip first"),
     ("check other.db", "is the SQLite database of another program"),
@@ -88,6 +89,10 @@ async fn wrong_kind_of_file_is_named() {
         fs::write(gateway.path(name), content).unwrap();
     }
     fs::create_dir(gateway.path("folder")).unwrap();
+    fs::create_dir_all(gateway.path("unpacked/data")).unwrap();
+    for name in ["unpacked/manifest.json", "unpacked/data/tidegate.db"] {
+        fs::write(gateway.path(name), "").unwrap();
+    }
     fs::write(gateway.path("component.js"), component("threshold")).unwrap();
     fs::write(gateway.path("tar"), [&b"data/"[..], &[0; 252], b"ustar\0"].concat()).unwrap();
     fs::write(gateway.path("large"), [&b"SQLite format 3"[..], &vec![0; 1 << 20]].concat()).unwrap();

@@ -100,6 +100,13 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
     let input: Box<dyn Read> = if args.file == Path::new("-") {
         Box::new(io::stdin())
     } else {
+        let unpacked_database = args.file.join("data/tidegate.db");
+        ensure!(
+            !(args.file.join("manifest.json").is_file() && unpacked_database.is_file()),
+            "it is an unpacked backup, which cannot be verified; choose the file that `tidegate backup` has written, \
+             or {}, which is only the database",
+            unpacked_database.display()
+        );
         ensure!(!args.file.is_dir(), "it is a directory; name a backup in it, such as the one with the highest number");
         let log = PathBuf::from(format!("{}-wal", args.file.display()));
         ensure!(

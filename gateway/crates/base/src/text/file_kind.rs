@@ -297,6 +297,10 @@ impl ExpectedFile {
         let takes_plugins = self.accepts.contains(&Component);
         match kind {
             Gzip => "unpack it with gunzip first",
+            Tar if self.accepts.contains(&Backup) => {
+                "a backup that was packed again cannot be verified, so choose the file that `tidegate backup` has \
+                 written, or unpack this one and choose data/tidegate.db, which is only the database"
+            }
             Compressed(_) | Zip | Tar => "unpack it first",
             Spreadsheet if self.accepts.contains(&Csv) => "save the sheet as CSV",
             Backup | Encrypted => "`tidegate restore` reads it",
