@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::ensure;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_admin::api::plugins::PLUGINS_PATH;
 use tidegate_admin::api::plugins::plugin_json::VersionSummary;
 use tidegate_engine::plugin_registry::{PluginLanguage, script_world};
 use tidegate_engine::subscription_extension::PluginSettings;
-use tidegate_plugin::World;
+use tidegate_plugin::{World, is_reserved_name};
 
 use super::arguments::{detect_language, parse_version, read_plugin_file, wait_until_loaded};
+use super::new_project::is_valid_name;
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::terminal::eprint;
 
@@ -62,13 +64,25 @@ pub(super) async fn upload(
     settings: Option<Box<RawValue>>,
 ) -> anyhow::Result<Value> {
     let body = read_plugin_file(file)?;
-    let stem = || file.file_stem().unwrap_or_default().to_string_lossy().replace('_', "-");
+    let name = name.map_or_else(|| name_from_file(file), Ok)?;
     let world = world.map(|world| world.name().to_owned());
     let settings = settings.map(|settings| settings.get().to_owned());
-    let query = [("name", Some(name.unwrap_or_else(stem))), ("world", world), ("settings", settings)];
+    let query = [("name", Some(name)), ("world", world), ("settings", settings)];
     let query = query.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     let path = format!("{PLUGINS_PATH}?{query}");
     Ok(wait_until_loaded(detect_language(file), client.upload(&path, detect_language(file).media_type(), body.into()))
         .await?)
+}
+
+fn name_from_file(file: &Path) -> anyhow::Result<String> {
+    const REMEDY: &str = "rename the file, or upload it with `tidegate plugin upload --name NAME`";
+    let name = file.file_stem().unwrap_or_default().to_string_lossy().replace('_', "-");
+    ensure!(
+        is_valid_name(&name),
+        "the plugin would be named '{name}' after its file, but a name must have 1 to 64 lowercase letters, digits and \
+         hyphens, and start with a letter; {REMEDY}"
+    );
+    ensure!(!is_reserved_name(&name), "the plugin would be named '{name}' after its file, which is reserved; {REMEDY}");
+    Ok(name)
 }
