@@ -131,6 +131,8 @@ test("equipment", async (t) => {
     await click("Save");
     await see(/row 2.*type/, page.getByRole("alert"));
     await chooseFile("pump.csv", Buffer.from(csv, "latin1"));
+    await seeToast("Line 2 of pump.csv is not UTF-8");
+    await enter({ Encoding: "windows-1252" });
     await eventually("the map is replaced", async () => await downloaded("Download the map pump") === `\ufeff${csv}`);
     await page.reload();
     await see("This form has unsaved edits");

@@ -87,6 +87,9 @@ test("rules", async (t) => {
     await see("line 2", page.getByRole("alert"));
     const rows = [35, 41, 20].map((value, hour) => `01/07/2026 1${hour}:00;${value}`);
     await tryOn(Buffer.from(["Zeit;Küche", ...rows].join("\n"), "latin1"));
+    await see("Line 1 of day.csv is not UTF-8", page.getByRole("alert"));
+    await label("Encoding").selectOption("windows-1252");
+    await click("Try");
     await see("'Küche=t'", page.getByRole("alert"));
     await page.getByText("File format").click();
     await label("Map").fill("Küche=t");

@@ -144,6 +144,58 @@ async fn site_file_applies_exports_and_prunes_tables() {
 }
 
 #[tokio::test]
+async fn options_reach_the_table_and_survive_a_restart_and_an_export() {
+    let mut gateway = Gateway::start().await;
+    fs::write(gateway.path("old.csv"), b"id;site;limit\r\na;S\xfcd;1.200\r\nb;Nord;tbd\r\n").unwrap();
+    let (succeeded, _, stderr) = gateway.run(&["table", "upload", "a", "old.csv"], "");
+    assert!(!succeeded && stderr.contains("line 2 is not UTF-8") && stderr.contains("--encoding"), "{stderr}");
+    upload_table(&gateway, "a?encoding=ansi", "id\n").await.expect_error(422, "encoding: must be an encoding such as");
+    let upload = ["table", "upload", "a", "old.csv", "--encoding", "cp1252", "--decimal-mark", "comma"];
+    let summary = run(&gateway, &upload, "");
+    assert!(summary.contains("warning: line 3: 'tbd' in 'limit' is read as text"), "{summary}");
+    let site = "[tables.b]\nfile = 'old.csv'\nencoding = 'windows-1252'\ndecimalMark = 'comma'\n";
+    fs::write(gateway.path("site.toml"), site).unwrap();
+    run(&gateway, &["apply", "site.toml"], "");
+
+    gateway.restart().await;
+    let exported = gateway.get(SITE).await.expect(200).json();
+    for name in ["a", "b"] {
+        let row = gateway.get(&format!("{TABLES}/{name}/rows/a")).await.expect(200).json();
+        assert_eq!(row, json!({"id": "a", "site": "Süd", "limit": 1200}));
+        assert_eq!(exported["tables"][name]["encoding"], "windows-1252");
+    }
+    assert_eq!(gateway.put(SITE, &exported).await.expect(200).json()["changes"], json!([]));
+}
+
+#[tokio::test]
+async fn table_of_the_previous_version_keeps_its_meaning_until_it_is_uploaded_again() {
+    let mut gateway = Gateway::start().await;
+    fs::write(gateway.path("old.csv"), b"id;site;enabled\r\na;S\xfcd;FALSE\r\n").unwrap();
+    let upload = ["table", "upload", "sites", "old.csv", "--encoding", "windows-1252"];
+    run(&gateway, &upload, "");
+    gateway.stop().await;
+    // The previous version wrote only these columns.
+    let sql = "INSERT OR REPLACE INTO lookup_table(tenant, name, key_column, digest, author, uploaded, file)
+               SELECT tenant, name, key_column, digest, author, uploaded, file FROM lookup_table";
+    sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();
+    gateway.start_process().await;
+    let show = || run(&gateway, &["table", "show", "sites", "a"], "");
+    let old_row = r#"{"id":"a","site":"Süd","enabled":"FALSE"}"#;
+    assert_eq!(show().trim(), old_row);
+
+    fs::write(gateway.path("site.toml"), "[tables.sites]\nfile = 'old.csv'\n").unwrap();
+    run(&gateway, &["apply", "site.toml"], "");
+    assert_eq!(show().trim(), old_row);
+    let exported = gateway.get(SITE).await.expect(200).json();
+
+    run(&gateway, &upload, "");
+    assert_eq!(show().trim(), r#"{"id":"a","site":"Süd","enabled":false}"#);
+    // A site that goes back from a failed revision applies such an export.
+    gateway.put(SITE, &exported).await.expect(200);
+    assert_eq!(show().trim(), old_row);
+}
+
+#[tokio::test]
 async fn script_sees_the_current_area_and_attributes_of_its_device() {
     let gateway = Gateway::shared().await;
     let object = json!({"name": "pump", "c8y_IsDevice": {}, "line": 4, "modem": {"apn": "iot", "password": "x"}});

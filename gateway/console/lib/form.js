@@ -15,6 +15,8 @@ const SEARCH_DELAY_MS = 250;
 const MAX_NUMBER = 2 ** 32 - 1;
 /** Phones would otherwise change names, topics and code while the user types them. */
 const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+/** @type {[mark: number[], encoding: string][]} */
+const BYTE_ORDER_MARKS = [[[0xef, 0xbb, 0xbf], "utf-8"], [[0xff, 0xfe], "utf-16le"], [[0xfe, 0xff], "utf-16be"]];
 
 /**
  * @param {string} name
@@ -280,17 +282,43 @@ export function folded(title, ...children) {
   return element;
 }
 
+/** The encoding for {@link spreadsheetText}: UTF-8, or one of the code pages in which Excel saves CSV files. */
+export function encodingSelect() {
+  return select("", [
+    ["utf-8", "UTF-8"],
+    ["windows-1252", "Windows-1252 (Western)"],
+    ["windows-1250", "Windows-1250 (Central European)"],
+    ["windows-1251", "Windows-1251 (Cyrillic)"],
+    ["windows-1253", "Windows-1253 (Greek)"],
+    ["windows-1254", "Windows-1254 (Turkish)"],
+    ["windows-1255", "Windows-1255 (Hebrew)"],
+    ["windows-1256", "Windows-1256 (Arabic)"],
+    ["windows-1257", "Windows-1257 (Baltic)"],
+    ["windows-1258", "Windows-1258 (Vietnamese)"],
+    ["windows-874", "Windows-874 (Thai)"],
+    ["shift_jis", "Shift JIS (Japanese)"],
+    ["gbk", "GBK (Simplified Chinese)"],
+    ["big5", "Big5 (Traditional Chinese)"],
+    ["euc-kr", "EUC-KR (Korean)"],
+    ["macintosh", "Mac Roman"],
+  ], "utf-8", { name: null });
+}
+
 /**
- * Reads a file in the encodings that spreadsheets save.
+ * Decodes a file by its byte order mark, or else in the chosen encoding. An error names the first line that is invalid.
  * @param {File} file
+ * @param {string} chosenEncoding
  */
-export async function spreadsheetText(file) {
+export async function spreadsheetText(file, chosenEncoding) {
   const bytes = new Uint8Array(await file.arrayBuffer());
-  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.slice(0, 2).join()];
-  if (!encoding && bytes.includes(0)) throw new Error(`${file.name} is not text. Save the sheet as CSV.`);
+  const marked = BYTE_ORDER_MARKS.find(([mark]) => mark.every((byte, index) => bytes[index] === byte))?.[1];
+  if (!marked && bytes.includes(0)) throw new Error(`${file.name} is not text. Save the sheet as CSV.`);
+  const encoding = marked ?? chosenEncoding;
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
-  } catch {
-    return new TextDecoder("windows-1252").decode(bytes);
+  } catch (cause) {
+    const line = new TextDecoder(encoding).decode(bytes).split("\ufffd", 1)[0].split(/\r\n?|\n/).length;
+    const remedy = marked ? "Correct it, or export the file again." : "Choose its encoding, or save it in UTF-8.";
+    throw new Error(`Line ${line} of ${file.name} is not ${encoding.toUpperCase()}. ${remedy}`, { cause });
   }
 }

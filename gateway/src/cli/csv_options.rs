@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use serde::de::DeserializeOwned;
+use tidegate_base::text::text_encoding::TextEncoding;
 use tidegate_csv::CsvOptions;
 
 #[derive(Args, Debug)]
@@ -33,6 +34,9 @@ pub(super) struct CsvArgs {
     /// How to read a CSV time that occurs twice when the clocks go back
     #[arg(long, value_name = "PASS", value_parser = ["first", "second"])]
     repeated_hour: Option<String>,
+    /// The encoding of a CSV file without a byte order mark, such as windows-1252 [default: utf-8]
+    #[arg(long, value_name = "NAME")]
+    pub(super) encoding: Option<TextEncoding>,
 }
 
 impl CsvArgs {

@@ -10,8 +10,9 @@ use hyper::Method;
 use serde_json::Value;
 use tidegate_admin::api::tables::{TABLES_PATH, TableList, TableSummary};
 use tidegate_base::config::Profile;
-use tidegate_base::text::text_encoding::open_file;
-use tidegate_engine::tables::{TableLimits, check_name};
+use tidegate_base::text::text_encoding::{TextEncoding, open_file};
+use tidegate_csv::DecimalMark;
+use tidegate_engine::tables::{TableLimits, TableOptions, check_name};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::ClientArgs;
@@ -49,10 +50,34 @@ enum TableCommand {
         table: TableName,
         /// The file, or - for standard input
         file: PathBuf,
-        /// The column that has the keys; by default, the first
-        #[arg(long, value_name = "COLUMN", value_parser = NonEmptyStringValueParser::new())]
-        key: Option<String>,
+        #[command(flatten)]
+        options: TableFileArgs,
     },
+}
+
+// The options for a table's file. A doc comment would become the description of the commands that have them.
+#[derive(Args, Debug)]
+pub(crate) struct TableFileArgs {
+    /// The table's column that has the keys; by default, the first
+    #[arg(long, value_name = "COLUMN", value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// The encoding of a table without a byte order mark, such as windows-1252 [default: utf-8]
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<TextEncoding>,
+    /// How to read a number such as 1.234 in a table: point or comma
+    #[arg(long, value_name = "MARK")]
+    decimal_mark: Option<DecimalMark>,
+}
+
+impl TableFileArgs {
+    pub(crate) fn to_options(&self) -> TableOptions {
+        TableOptions {
+            key: self.key.clone(),
+            encoding: self.encoding,
+            decimal_mark: self.decimal_mark,
+            is_legacy: false,
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -93,10 +118,11 @@ pub(crate) async fn run(args: TableArgs) -> anyhow::Result<()> {
             print(&[client.get_text(&path).await?])
         }
         TableCommand::Delete(table) => Ok(client.delete(&table.path()).await?),
-        TableCommand::Upload { table, file, key } => {
+        TableCommand::Upload { table, file, options } => {
             let content = read_file(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            let query = key.map(|key| format!("?key={}", encode_path_segment(&key))).unwrap_or_default();
-            let path = format!("{}{query}", table.path());
+            let options = options.to_options();
+            let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(options.pairs()).finish();
+            let path = if query.is_empty() { table.path() } else { format!("{}?{query}", table.path()) };
             let response: Value = client.send_unlimited(Method::PUT, &path, content.into()).await?;
             print_response(args.json, &response, summary_lines)
         }
@@ -135,7 +161,7 @@ fn list_lines(list: &TableList) -> Vec<String> {
 }
 
 fn summary_lines(summary: &TableSummary) -> Vec<String> {
-    labelled_lines([
+    let mut lines = labelled_lines([
         ("name", summary.name.clone()),
         ("format", optional_cell(summary.format.as_ref())),
         ("key", optional_cell(summary.key.as_ref())),
@@ -143,5 +169,7 @@ fn summary_lines(summary: &TableSummary) -> Vec<String> {
         ("rows", rows_cell(summary)),
         ("bytes", summary.size.to_string()),
         ("uploaded", format!("{} by {}", summary.upload_time, summary.author)),
-    ])
+    ]);
+    lines.extend(summary.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines
 }

@@ -110,7 +110,8 @@ async fn command_line_sets_up_a_meter_and_shows_its_problems() {
     fs::write(gateway.path("pump.csv"), MAP).unwrap();
     fs::write(gateway.path("hole.csv"), "name,table,address,type\nlevel,input,900,u16").unwrap();
     let units = json!([{"id": 1, "device": "pump", "map": "pump"}, {"id": 1, "device": "tank", "map": "hole"}]);
-    assert_prints(&gateway, "input update cellar --map pump=pump.csv", "updated").await;
+    assert_fails(&gateway, "input update cellar --map pump=pump.csv", "line 2 is not UTF-8").await;
+    assert_prints(&gateway, "input update cellar --map pump=pump.csv --encoding windows-1252", "updated").await;
     let update = format!("input update cellar --map hole=hole.csv --settings {}", json!({"units": units}));
     assert_prints(&gateway, &update, "updated").await;
     let measurements = wait_for_measurements(&gateway, "pump", 1).await;
@@ -147,12 +148,12 @@ fn site(modbus_url: &str, http_url: &str) -> String {
         r#"[inputs.cellar]
 connect = "{modbus_url}"
 driver.plugin = "modbus"
-driver.settings.maps.pump = {{ file = "pump.csv" }}
+driver.settings.maps.pump = {{ file = "pump.csv", encoding = "windows-1252" }}
 driver.settings.units = [{{ id = 1, device = "pump", map = "pump" }}]
 
 [inputs.odd]
 connect = "{modbus_url}"
-driver = {{ plugin = "modbus", settings.maps.file = {{ file = "pump.csv" }} }}
+driver = {{ plugin = "modbus", settings.maps.file = {{ file = "pump.csv", encoding = "windows-1252" }} }}
 
 [inputs.plug]
 poll = {{ url = "{http_url}", user = "admin", password = "s3cret", headers.key = "s3cret" }}

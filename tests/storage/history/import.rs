@@ -42,7 +42,9 @@ async fn an_import_adds_only_the_missing_readings() {
     let sparse = format!("note;time;hall/plug/t;hall/plug/ENERGY.Total\n;{};7;1,5\n;{};7;error", time(0), time(1_099));
     // Excel saves Windows-1252.
     let sparse = [b"\xb0C ", sparse.as_bytes()].concat();
-    let report = import(&gateway, &sparse, &[]).unwrap();
+    let refusal = import(&gateway, &sparse, &[]).unwrap_err();
+    assert!(refusal.contains("line 1 is not UTF-8") && refusal.contains("--encoding windows-1252"), "{refusal}");
+    let report = import(&gateway, &sparse, &["--encoding", "windows-1252"]).unwrap();
     assert!(report.contains("1 new, 2 already present, 1 left out"), "{report}");
     let query = format!("value=hall/plug/t&value=hall/plug/ENERGY.Total&to={}", time(1_100));
     let table = history(&gateway, &query).await.expect(200).json();

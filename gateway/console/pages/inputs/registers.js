@@ -2,7 +2,7 @@
 
 import { h } from "../../lib/dom.js";
 import { boundFields } from "../../lib/form-model.js";
-import { field, fields, folded, formDialog, input, spreadsheetText } from "../../lib/form.js";
+import { encodingSelect, field, fields, folded, formDialog, input, spreadsheetText } from "../../lib/form.js";
 import { MIB } from "../../lib/format.js";
 import { table } from "../../lib/table.js";
 import { button, download, row, showError } from "../../lib/ui.js";
@@ -130,10 +130,13 @@ export function registerList(model, unit) {
   ];
 }
 
-/** @param {File} file */
-async function readCsv(file) {
+/**
+ * @param {File} file
+ * @param {string} encoding
+ */
+async function readCsv(file, encoding) {
   if (file.size > MAX_MAP_BYTES) throw new Error(`${file.name} is too large for a register map.`);
-  return spreadsheetText(file);
+  return spreadsheetText(file, encoding);
 }
 
 /**
@@ -142,10 +145,12 @@ async function readCsv(file) {
  * @param {(unit: any) => boolean} [needsRegisters] Such a unit gets a new map, if it has no registers yet.
  */
 export function mapList(model, settings, needsRegisters = () => true) {
+  const encoding = encodingSelect();
+
   /** @param {File} file */
   async function add(file) {
     const name = file.name.replace(/\.\w+$/, "");
-    const text = await readCsv(file);
+    const text = await readCsv(file, encoding.value);
     model.change(() => {
       settings.maps = { ...settings.maps, [name]: text };
       for (const unit of settings.units ?? []) {
@@ -161,10 +166,14 @@ export function mapList(model, settings, needsRegisters = () => true) {
     }
   });
   const file = input("", null, { name: null, type: "file", accept: ".csv,.tsv,.txt" });
-  file.addEventListener("change", () => file.files?.[0] && add(file.files[0]).catch(showError));
+  // A file that was refused stays selected, so choosing its encoding reads it again.
+  for (const control of [file, encoding]) {
+    control.addEventListener("change", () => file.files?.[0] && add(file.files[0]).catch(showError));
+  }
   return [
     field("CSV register map", file,
       "Optional. It has the columns name, table, address, type and unit. A file replaces the map of the same name."),
+    field("Encoding", encoding, "Of the next file that you choose."),
     ...Object.entries(settings.maps ?? {}).map(([name, map]) => row(
       h("strong", null, name),
       // Without the byte order mark, Excel does not recognize UTF-8.

@@ -4,7 +4,9 @@ import { request } from "../../lib/api.js";
 import { chart } from "../../lib/chart.js";
 import { DAY_MS } from "../../lib/chart/time.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, fields, folded, input, linesOf, select, spreadsheetText, textArea } from "../../lib/form.js";
+import {
+  encodingSelect, field, fields, folded, input, linesOf, select, spreadsheetText, textArea,
+} from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
 import { badge, button, card, errorNotice, muted } from "../../lib/ui.js";
 import { loadDevices, valueTitle } from "./names.js";
@@ -111,9 +113,12 @@ function csvFormat() {
  */
 export function trialCard(subject, signal, editor) {
   const file = input("", null, { type: "file", accept: ".csv,.txt" });
+  const encoding = encodingSelect();
   const format = csvFormat();
   const fileField = h("div", { class: "stack" },
-    field("CSV file", file, "From Home Assistant, InfluxDB, Grafana or a spreadsheet."), format.element);
+    fields(field("CSV file", file, "From Home Assistant, InfluxDB, Grafana or a spreadsheet."),
+      field("Encoding", encoding)),
+    format.element);
   fileField.hidden = true;
   /** @type {HTMLSelectElement} */
   const source = select("", SOURCES, "7",
@@ -125,7 +130,7 @@ export function trialCard(subject, signal, editor) {
   async function data() {
     if (source.value !== "csv") return { from: new Date(Date.now() - Number(source.value) * DAY_MS) };
     if (!file.files?.[0]) throw new Error("Choose a CSV file.");
-    return { csv: await spreadsheetText(file.files[0]), csvOptions: format.read() };
+    return { csv: await spreadsheetText(file.files[0], encoding.value), csvOptions: format.read() };
   }
 
   async function run() {

@@ -13,6 +13,10 @@ pub(super) const MAX_CELL_BYTES: usize = 1_024;
 const NO_VALUE: &[&str] = &[
     "",
     "-",
+    "--",
+    "---",
+    "–",
+    "—",
     "null",
     "nan",
     "na",
@@ -96,7 +100,7 @@ impl CellSurvey {
         }
     }
 
-    fn is_mostly_text(&self) -> bool {
+    pub(super) fn is_mostly_text(&self) -> bool {
         self.text_count > self.number_count
     }
 
@@ -112,6 +116,33 @@ pub(super) struct FileFormat<'a> {
     pub(super) options: &'a CsvOptions,
     pub(super) marks: MarkSet,
     pub(super) separator: u8,
+}
+
+impl FileFormat<'_> {
+    /// Returns the value of the number `text` in the series `name`, unless the file leaves its decimal mark open.
+    pub(super) fn settle_mark(
+        self,
+        name: &str,
+        survey: &CellSurvey,
+        text: &str,
+        written: &WrittenNumber<'_>,
+    ) -> Result<f64, String> {
+        let Self { options, marks, separator } = self;
+        if let Some(mark) = options.decimal_mark {
+            let error = || format!("{} in {name} does not fit the chosen decimal mark", quote(text));
+            return written.with(mark).ok_or_else(error);
+        }
+        let settled = || written.with(survey.marks.settle(written.last_mark?, marks, separator)?);
+        written.unambiguous().or_else(settled).ok_or_else(|| {
+            let [with_point, with_comma] =
+                [DecimalMark::Point, DecimalMark::Comma].map(|mark| written.with(mark).unwrap_or_default());
+            format!(
+                "{} is ambiguous in {name}; set the decimal mark (--decimal-mark) to point for {with_point}, or comma \
+                 for {with_comma}",
+                quote(text)
+            )
+        })
+    }
 }
 
 /// How a series was read.
@@ -185,7 +216,7 @@ impl<'a> CellReader<'a> {
     }
 
     fn read_number(&mut self, text: &str, written: &WrittenNumber<'_>, row_unit: &str) -> Result<f64, String> {
-        let number = self.settle_mark(text, written)?;
+        let number = self.file.settle_mark(self.name, self.survey, text, written)?;
         let unit = if written.unit.is_empty() { row_unit } else { written.unit };
         let number = self.conversion(text, unit, number)?.apply(number);
         let rank = 1 + usize::from(written.last_mark.is_some()) + usize::from(written.unambiguous().is_none());
@@ -194,25 +225,6 @@ impl<'a> CellReader<'a> {
             self.format.example = Some((text.to_owned(), number));
         }
         Ok(number)
-    }
-
-    fn settle_mark(&self, text: &str, written: &WrittenNumber<'_>) -> Result<f64, String> {
-        let FileFormat { options, marks, separator } = self.file;
-        if let Some(mark) = options.decimal_mark {
-            let error = || format!("{} in {} does not fit the chosen decimal mark", quote(text), self.name);
-            return written.with(mark).ok_or_else(error);
-        }
-        let settled = || written.with(self.survey.marks.settle(written.last_mark?, marks, separator)?);
-        written.unambiguous().or_else(settled).ok_or_else(|| {
-            let [with_point, with_comma] =
-                [DecimalMark::Point, DecimalMark::Comma].map(|mark| written.with(mark).unwrap_or_default());
-            format!(
-                "{} is ambiguous in {}; set the decimal mark (--decimal-mark) to point for {with_point}, or comma for \
-                 {with_comma}",
-                quote(text),
-                self.name
-            )
-        })
     }
 
     fn conversion(&self, text: &str, unit: &str, number: f64) -> Result<Conversion, String> {

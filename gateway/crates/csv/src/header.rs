@@ -5,7 +5,7 @@ use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use super::rows::{RowReader, is_one_of};
 use super::times::{TimeOfDay, WrittenTime};
 
-const MAX_HEADER_LINE: usize = 40;
+pub(super) const MAX_HEADER_LINE: usize = 40;
 const TIME_WORDS: &[&str] = &[
     "time",
     "timestamp",

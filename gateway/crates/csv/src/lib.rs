@@ -11,15 +11,16 @@
 //! Earlier releases read only files whose headers name the values, ignored their other columns, and took a repeated
 //! local time for the first. Such files must keep working, so for them these two doubts are only warnings.
 //!
-//! [`PlainRows`] and [`PlainNumbers`] read the cells of a file without times, such as a lookup table.
+//! [`PlainRows`] and [`PlainColumns`] read a file without times, such as a lookup table, with the same two passes.
 
 mod cells;
 mod header;
 mod labels;
 mod layout;
+mod legacy_numbers;
 mod numbers;
 mod options;
-mod plain_numbers;
+mod plain_columns;
 mod plain_rows;
 mod records;
 mod repeated_hour;
@@ -40,9 +41,10 @@ use jiff::tz::TimeZone;
 pub use self::cells::SeriesFormat;
 use self::cells::{Cell, CellReader, CellSurvey, FileFormat, is_unavailable};
 use self::layout::{Hints, PossibleLabels};
+pub use self::legacy_numbers::LegacyNumbers;
 use self::numbers::MarkSet;
 pub use self::options::{CsvOptions, DateOrder, DecimalMark, HourPass};
-pub use self::plain_numbers::PlainNumbers;
+pub use self::plain_columns::{PlainColumns, PlainValue};
 pub use self::plain_rows::PlainRows;
 use self::records::Records;
 use self::repeated_hour::RepeatedHours;

@@ -1,6 +1,7 @@
 //! What a user can say about a file that does not explain itself.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -68,4 +69,23 @@ pub enum DecimalMark {
     Point,
     /// As in `1.234,5`.
     Comma,
+}
+
+impl DecimalMark {
+    /// The value of an option that selects it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Point => "point",
+            Self::Comma => "comma",
+        }
+    }
+}
+
+impl FromStr for DecimalMark {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        [Self::Point, Self::Comma].into_iter().find(|mark| mark.name() == name).ok_or("must be point or comma")
+    }
 }

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 74] = files![
+const FILES: [(&str, &str); 75] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -89,6 +89,7 @@ const FILES: [(&str, &str); 74] = files![
     "0073_account_ids",
     "0074_waiting_messages",
     "0075_refills",
+    "0076_table_options",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -119,12 +120,32 @@ mod tests {
         assert_eq!(digests, RELEASED.map(|(version, digest)| (version, digest.to_owned())));
     }
 
+    #[test]
+    fn tables_in_stored_site_files_become_legacy_tables() {
+        let database = rusqlite::Connection::open_in_memory().unwrap();
+        let stored = r#"
+            INSERT INTO revision_state VALUES ('previous', CAST('{"tables":{"a":{"key":"id"}},"b":null}' AS BLOB));
+            INSERT INTO site_file_journal VALUES ('t', 'entry', CAST('{"document":{"tables":{"a":{}}}}' AS BLOB));
+            INSERT INTO site_file_journal VALUES ('damaged', 'entry', x'ff')"#;
+        for (name, sql) in FILES {
+            if name == "0076_table_options" {
+                database.execute_batch(stored).unwrap();
+            }
+            database.execute_batch(sql).unwrap();
+        }
+        let read = |sql: &str| database.query_row(sql, [], |row| row.get::<_, String>(0)).unwrap();
+        let previous = read("SELECT CAST(body AS TEXT) FROM revision_state");
+        assert_eq!(previous, r#"{"tables":{"a":{"key":"id","legacy":true}},"b":null}"#);
+        let entry = read("SELECT CAST(content AS TEXT) FROM site_file_journal WHERE tenant = 't'");
+        assert_eq!(entry, r#"{"document":{"tables":{"a":{"legacy":true}}}}"#);
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 74] = [
+    const RELEASED: [(i64, &str); 75] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -199,5 +220,6 @@ mod tests {
         (73, "26942984229f"),
         (74, "b4320bd04a2e"),
         (75, "90e611a48107"),
+        (76, "1d7709243f55"),
     ];
 }

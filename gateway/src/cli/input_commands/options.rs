@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tidegate_base::text::text_encoding::TextEncoding;
 use tidegate_input::{DiscoveryFormat, sources};
 use tidegate_plugin::World;
 use tidegate_server::access::generate_password;
@@ -40,6 +41,9 @@ pub(super) struct InputOptions {
     /// Read a register map from a CSV file into the driver's setting maps.NAME; can be repeated
     #[arg(long = "map", value_name = "NAME=FILE", value_parser = parse_map)]
     pub(super) maps: Vec<(String, PathBuf)>,
+    /// The encoding of the --map files without a byte order mark, such as windows-1252 [default: utf-8]
+    #[arg(long, value_name = "NAME", requires = "maps")]
+    pub(super) encoding: Option<TextEncoding>,
     /// Read the driver's setting `password` from this file
     #[arg(long, value_name = "FILE")]
     pub(super) driver_password_file: Option<PathBuf>,

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 use tidegate_base::json::{JsonFields, JsonLimits, is_null, write_field};
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, TextEncoding, read_spreadsheet_text};
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 use tidegate_input::{InputSpec, sources};
 use tidegate_plugin::World;
@@ -42,7 +42,7 @@ pub(super) async fn resolve_plugin(
         named.settings = merge_settings(&named.settings, &password.to_string())?;
     }
     for (name, file) in &options.maps {
-        named.settings = add_map(&named.settings, name, file)?;
+        named.settings = add_map(&named.settings, name, file, options.encoding)?;
     }
     if let Some(choice) = choice {
         // An upload has the settings to try in its URL, where the maps of a driver would not fit.
@@ -53,8 +53,14 @@ pub(super) async fn resolve_plugin(
 }
 
 /// Sets `maps.NAME` to the text of a file, and keeps the other maps.
-fn add_map(settings: &PluginSettings, name: &str, file: &Path) -> anyhow::Result<PluginSettings> {
-    let map = read_spreadsheet_text(file, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", file.display()))?;
+fn add_map(
+    settings: &PluginSettings,
+    name: &str,
+    file: &Path,
+    encoding: Option<TextEncoding>,
+) -> anyhow::Result<PluginSettings> {
+    let map = read_spreadsheet_text(file, MAX_FILE_BYTES, encoding)
+        .with_context(|| format!("cannot read {}", file.display()))?;
     let fields = JsonFields::parse(settings.as_str().as_bytes(), &JsonLimits::default()).context("--settings")?;
     let maps = PluginSettings::new(fields.get("maps").unwrap_or("{}"))?;
     let maps = merge_settings(&maps, &json!({name: map}).to_string())?;

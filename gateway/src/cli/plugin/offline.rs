@@ -25,7 +25,7 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::{environment, executable_path};
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
-use tidegate_engine::tables::LocalTables;
+use tidegate_engine::tables::{LocalTables, TableOptions};
 use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins};
 use tidegate_server::access::DEFAULT_TENANT;
@@ -39,6 +39,7 @@ use super::sample_devices::SampleDevices;
 use super::sample_input::{self, InputSample};
 use super::simulated_input::SimulatedInput;
 use crate::cli::client::ClientArgs;
+use crate::cli::lookup_table::TableFileArgs;
 use crate::cli::plugin::arguments::{
     detect_language, parse_raw_json, parse_table_file, parse_version, read_local_file, read_plugin_file,
     wait_until_loaded,
@@ -137,6 +138,8 @@ pub(crate) struct PluginFileArgs {
     /// CSV or JSON file to use as the lookup table of this name; can be repeated
     #[arg(long = "table", value_name = "NAME=FILE", value_parser = parse_table_file)]
     pub(crate) tables: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    pub(crate) table_options: TableFileArgs,
 }
 
 /// A sample, with its position if it was read from standard input.
@@ -294,13 +297,13 @@ pub(super) struct LocalSandbox {
 impl LocalSandbox {
     /// Loads the built-in plugin of that name, or else the file.
     pub(super) async fn open(args: &PluginFileArgs, built_in: Option<&str>) -> anyhow::Result<Self> {
-        let PluginFileArgs { file, world, config, tables, .. } = args;
+        let PluginFileArgs { file, world, config, tables, table_options, .. } = args;
         let config = Config::load(config.as_deref(), environment())?;
         let body = match built_in {
             Some(_) => Vec::new(),
             None => read_plugin_file(file)?,
         };
-        let tables = read_tables(tables)?;
+        let tables = read_tables(tables, &table_options.to_options())?;
         let source = plugin_source(detect_language(file), *world, &body)?;
         let (cache, temp_dir) = match user_cache_dir() {
             Some(cache) => (cache, None),
@@ -414,11 +417,14 @@ fn unlocated(sample: Result<Sample, InvalidInput>) -> anyhow::Result<LocatedSamp
     Ok(LocatedSample { sample: sample?, line: None, element: None })
 }
 
-fn read_tables(files: &[(String, PathBuf)]) -> anyhow::Result<LocalTables> {
+fn read_tables(files: &[(String, PathBuf)], options: &TableOptions) -> anyhow::Result<LocalTables> {
     let mut tables = LocalTables::default();
     for (name, file) in files {
         let contents = read_local_file(file)?;
-        tables.insert(name, &contents).map_err(|reason| anyhow!("--table {name}={}: {reason}", file.display()))?;
+        let argument = format!("--table {name}={}", file.display());
+        for warning in tables.insert(name, &contents, options).map_err(|reason| anyhow!("{argument}: {reason}"))? {
+            eprint(&format!("warning: {argument}: {warning}"));
+        }
     }
     Ok(tables)
 }

@@ -69,8 +69,8 @@ pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) ->
         request.site = file.site.get("site").cloned();
     }
     if let Some(path) = &args.csv {
-        let csv =
-            read_spreadsheet_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+        let csv = read_spreadsheet_text(path, MAX_CSV_BYTES, args.csv_options.encoding)
+            .with_context(|| format!("cannot read {}", path.display()))?;
         request.csv = Some(csv);
         request.csv_options = Some(args.csv_options.to_options()?);
     }

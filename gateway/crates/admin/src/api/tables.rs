@@ -15,7 +15,7 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::prepared_change;
-use tidegate_engine::tables::{LookupTable, StoredTable, TableEdit, TableUpload, check_name};
+use tidegate_engine::tables::{LookupTable, StoredTable, TableEdit, TableOptions, TableUpload, check_name};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized};
@@ -59,6 +59,9 @@ pub struct TableSummary {
     pub upload_time: String,
     /// Whether the stored file is damaged. Lookups then fail until it is uploaded again.
     pub damaged: bool,
+    /// What may not have been read as intended, such as a text in a column of numbers. At most 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The lookup tables of a tenant.
@@ -82,6 +85,7 @@ impl TableSummary {
             author: table.author.clone(),
             upload_time: format_ms(table.uploaded_ms),
             damaged: content.is_none(),
+            warnings: content.map(|content| content.warnings().to_vec()).unwrap_or_default(),
         }
     }
 }
@@ -169,6 +173,8 @@ async fn download(
 
 fn describe_upload() -> Operation {
     let key = "The column that has the keys. By default, the first column, or the names in a JSON object of objects.";
+    let encoding = "The encoding of a file without a byte order mark, such as `windows-1252`. By default, UTF-8.";
+    let decimal_mark = "`point` or `comma`: how to read a CSV number such as `1.234`, if the file does not settle it.";
     let row = json!({"type": "object"});
     let rows = json!({"anyOf": [{"type": "array", "items": row}, {"type": "object", "additionalProperties": row}]});
     Operation::new(TAG, "Upload a lookup table")
@@ -177,6 +183,8 @@ fn describe_upload() -> Operation {
              previous table stays in use.",
         )
         .parameter(Parameter::query("key", key))
+        .parameter(Parameter::query("encoding", encoding))
+        .parameter(Parameter::query("decimalMark", decimal_mark))
         .body(rows)
         .body_as("text/csv", json!({"type": "string", "description": "A header and rows."}))
         .response(200, "The table is in use.", schema::<TableSummary>())
@@ -193,10 +201,10 @@ async fn upload(
     check_name(&name)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
-    reject_unknown_parameters(&query, &["key"])?;
-    let key = parameter(&query, "key").map(str::to_owned);
+    reject_unknown_parameters(&query, &TableOptions::NAMES)?;
+    let options = TableOptions::parse(TableOptions::NAMES.map(|name| parameter(&query, name).map(str::to_owned)))?;
     let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
-    let upload = TableUpload { name: name.clone(), key, author: principal.user.to_string(), file };
+    let upload = TableUpload { name: name.clone(), options, author: principal.user.to_string(), file };
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
     commit(&app, &principal.tenant, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
     let table = app.tables.loaded().get(&principal.tenant, &name).ok_or_else(not_found)?;

@@ -17,7 +17,9 @@ use super::health::{self, FaultCounts};
 use super::state::{Installation, StoredRevisions, Trial, describe_item, load_previous_setup};
 use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
-use crate::site_file::revision_steps::{DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, outline, snapshot};
+use crate::site_file::revision_steps::{
+    DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_tables, outline, snapshot,
+};
 use crate::site_file::source::{SiteFile, TomlFile};
 use crate::site_file::{ItemKind, SiteFileReport, file_hash};
 
@@ -129,7 +131,11 @@ impl Rendered {
     }
 
     fn step(&self, kept: &ItemNames, removed: &ItemNames, data: DataPolicy) -> RevisionStep {
-        let document = self.file.site.clone();
+        let mut document = self.file.site.clone();
+        // A revision never changes, so nobody can add an option to its tables.
+        if self.version.starts_with("0.5.") {
+            mark_legacy_tables(&mut document);
+        }
         RevisionStep { document, file_hash: self.file.hash, kept: kept.clone(), removed: removed.clone(), data }
     }
 

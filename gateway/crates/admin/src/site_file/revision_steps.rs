@@ -18,6 +18,7 @@ pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
 use super::plugins::PluginForm;
 use super::secrets::SecretForm;
+pub(crate) use super::tables::mark_legacy_tables;
 use super::{ShortHash, SiteFileReport, apply};
 use crate::AdminState;
 

@@ -61,6 +61,9 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
             let mut lookup_table = table(json!({
                 "file": field("string", "A CSV or JSON file, relative to the site file."),
                 "key": field("string", "The column that has the keys. Default: the first."),
+                "encoding": field("string", "The file's encoding, such as windows-1252. Default: UTF-8."),
+                "decimalMark": field("string", "point or comma: how to read a number such as 1.234."),
+                "legacy": field("boolean", "Whether to read the file as version 0.5 did."),
             }));
             lookup_table["required"] = json!(["file"]);
             lookup_table

@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use serde_json::{Value, json};
 use tidegate_base::digest::sha256_hex;
 use tidegate_core::error::ApiError;
-use tidegate_engine::tables::{TableUpload, check_name};
+use tidegate_engine::tables::{LookupTable, TableOptions, TableUpload, check_name};
 use tidegate_server::http::caller::Caller;
 
 use super::PLUGIN_CONTENT;
 use super::document::{ItemKind, SiteFileItem};
-use super::field_errors::{DocumentPath, Fields, into_fields};
+use super::field_errors::{DocumentPath, Fields};
 use super::plan::{AttachedFile, Planner, SiteFileChange};
 use super::plugins::PluginForm;
 use crate::AdminState;
 
 const KIND: ItemKind = ItemKind::Table;
+/// The field for [`TableOptions::is_legacy`].
+const LEGACY: &str = "legacy";
 
 /// `items` is `None` for a site file without the section. Such a file prunes nothing, because another program often
 /// uploads the tables, and the gateway cannot tell which of them a script reads.
@@ -31,14 +33,24 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
     for SiteFileItem { name, path, fields } in items.unwrap_or_default() {
         undescribed.remove(&name);
         planner.errors.check_name(&path, check_name(&name));
-        let Some(upload) = parse(planner, &path, name, fields) else { continue };
+        let has_legacy_field = fields.contains_key(LEGACY);
+        let Some(mut upload) = parse(planner, &path, name, fields) else { continue };
         let digest = sha256_hex(&upload.file);
+        if !has_legacy_field {
+            // A site file from before the upgrade must not change the meaning of its table, or become invalid.
+            let legacy = TableOptions { is_legacy: true, ..upload.options.clone() };
+            let stored = app.tables.loaded().get(tenant, &upload.name);
+            upload.options.is_legacy = stored.is_some_and(|table| table.digest == digest && table.options == legacy);
+        }
         let change = compare(planner, &upload, &digest);
         let new_content = change.is_some().then(|| upload.file.clone());
         planner.files.push(AttachedFile { kind: KIND, item: upload.name.clone(), digest, new_content });
         let Some(change) = change else { continue };
         // The commit reads the file again, so that a dry run does not keep all its tables in memory.
-        let checked = app.tables.measure(&upload).await.and_then(|size| {
+        let checked = app.tables.measure(&upload).await.and_then(|(size, warnings)| {
+            for warning in warnings {
+                planner.warnings.add(&path.join("file"), warning);
+            }
             planned_sizes.insert(upload.name.clone(), size);
             app.tables.check_capacity(tenant, &planned_sizes)
         });
@@ -56,7 +68,8 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
 fn parse(planner: &mut Planner<'_>, path: &DocumentPath, name: String, mut fields: Fields) -> Option<TableUpload> {
     let errors = &mut planner.errors;
     let [file, content] = ["file", PLUGIN_CONTENT].map(|field| fields.remove(field).unwrap_or_default());
-    let key = errors.take_string(path, &mut fields, "key");
+    let options = TableOptions::parse(TableOptions::NAMES.map(|name| errors.take_string(path, &mut fields, name)));
+    let is_legacy = errors.take_flag(path, &mut fields, LEGACY);
     for unknown in fields.keys() {
         errors.add(&path.join(unknown), "is not a known field of a lookup table");
     }
@@ -68,17 +81,46 @@ fn parse(planner: &mut Planner<'_>, path: &DocumentPath, name: String, mut field
         errors.add(&path.join(PLUGIN_CONTENT), "must be the content of the file in Base64");
         return None;
     };
-    Some(TableUpload { name, key, author: planner.caller.principal.user.to_string(), file: content.into() })
+    let options = match options {
+        Ok(options) if is_legacy && (options.encoding.is_some() || options.decimal_mark.is_some()) => {
+            errors.add(&path.join(LEGACY), "cannot be combined with encoding or decimalMark; remove it");
+            return None;
+        }
+        Ok(options) => TableOptions { is_legacy, ..options },
+        Err(error) => {
+            errors.add_invalid(path, error);
+            return None;
+        }
+    };
+    Some(TableUpload { name, options, author: planner.caller.principal.user.to_string(), file: content.into() })
 }
 
 fn compare(planner: &mut Planner<'_>, upload: &TableUpload, digest: &str) -> Option<SiteFileChange> {
     let current = planner.app.tables.loaded().get(planner.tenant, &upload.name).map(|table| {
         // A damaged table differs from every file.
-        let digest = table.content.as_ref().map(|_| &table.digest);
-        into_fields(json!({"file": digest, "key": table.requested_key}))
+        let digest = table.content.as_ref().map(|_| table.digest.as_str());
+        comparable_fields(digest, &table.options)
     });
-    let desired = into_fields(json!({"file": digest, "key": upload.key}));
+    let desired = comparable_fields(Some(digest), &upload.options);
     planner.compare(KIND, &upload.name, current.as_ref(), &desired)
+}
+
+fn comparable_fields(digest: Option<&str>, options: &TableOptions) -> Fields {
+    let mut fields = options.to_fields();
+    fields.insert("file".to_owned(), json!(digest));
+    fields.insert(LEGACY.to_owned(), options.is_legacy.into());
+    fields
+}
+
+/// Makes the tables of a site file that was written for version 0.5 keep their meaning.
+pub(crate) fn mark_legacy_tables(document: &mut Value) {
+    let tables = document.get_mut("tables").and_then(Value::as_object_mut).into_iter().flatten();
+    for fields in tables.filter_map(|(_, table)| table.as_object_mut()) {
+        // Version 0.5 had no other fields.
+        if fields.keys().all(|name| ["file", "key", PLUGIN_CONTENT].contains(&name.as_str())) {
+            fields.insert(LEGACY.to_owned(), true.into());
+        }
+    }
 }
 
 pub(super) async fn export(
@@ -91,13 +133,14 @@ pub(super) async fn export(
     for table in app.tables.loaded().list(tenant) {
         // Before the files are read.
         caller.require(KIND.role())?;
-        let mut fields = Fields::new();
-        if let Some(key) = &table.requested_key {
-            fields.insert("key".to_owned(), key.as_str().into());
-        }
+        let mut fields = table.options.to_fields();
         if matches!(form, PluginForm::Digest) {
             fields.insert("digest".to_owned(), table.digest.as_str().into());
         } else {
+            // The other form is hashed, and an upgrade must not look like a local edit.
+            if table.content.as_ref().is_some_and(LookupTable::needs_legacy_rules) {
+                fields.insert(LEGACY.to_owned(), true.into());
+            }
             let extension = table.content.as_ref().map_or("txt", |content| content.format().name());
             let file = app.tables.file(tenant, &table.name).await?.unwrap_or_default();
             fields.insert("file".to_owned(), format!("{}.{extension}", table.name).into());
@@ -106,4 +149,17 @@ pub(super) async fn export(
         items.push((table.name.clone(), fields));
     }
     Ok(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tables_without_new_options_are_marked_as_legacy() {
+        let new = json!({"file": "b.csv", "encoding": "windows-1251"});
+        let mut document = json!({"tables": {"a": {"file": "a.csv", "key": "id"}, "b": new}});
+        mark_legacy_tables(&mut document);
+        assert_eq!(document["tables"], json!({"a": {"file": "a.csv", "key": "id", "legacy": true}, "b": new}));
+    }
 }

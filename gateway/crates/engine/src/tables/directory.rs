@@ -10,6 +10,7 @@ use tidegate_base::message::Tenant;
 use tidegate_plugin::TableDirectory;
 
 use super::limits::{TableLimits, TableUsage, check_name};
+use super::options::TableOptions;
 use super::reader::read_table;
 use super::table::{LookupTable, quote};
 
@@ -17,8 +18,8 @@ use super::table::{LookupTable, quote};
 pub struct StoredTable {
     /// The name by which plugins know it.
     pub name: String,
-    /// The key column, if the upload has named one.
-    pub requested_key: Option<String>,
+    /// The options of the upload.
+    pub options: TableOptions,
     /// SHA-256 of the file, hex.
     pub digest: String,
     /// The user who uploaded it.
@@ -36,10 +37,10 @@ impl StoredTable {
         self.content.as_ref().map_or(0, LookupTable::size)
     }
 
-    /// Whether uploading the file with this digest and this key column would change nothing.
+    /// Whether uploading the file with this digest and these options would change nothing.
     #[must_use]
-    pub fn is_from(&self, digest: &str, key: Option<&str>) -> bool {
-        self.content.is_some() && self.digest == digest && self.requested_key.as_deref() == key
+    pub fn is_from(&self, digest: &str, options: &TableOptions) -> bool {
+        self.content.is_some() && self.digest == digest && self.options == *options
     }
 
     /// The row with this key, as a JSON object.
@@ -115,15 +116,16 @@ impl TableDirectory for LoadedTables {
 pub struct LocalTables(BTreeMap<String, LookupTable>);
 
 impl LocalTables {
-    /// Adds or replaces a table, with its keys in the first column. The format is detected from the content.
+    /// Adds or replaces a table, and returns its warnings. The format is detected from the content.
     ///
     /// # Errors
     /// If a gateway with the standard profile would refuse the name or the file.
-    pub fn insert(&mut self, name: &str, file: &[u8]) -> Result<(), String> {
+    pub fn insert(&mut self, name: &str, file: &[u8], options: &TableOptions) -> Result<Vec<String>, String> {
         check_name(name).map_err(|error| format!("the name of a table {}", error.reason))?;
-        let table = read_table(file, None, TableLimits::for_profile(Profile::Standard).table_bytes)?;
+        let table = read_table(file, options, TableLimits::for_profile(Profile::Standard).table_bytes)?;
+        let warnings = table.warnings().to_vec();
         self.0.insert(name.to_owned(), table);
-        Ok(())
+        Ok(warnings)
     }
 }
 

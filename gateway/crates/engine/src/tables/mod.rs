@@ -3,9 +3,13 @@
 //! The database has each file as it was uploaded, so that an export returns it unchanged. All tables are read into
 //! memory at startup, because a plugin's thread must not wait for the disk with every message. An upload is read and
 //! committed before it replaces the table in memory, so a broken one changes nothing.
+//!
+//! Because each start reads the files again, a change in how cells are read would change stored tables. Those from
+//! version 0.5 are therefore marked with [`TableOptions::is_legacy`], and keep that version's rules.
 
 mod directory;
 mod limits;
+mod options;
 mod reader;
 mod registry;
 mod table;
@@ -14,5 +18,6 @@ mod tests;
 
 pub use self::directory::{LoadedTables, LocalTables, StoredTable};
 pub use self::limits::{TableLimits, check_name};
+pub use self::options::TableOptions;
 pub use self::registry::{PreparedTables, TableEdit, TableError, TableRegistry, TableUpload};
 pub use self::table::{LookupTable, TableFormat};

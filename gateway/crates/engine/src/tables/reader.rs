@@ -2,14 +2,16 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::WINDOWS_1252;
 use serde::de::IgnoredAny;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
-use tidegate_base::text::file_kind::{ExpectedFile, FileKind, has_utf16_mark};
+use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_base::text::suggestion;
-use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode_spreadsheet};
-use tidegate_csv::{PlainNumbers, PlainRows};
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, check_kind, decode, decode_text};
+use tidegate_csv::{LegacyNumbers, PlainColumns, PlainRows, PlainValue};
 
+use super::options::TableOptions;
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
 
 const TABLE_FILE: ExpectedFile = ExpectedFile {
@@ -17,43 +19,49 @@ const TABLE_FILE: ExpectedFile = ExpectedFile {
     accepts: &[FileKind::Csv, FileKind::Json, FileKind::Empty],
     ..ExpectedFile::CSV
 };
+const JSON_LINES_ADVICE: &str = "; the file is JSON Lines, so put its objects into an array, as `jq -s . FILE` does";
 
-/// Reads a file, whose first character decides between JSON and CSV. `key` names the column with the keys, by default
-/// the first. An error in a row starts with its line.
-pub(super) fn read_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Result<LookupTable, String> {
-    TABLE_FILE.check(file).map_err(|error| error.to_string())?;
-    read_stored_table(file, key, max_bytes)
+/// Reads a file, whose first character decides between JSON and CSV. An error in a row starts with its line.
+pub(super) fn read_table(file: &[u8], options: &TableOptions, max_bytes: usize) -> Result<LookupTable, String> {
+    if !options.is_legacy {
+        check_kind(file, options.encoding, &TABLE_FILE).map_err(|error| error.to_string())?;
+    }
+    read_stored_table(file, options, max_bytes)
 }
 
 /// Like [`read_table`], but does not check the kind of file. What an earlier version has accepted stays readable.
-pub(super) fn read_stored_table(file: &[u8], key: Option<&str>, max_bytes: usize) -> Result<LookupTable, String> {
+pub(super) fn read_stored_table(file: &[u8], options: &TableOptions, max_bytes: usize) -> Result<LookupTable, String> {
     if file.len() > max_bytes {
         return Err(too_large(max_bytes));
     }
-    let text = decode(file)?;
-    let mut builder = TableBuilder::new(max_bytes);
-    if text.trim_start().starts_with(['[', '{']) {
-        let key_column = read_json(&text, key, &mut builder)?;
-        return builder.finish(TableFormat::Json, key_column, file.len());
+    if !options.is_legacy {
+        let text = decode_text(file, options.encoding).map_err(|error| error.to_string())?;
+        return read_text(&text, options, max_bytes, file.len());
     }
-    let mut rows = PlainRows::new(&text);
-    let key_column = read_csv(&mut rows, key, &mut builder).map_err(|reason| in_line(rows.line().max(1), &reason))?;
-    builder.finish(TableFormat::Csv, Some(key_column), file.len())
+    let mut table = read_text(&decode_legacy(file), options, max_bytes, file.len())?;
+    let current = read_table(file, &TableOptions { is_legacy: false, ..options.clone() }, max_bytes);
+    table.compare_with_current(current.as_ref().ok());
+    Ok(table)
 }
 
-/// Does not copy a file in UTF-8.
-fn decode(file: &[u8]) -> Result<Cow<'_, str>, String> {
-    if has_utf16_mark(file) && !file.len().is_multiple_of(2) {
-        return Err("the file is in UTF-16, and ends in the middle of a character; export it again".to_owned());
-    }
-    let text = match std::str::from_utf8(file) {
+/// Version 0.5 read a file as Windows-1252 if it was neither UTF-8 nor UTF-16, even after the byte order mark of UTF-8.
+fn decode_legacy(file: &[u8]) -> Cow<'_, str> {
+    match std::str::from_utf8(file) {
         Ok(text) => Cow::Borrowed(text.trim_start_matches(BYTE_ORDER_MARK)),
-        Err(_) => Cow::Owned(decode_spreadsheet(file.to_vec())),
-    };
-    if text.contains('\0') {
-        return Err("the file is not text; save it as CSV or JSON in UTF-8".to_owned());
+        Err(_) => decode(file.to_vec()).map_or_else(|_| WINDOWS_1252.decode_without_bom_handling(file).0, Cow::Owned),
     }
-    Ok(text)
+}
+
+fn read_text(text: &str, options: &TableOptions, max_bytes: usize, file_bytes: usize) -> Result<LookupTable, String> {
+    let mut builder = TableBuilder::new(max_bytes);
+    if text.trim_start().starts_with(['[', '{']) {
+        let key_column = read_json(text, options, &mut builder)?;
+        return builder.finish(TableFormat::Json, key_column, file_bytes);
+    }
+    let mut rows = if options.is_legacy { PlainRows::legacy(text) } else { PlainRows::new(text) };
+    let key_column =
+        read_csv(&mut rows, options, &mut builder).map_err(|reason| in_line(rows.line().max(1), &reason))?;
+    builder.finish(TableFormat::Csv, Some(key_column), file_bytes)
 }
 
 fn in_line(line: usize, reason: &str) -> String {
@@ -61,7 +69,7 @@ fn in_line(line: usize, reason: &str) -> String {
 }
 
 /// Returns the name of the key column.
-fn read_csv(rows: &mut PlainRows<'_>, key: Option<&str>, builder: &mut TableBuilder) -> Result<String, String> {
+fn read_csv(rows: &mut PlainRows<'_>, options: &TableOptions, builder: &mut TableBuilder) -> Result<String, String> {
     if !rows.advance()? {
         return Err("the file is empty; start it with a header such as id,site".to_owned());
     }
@@ -72,8 +80,21 @@ fn read_csv(rows: &mut PlainRows<'_>, key: Option<&str>, builder: &mut TableBuil
         header.pop();
     }
     let columns = add_columns(&header, builder)?;
-    let key_index = key.map_or(Ok(0), |key| find_column(&header, key))?;
-    let mut numbers = PlainNumbers::default();
+    let key_index = options.key.as_deref().map_or(Ok(0), |key| find_column(&header, key))?;
+    let survey = (!options.is_legacy).then(|| PlainColumns::survey(rows, &header, key_index, options.decimal_mark));
+    if let Some(survey) = &survey {
+        // A user who names the key column has confirmed the header.
+        if let Some(name) = survey.doubtful_name().filter(|_| options.key.is_none()) {
+            return Err(format!(
+                "{} looks like a value, not like the name of a column; add a header such as id,limit above it, or \
+                 confirm this header with --key {} (in a site file, key)",
+                quote(name),
+                quote(&header[0])
+            ));
+        }
+        builder.set_warnings(survey.warnings());
+    }
+    let mut legacy_numbers = LegacyNumbers::default();
     while rows.advance()? {
         let cells = rows.cells();
         check_width(cells, header.len(), written_width)?;
@@ -86,16 +107,22 @@ fn read_csv(rows: &mut PlainRows<'_>, key: Option<&str>, builder: &mut TableBuil
         }
         builder.start_row(&cells[key_index])?;
         for (index, (column, cell)) in columns.iter().zip(cells).enumerate() {
-            let number = if index == key_index { None } else { numbers.read(cell)? };
-            builder.add_cell(*column, |out| match number {
-                Some(number) => out.extend_from_slice(number.as_bytes()),
-                None if cell.is_empty() => {}
-                None => json::write_string(cell, out),
+            let value = match &survey {
+                Some(survey) => survey.read(index, cell)?,
+                None if cell.is_empty() => PlainValue::Null,
+                None if index == key_index => PlainValue::Text,
+                None => legacy_numbers.read(cell)?.map_or(PlainValue::Text, PlainValue::Number),
+            };
+            builder.add_cell(*column, |out| match value {
+                PlainValue::Null => {}
+                PlainValue::Number(number) => out.extend_from_slice(number.as_bytes()),
+                PlainValue::Boolean(is_on) => out.extend_from_slice(if is_on { "true" } else { "false" }.as_bytes()),
+                PlainValue::Text => json::write_string(cell, out),
             });
         }
         builder.end_row(rows.line())?;
     }
-    Ok(header.swap_remove(key_index))
+    Ok(header[key_index].clone())
 }
 
 fn add_columns(header: &[String], builder: &mut TableBuilder) -> Result<Vec<u8>, String> {
@@ -132,16 +159,28 @@ fn check_width(cells: &[Cow<'_, str>], width: usize, written_width: usize) -> Re
     match extra_cells.iter().position(|cell| !cell.is_empty()) {
         None => Ok(()),
         Some(extra) if width + extra < written_width => Err(unnamed_column(width + extra)),
-        Some(_) => {
-            Err(format!("has {} cells, but the header has {width}; put a cell with a separator in quotes", cells.len()))
-        }
+        Some(_) => Err(format!(
+            "has {} cells, but the header has {width}; put a cell with a separator in quotes, or remove the lines \
+             above the table",
+            cells.len()
+        )),
     }
 }
 
 /// Returns the name of the key column, unless the keys are the names in an object.
-fn read_json(text: &str, key: Option<&str>, builder: &mut TableBuilder) -> Result<Option<String>, String> {
-    json::parse::<IgnoredAny>(text.as_bytes()).map_err(|error| error.to_string())?;
-    let mut reader = JsonRowReader { text, builder, key_column: key.map(str::to_owned), line: 1, line_offset: 0 };
+fn read_json(text: &str, options: &TableOptions, builder: &mut TableBuilder) -> Result<Option<String>, String> {
+    if let Err(error) = json::parse::<IgnoredAny>(text.as_bytes()) {
+        let advice = if is_json_lines(text) { JSON_LINES_ADVICE } else { "" };
+        return Err(format!("{error}{advice}"));
+    }
+    if let Some(name) = wrapper_field(text).filter(|_| !options.is_legacy) {
+        return Err(format!(
+            "the rows seem to be inside the field {}; make its value the whole file. If it is a single row, write it \
+             in an array, with its key as the first field",
+            quote(&name)
+        ));
+    }
+    let mut reader = JsonRowReader { text, builder, key_column: options.key.clone(), line: 1, line_offset: 0 };
     let result = if text.trim_start().starts_with('[') {
         json::for_each_element(text, |row| reader.add(None, row))
     } else {
@@ -149,6 +188,31 @@ fn read_json(text: &str, key: Option<&str>, builder: &mut TableBuilder) -> Resul
     };
     result.map_err(|error| in_line(reader.line, &error.to_string()))?;
     Ok(reader.key_column)
+}
+
+fn is_json_lines(text: &str) -> bool {
+    let is_object = |line: &&str| line.starts_with('{') && json::parse::<IgnoredAny>(line.as_bytes()).is_ok();
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).take(2).filter(is_object).count() == 2
+}
+
+/// Recognizes `{"devices": TABLE}`, which would otherwise be a table with one row. `text` is valid JSON.
+fn wrapper_field(text: &str) -> Option<Cow<'_, str>> {
+    let mismatch = || Err(InvalidInput::new("", ""));
+    let mut only_field = None;
+    json::for_each_field(text, |name, raw| if only_field.replace((name, raw)).is_some() { mismatch() } else { Ok(()) })
+        .ok()?;
+    let (name, table) = only_field?;
+    let mut has_rows = false;
+    let mut check_row = |row: &str| {
+        has_rows = true;
+        if row.starts_with('{') { Ok(()) } else { mismatch() }
+    };
+    let result = if table.starts_with('[') {
+        json::for_each_element(table, &mut check_row)
+    } else {
+        json::for_each_field(table, |_, row| check_row(row))
+    };
+    (result.is_ok() && has_rows).then_some(name)
 }
 
 struct JsonRowReader<'a> {
@@ -168,7 +232,11 @@ impl JsonRowReader<'_> {
         self.line += self.text[self.line_offset..offset].matches('\n').count();
         self.line_offset = offset;
         if !row.starts_with('{') {
-            return Err(InvalidInput::new("", r#"a row must be an object, such as {"id": "a1", "site": "Hall"}"#));
+            let advice = match name {
+                Some(_) => r#"name its value, as in {"a1": {"site": "Hall"}}"#,
+                None => r#"name its values, as in [{"id": "a1", "site": "Hall"}]"#,
+            };
+            return Err(InvalidInput::new("", format!("a row must be an object; {advice}")));
         }
         let fields = JsonFields::parse(row.as_bytes(), &JsonLimits::default())?;
         self.add_fields(name, &fields).map_err(|reason| InvalidInput::new("", reason))

@@ -13,6 +13,7 @@ use tidegate_store::{Statement, StoreError, Value};
 
 use super::directory::{LoadedTables, StoredTable};
 use super::limits::{TableLimits, check_name};
+use super::options::TableOptions;
 use super::reader::{read_stored_table, read_table};
 use super::table::LookupTable;
 use crate::audit::{self, View};
@@ -25,8 +26,8 @@ const MAX_STORED_BYTES: usize = 1 << 30;
 pub struct TableUpload {
     /// The table's name.
     pub name: String,
-    /// The column that has the keys, by default the first.
-    pub key: Option<String>,
+    /// How to read the file.
+    pub options: TableOptions,
     /// The user who uploads the table.
     pub author: String,
     /// CSV or JSON.
@@ -93,8 +94,8 @@ pub enum TableError {
     Store(#[from] StoreError),
 }
 
-/// The tenant, name, key column, digest, author, upload time and file.
-type TableRow = (String, String, Option<String>, String, String, i64, Vec<u8>);
+/// The tenant, name, digest, author, upload time and file, and then the options.
+type TableRow = (String, String, String, String, i64, Vec<u8>, Option<String>, Option<String>, Option<String>, bool);
 
 /// The lookup tables of all tenants.
 pub struct TableRegistry {
@@ -112,7 +113,8 @@ impl TableRegistry {
     /// Fails if the database cannot be read. A damaged file only affects its own table.
     pub async fn load(readers: SqlitePool, limits: TableLimits) -> Result<Self, StoreError> {
         let loaded = Arc::new(LoadedTables::default());
-        let sql = "SELECT tenant, name, key_column, digest, author, uploaded, file FROM lookup_table WHERE rowid = ?";
+        let sql = "SELECT tenant, name, digest, author, uploaded, file, key_column, encoding, decimal_mark, legacy
+                   FROM lookup_table WHERE rowid = ?";
         // One query for all rows would read the next files ahead, and keep them in memory at the same time.
         let ids: Vec<i64> = sqlx::query_scalar("SELECT rowid FROM lookup_table").fetch_all(&readers).await?;
         for id in ids {
@@ -162,28 +164,27 @@ impl TableRegistry {
         for upload in uploads {
             check_name(&upload.name)?;
             let (content, digest) = self.read(&upload).await.map_err(unusable_error)?;
-            let TableUpload { name, key, author, file } = upload;
+            let TableUpload { name, options, author, file } = upload;
             sizes.insert(name.clone(), content.size());
             self.check_capacity(tenant, &sizes).map_err(unusable_error)?;
             // A job that uploads the same file every hour should not wear the disk.
-            if self.loaded.get(tenant, &name).is_some_and(|previous| previous.is_from(&digest, key.as_deref())) {
+            if self.loaded.get(tenant, &name).is_some_and(|previous| previous.is_from(&digest, &options)) {
                 continue;
             }
-            let table =
-                StoredTable { name, requested_key: key, digest, author, uploaded_ms: now_ms, content: Some(content) };
+            let table = StoredTable { name, options, digest, author, uploaded_ms: now_ms, content: Some(content) };
             prepared.uploads.push((Arc::new(table), file));
         }
         Ok(PreparedTables { _change_guard: Some(change_guard), ..prepared })
     }
 
-    /// Reads the file of an upload without storing it, and returns the size that the table would have.
+    /// Reads the file of an upload without storing it, and returns the size and the warnings that the table would have.
     ///
     /// # Errors
     /// Says what is wrong with the file.
-    pub async fn measure(&self, upload: &TableUpload) -> Result<usize, String> {
+    pub async fn measure(&self, upload: &TableUpload) -> Result<(usize, Vec<String>), String> {
         let _guard = self.change_lock.lock().await;
         let (content, _) = self.read(upload).await?;
-        Ok(content.size())
+        Ok((content.size(), content.warnings().to_vec()))
     }
 
     /// Checks that the tenant can upload tables with these names and sizes.
@@ -221,25 +222,28 @@ impl TableRegistry {
     /// Returns the table, and the digest of its file.
     async fn read(&self, upload: &TableUpload) -> Result<(LookupTable, String), String> {
         let file = upload.file.clone();
-        let key = upload.key.clone();
+        let options = upload.options.clone();
         let max_bytes = self.limits.table_bytes;
         let reading = tokio::task::spawn_blocking(move || {
-            read_table(&file, key.as_deref(), max_bytes).map(|table| (table, sha256_hex(&file)))
+            read_table(&file, &options, max_bytes).map(|table| (table, sha256_hex(&file)))
         });
         reading.await.map_err(|_| "reading the file was interrupted; try again".to_owned())?
     }
 }
 
-fn read_stored((tenant, name, requested_key, digest, author, uploaded_ms, file): TableRow) -> (Tenant, StoredTable) {
-    let content = if sha256_hex(&file) == digest {
-        read_stored_table(&file, requested_key.as_deref(), MAX_STORED_BYTES)
-    } else {
-        Err("the file does not match its digest".to_owned())
+fn read_stored(row: TableRow) -> (Tenant, StoredTable) {
+    let (tenant, name, digest, author, uploaded_ms, file, key, encoding, decimal_mark, is_legacy) = row;
+    let options = TableOptions::parse([key, encoding, decimal_mark]).map(|parsed| TableOptions { is_legacy, ..parsed });
+    let content = match &options {
+        Ok(options) if sha256_hex(&file) == digest => read_stored_table(&file, options, MAX_STORED_BYTES),
+        Ok(_) => Err("the file does not match its digest".to_owned()),
+        Err(error) => Err(error.to_string()),
     };
+    let options = options.unwrap_or_default();
     if let Err(reason) = &content {
         tracing::warn!(%tenant, table = %name, %reason, "a lookup table is damaged; upload it again");
     }
-    let table = StoredTable { name, requested_key, digest, author, uploaded_ms, content: content.ok() };
+    let table = StoredTable { name, options, digest, author, uploaded_ms, content: content.ok() };
     (Tenant::from(tenant.as_str()), table)
 }
 
@@ -250,17 +254,26 @@ fn unusable_error(reason: impl std::fmt::Display) -> InvalidInput {
 /// The audit log shows no rows, because its readers may not read tables.
 fn audit_view(table: &StoredTable) -> View {
     let rows = table.content.as_ref().map(LookupTable::row_count);
-    View::public(json!({"digest": table.digest, "key": table.requested_key, "rows": rows}))
+    let mut view = table.options.to_fields();
+    view.insert("digest".to_owned(), json!(table.digest));
+    view.insert("rows".to_owned(), json!(rows));
+    View::public(view.into())
 }
 
 /// The statement inserts nothing if the tenant has been removed in the meantime.
 fn insert_statement(tenant: &Tenant, table: &StoredTable, file: Bytes) -> Statement {
+    let [key, encoding, decimal_mark] =
+        table.options.values().map(|value| value.map_or(Value::Null, |text| Value::Text(text.to_owned())));
     Statement {
-        sql: "INSERT OR REPLACE INTO lookup_table(tenant, name, key_column, digest, author, uploaded, file)
-              SELECT name, ?, ?, ?, ?, ?, ? FROM tenant WHERE name = ? AND removed IS NULL",
+        sql: "INSERT OR REPLACE INTO lookup_table(
+                tenant, name, key_column, encoding, decimal_mark, legacy, digest, author, uploaded, file)
+              SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM tenant WHERE name = ? AND removed IS NULL",
         values: vec![
             Value::Text(table.name.clone()),
-            table.requested_key.clone().map_or(Value::Null, Value::Text),
+            key,
+            encoding,
+            decimal_mark,
+            Value::Int(table.options.is_legacy.into()),
             Value::Text(table.digest.clone()),
             Value::Text(table.author.clone()),
             Value::Int(table.uploaded_ms),

@@ -18,6 +18,11 @@ pub(super) const MAX_COLUMNS: usize = 256;
 pub(super) const MAX_ROW_BYTES: usize = 64 << 10;
 const MAX_ECHO_CHARS: usize = 80;
 const CELL_END: u8 = b'\n';
+/// Warnings stay in memory, and do not count towards the limits.
+const MAX_WARNINGS: usize = 10;
+const KEY_ADVICE: &str = "if the keys are in another column, name it with --key (in a site file, key)";
+const LEGACY_WARNING: &str = "the file is read as in version 0.5, and today's rules would read it differently; to use \
+                              them, upload it again, or set legacy = false in a site file";
 
 /// The format of a table's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +53,8 @@ pub struct LookupTable {
     /// Sorted by key.
     rows: Vec<RowPosition>,
     file_bytes: usize,
+    warnings: Vec<String>,
+    needs_legacy_rules: bool,
 }
 
 /// Offsets into [`LookupTable::data`].
@@ -111,6 +118,26 @@ impl LookupTable {
         self.rows.len()
     }
 
+    /// For the user: what may not have been read as intended.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Whether the table was read as in version 0.5, and today's rules would refuse its file or give other rows.
+    #[must_use]
+    pub fn needs_legacy_rules(&self) -> bool {
+        self.needs_legacy_rules
+    }
+
+    /// Compares a legacy table with what today's rules make of its file, which is `None` if they refuse it.
+    pub(super) fn compare_with_current(&mut self, current: Option<&Self>) {
+        if current.is_none_or(|current| current.columns != self.columns || current.data != self.data) {
+            self.needs_legacy_rules = true;
+            self.warnings.push(LEGACY_WARNING.to_owned());
+        }
+    }
+
     /// What counts towards the limits: the size of the file or the size in memory, whichever is larger.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -133,6 +160,7 @@ pub(super) struct TableBuilder {
     rows: Vec<(RowPosition, u32)>,
     row_start: usize,
     key_end: usize,
+    warnings: Vec<String>,
 }
 
 impl TableBuilder {
@@ -146,7 +174,13 @@ impl TableBuilder {
             rows: Vec::new(),
             row_start: 0,
             key_end: 0,
+            warnings: Vec::new(),
         }
+    }
+
+    /// Keeps the first few.
+    pub(super) fn set_warnings(&mut self, warnings: impl Iterator<Item = String>) {
+        self.warnings = warnings.take(MAX_WARNINGS).collect();
     }
 
     /// Returns the index of a column, which is added if it is new.
@@ -167,7 +201,7 @@ impl TableBuilder {
 
     pub(super) fn start_row(&mut self, key: &str) -> Result<(), String> {
         if key.is_empty() {
-            return Err("the key is empty".to_owned());
+            return Err(format!("the key is empty; {KEY_ADVICE}"));
         }
         self.row_start = self.data.len();
         self.data.extend_from_slice(key.as_bytes());
@@ -202,16 +236,19 @@ impl TableBuilder {
         key_column: Option<String>,
         file_bytes: usize,
     ) -> Result<LookupTable, String> {
-        let Self { columns, mut data, mut rows, .. } = self;
+        let Self { columns, mut data, mut rows, warnings, .. } = self;
         rows.sort_unstable_by(|(a, a_line), (b, b_line)| a.key(&data).cmp(b.key(&data)).then(a_line.cmp(b_line)));
         let duplicates = rows.windows(2).filter(|pair| pair[0].0.key(&data) == pair[1].0.key(&data));
         if let Some([(row, first_line), (_, line)]) = duplicates.min_by_key(|pair| pair[1].1) {
             let key = quote(&String::from_utf8_lossy(row.key(&data)));
-            return Err(format!("line {line}: the key {key} is already in line {first_line}; keys must be unique"));
+            return Err(format!(
+                "line {line}: the key {key} is already in line {first_line}; keys must be unique, so remove one of the \
+                 rows, or {KEY_ADVICE}"
+            ));
         }
         data.shrink_to_fit();
         let rows = rows.iter().map(|(position, _)| *position).collect();
-        Ok(LookupTable { format, key_column, columns, data, rows, file_bytes })
+        Ok(LookupTable { format, key_column, columns, data, rows, file_bytes, warnings, needs_legacy_rules: false })
     }
 }
 

@@ -107,8 +107,8 @@ async fn prepare(
     options: &CsvImportOptions,
 ) -> anyhow::Result<(Vec<Destination>, Vec<Sample>, usize)> {
     let in_file = |reason: String| anyhow!("{}: {reason}", path.display());
-    let text =
-        read_spreadsheet_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = read_spreadsheet_text(path, MAX_FILE_BYTES, options.csv.encoding)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let csv_options = options.csv.to_options()?;
     let is_value = |header: &str| parse_address(header).is_some();
     let file = CsvFile::open(&text, &csv_options, &is_value).map_err(in_file)?;

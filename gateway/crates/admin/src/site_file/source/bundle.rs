@@ -74,7 +74,10 @@ impl Scan {
                 let path: Vec<_> = self.path.iter().map(String::as_str).collect();
                 let is_bundled = match path[..] {
                     [section, _] => FILE_SECTIONS.contains(&section),
-                    ["inputs", _, "driver", "settings", _, ..] | [.., "ca"] => is_single,
+                    ["inputs", _, "driver", "settings", _, ..] => {
+                        fields.len() == 1 + usize::from(value["encoding"].is_string())
+                    }
+                    [.., "ca"] => is_single,
                     _ => false,
                 };
                 if let Some(file) = file.filter(|_| is_bundled) {
@@ -152,9 +155,9 @@ mod tests {
             "tls = { ca = { file = 'ca.crt' }, key = { file = '/etc/box.key' } }
              headers = { Title = 'Shop', Authorization = 'Bearer ${key}' }
              [plugins.filter]\nfile = 'code/filter.js'\n[tables.limits]\nfile = '${weak}.csv'
-             [inputs.meter.driver.settings]\nunits = [{ map = { file = 'map.csv' } }]\nuser = 'me'\npassword = { env = 'P' }",
+             [inputs.meter.driver.settings]\nunits = [{ map = { file = 'map.csv' } }, { map = { file = 'old.csv', encoding = 'cp1252' } }]\nuser = 'me'\npassword = { env = 'P' }",
         );
-        assert_eq!(files, Ok(["ca.crt", "code/filter.js", "map.csv"].map(str::to_owned).into()));
+        assert_eq!(files, Ok(["ca.crt", "code/filter.js", "map.csv", "old.csv"].map(str::to_owned).into()));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 use tidegate_base::digest::sha256_hex;
-use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, spreadsheet_text};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, TextEncoding, spreadsheet_text};
 use tidegate_base::tls::pem::decode_with_lf;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -49,11 +49,11 @@ pub(super) struct ConversionReport {
 }
 
 #[derive(Clone, Copy)]
-enum ReferenceKind {
+enum ReferenceKind<'t> {
     Environment,
     File,
-    /// A file among a driver's settings, such as a register map. It is not a secret.
-    DriverFile,
+    /// A file among a driver's settings, such as a register map, with its encoding. It is not a secret.
+    DriverFile(Option<&'t str>),
 }
 
 pub(super) struct Converter<'a> {
@@ -226,13 +226,21 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Recognizes `{ env = "NAME" }` and `{ file = "PATH" }`, and returns the name or path.
-    fn reference<'t>(&self, table: &'t DeTable<'_>) -> Option<(ReferenceKind, &'t str)> {
-        let (key, argument) = table.iter().next().filter(|_| table.len() == 1)?;
+    /// Recognizes `{ env = "NAME" }` and `{ file = "PATH" }`, and returns the name or path. A driver's file can also have
+    /// an `encoding`.
+    fn reference<'t>(&self, table: &'t DeTable<'_>) -> Option<(ReferenceKind<'t>, &'t str)> {
         let is_in_driver = matches!(&self.path[..], [section, _, field, settings, _, ..]
             if [section, field, settings] == ["inputs", "driver", "settings"]);
+        let text_of = |name: &str| table.get(name).and_then(|value| value.get_ref().as_str());
+        let encoding = text_of("encoding");
+        if is_in_driver
+            && table.len() == 1 + usize::from(encoding.is_some())
+            && let Some(file) = text_of("file")
+        {
+            return Some((ReferenceKind::DriverFile(encoding), file));
+        }
+        let (key, argument) = table.iter().next().filter(|_| table.len() == 1)?;
         let kind = match &**key.get_ref() {
-            "file" if is_in_driver => ReferenceKind::DriverFile,
             "file" if can_be_reference(&self.path) => ReferenceKind::File,
             "env" if can_be_reference(&self.path) => ReferenceKind::Environment,
             _ => return None,
@@ -240,15 +248,17 @@ impl<'a> Converter<'a> {
         Some((kind, argument.get_ref().as_str()?))
     }
 
-    fn resolve(&mut self, kind: ReferenceKind, argument: &str) -> Result<Value, String> {
+    fn resolve(&mut self, kind: ReferenceKind<'_>, argument: &str) -> Result<Value, String> {
         match kind {
             ReferenceKind::Environment => self.include_secret(self.read_variable(argument)?),
             ReferenceKind::File => {
                 let secret = self.read_file(argument, decode_with_lf)?;
                 self.include_secret(secret)
             }
-            ReferenceKind::DriverFile => {
-                let text = self.read_file(argument, spreadsheet_text)?;
+            ReferenceKind::DriverFile(label) => {
+                let encoding = label.map(str::parse::<TextEncoding>).transpose();
+                let encoding = encoding.map_err(|reason| format!("encoding {reason}"))?;
+                let text = self.read_file(argument, |bytes| spreadsheet_text(&bytes, encoding))?;
                 self.reserve(text.len())?;
                 self.report.file_digests.insert(sha256_hex(text.as_bytes()));
                 Ok(text.into())
@@ -287,7 +297,7 @@ impl<'a> Converter<'a> {
             .ok_or_else(|| format!("the environment variable {name} is not set, or is empty{other_cause}"))
     }
 
-    fn read_file(&mut self, file: &str, decode: fn(Vec<u8>) -> io::Result<String>) -> Result<String, String> {
+    fn read_file(&mut self, file: &str, decode: impl FnOnce(Vec<u8>) -> io::Result<String>) -> Result<String, String> {
         if file.contains('\n') {
             return Err("file must be the path of a file, not its content".to_owned());
         }

@@ -1,6 +1,5 @@
-//! Finds the numbers in a file without times, such as a lookup table.
-//!
-//! Its cells are often identifiers, so only plain numbers count: those without a unit or thousands separators.
+//! Finds the numbers in a lookup table as version 0.5 did: cell by cell, and only without a unit, a plus sign or
+//! thousands separators. Stored tables depend on it, so its results must not change.
 
 use std::borrow::Cow;
 
@@ -14,13 +13,13 @@ const ADVICE: &str = "write numbers with a decimal point and no thousands separa
 
 /// Reads the numbers of one file, and remembers which decimal marks have occurred.
 #[derive(Default)]
-pub struct PlainNumbers {
+pub struct LegacyNumbers {
     has_decimal_comma: bool,
     /// A number such as `1.200`, whose point separates thousands if the file has decimal commas.
     ambiguous_point: Option<String>,
 }
 
-impl PlainNumbers {
+impl LegacyNumbers {
     /// Returns the cell as a JSON number, or `None` if it is text.
     ///
     /// # Errors
