@@ -196,6 +196,23 @@ async fn table_of_the_previous_version_keeps_its_meaning_until_it_is_uploaded_ag
 }
 
 #[tokio::test]
+async fn filter_of_the_guide_uses_the_default_limit_for_an_empty_cell() {
+    let page = include_str!(concat!(repository_root!(), "/docs/guide/plugins.md"));
+    let section = page.split_once("## Look up a table").unwrap().1;
+    let script = section.split_once("```js\n").unwrap().1.split_once("```").unwrap().0;
+    let gateway = Gateway::start().await;
+    fs::write(gateway.path("heat.js"), script).unwrap();
+    fs::write(gateway.path("limits.csv"), "device,limit\ninside,\nfreezer,-15\n").unwrap();
+    let tests = [("inside", 5, "drop"), ("inside", 26, "pass"), ("freezer", 5, "pass")]
+        .map(|(id, value, expect)| json!({"device": id, "temperature": value, "expect": expect}).to_string());
+    fs::write(gateway.path("tests.jsonl"), tests.join("\n")).unwrap();
+    let test = ["plugin", "test", "heat.js", "--table", "limits=limits.csv", "--settings", r#"{"limit":25}"#];
+    let cache = concat!(env!("CARGO_TARGET_TMPDIR"), "/workbench");
+    let output = gateway.cli_command(&test, "").env("XDG_CACHE_HOME", cache).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "3 passed, 0 failed\n", "{output:?}");
+}
+
+#[tokio::test]
 async fn script_sees_the_current_area_and_attributes_of_its_device() {
     let gateway = Gateway::shared().await;
     let object = json!({"name": "pump", "c8y_IsDevice": {}, "line": 4, "modem": {"apn": "iot", "password": "x"}});
