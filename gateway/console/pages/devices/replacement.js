@@ -33,7 +33,8 @@ async function replace(page, device, successor) {
     "can delete it once the old hardware is disconnected.");
   const [oldNames, newNames] = await Promise.all([device, successor].map((one) => valueNames(one, page.signal)));
   const missing = oldNames.filter((name) => !newNames.includes(name));
-  const warning = missing.length > 0 && notice("warning", `The new hardware has never reported ${missing.join(", ")}. ` +
+  const warning = missing.length > 0 && notice("warning",
+    `The new hardware has never reported ${missing.join(", ")}. `,
     "These values stay unavailable unless it reports them under the same names.");
   if (!await confirmAction("Replace the device?", consequence, "Replace", retirement, warning)) return;
   await request("POST", DEVICES + path`/id:${device.id}/replacement`, { json: { with: `id:${successor.id}` } });
