@@ -65,6 +65,19 @@ async fn listed_ids(gateway: &Gateway, query: &str) -> Value {
 }
 
 #[tokio::test]
+async fn long_numbers_keep_their_last_digit() {
+    const DIGITS: &str = "1000.1842578461445";
+    let gateway = Gateway::start().await;
+    let id = create_device(&gateway, "Inside", SERIAL, "inside").await;
+    let body = reading(&id, "pressure", 0, 0).to_string().replace("\"value\":0", &format!("\"value\":{DIGITS}"));
+    gateway.call("POST", MEASUREMENTS).body("application/json", body).await.expect(201);
+    for command in ["device show inside", "device show inside --json", "device list --values"] {
+        let (_, output, errors) = gateway.run(&Vec::from_iter(command.split(' ')), "");
+        assert!(output.contains(DIGITS), "{command}: {output}{errors}");
+    }
+}
+
+#[tokio::test]
 async fn newest_reading_wins_across_deletions_and_restarts() {
     let mut gateway = Gateway::start().await;
     let id = create_device(&gateway, "Inside", SERIAL, "inside").await;
