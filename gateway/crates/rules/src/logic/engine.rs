@@ -187,6 +187,37 @@ impl RuleEngine {
         }
         let now_ms = self.environment.now_ms;
         self.environment.reconciler.replace_hardware(swap, last_commands, now_ms);
+        self.start_new_baselines(|device, _| device == swap.retired || swap.addresses().any(|own| &**own == device));
+    }
+
+    /// Makes the next reading of some values the baseline of their rates and totals. `is_replaced` gets the address of a
+    /// device and the name of a value.
+    pub(crate) fn start_new_baselines(&mut self, is_replaced: impl Fn(&str, &str) -> bool) {
+        let is_affected = |address: &ValueRef, instance: &str| {
+            let device = if address.is_wildcard() { instance } else { &address.device };
+            is_replaced(device, &address.value)
+        };
+        let calendar = &self.environment.calendar;
+        let mut affected = Vec::new();
+        for running in self.rules.values_mut() {
+            let totals = &mut running.common_totals;
+            running
+                .common_values
+                .start_new_baselines(&running.rule, totals, calendar, |address| is_affected(address, ""));
+            let sources = &running.rule.sources;
+            let reads_value =
+                |key: &InstanceKey| sources.iter().any(|source| is_affected(&source.address, &key.instance));
+            affected.extend(running.keys(None).into_iter().filter(reads_value));
+        }
+        for key in affected {
+            self.step(&key, &[], |step| {
+                let totals = &mut step.instance.state.totals;
+                let calendar = &step.environment.calendar;
+                step.instance
+                    .values
+                    .start_new_baselines(step.rule, totals, calendar, |address| is_affected(address, &key.instance));
+            });
+        }
     }
 
     /// The next inputs should be the value's remaining reading, as a stored report.

@@ -138,6 +138,15 @@ impl DailyTotal {
         self.counter.as_ref()?.keeps_falling().then_some(CounterDoubt::KeepsFalling)
     }
 
+    /// Settles the open readings of a counter, and makes the next one its baseline. The total keeps its value.
+    pub(super) fn restart_counter(&mut self, calendar: &Calendar) {
+        if self.last_ms.is_some() {
+            return;
+        }
+        let verdicts = self.counter.replace(Counter::default()).unwrap_or_default().provisional();
+        self.add_amount(self.jump_of_day(verdicts.jump, calendar).amount() + verdicts.newest.amount());
+    }
+
     fn convert(&mut self, TotalReading { number, unit, .. }: TotalReading<'_>) -> f64 {
         if unit.is_empty() || unit.len() > MAX_UNIT_BYTES {
             return number;

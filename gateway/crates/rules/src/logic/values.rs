@@ -7,7 +7,7 @@ use tidegate_plugin::DeviceValue;
 
 use super::input::{DeletedReadings, Freshness, Report};
 use super::totals::{DailyTotal, TotalReading};
-use crate::spec::{Derivation, OnUnavailable, Rule, ValueSource};
+use crate::spec::{Derivation, OnUnavailable, Rule, ValueRef, ValueSource};
 
 pub(super) const MINUTE_MS: i64 = 60_000;
 /// Readings for a rate are thinned out to about this many.
@@ -218,6 +218,24 @@ impl LatestValues {
             if &*source.address.device == device {
                 *slot = Slot::default();
             }
+        }
+    }
+
+    /// Keeps rates and totals from comparing the next readings with those of other hardware.
+    pub(super) fn start_new_baselines(
+        &mut self,
+        rule: &Rule,
+        totals: &mut [DailyTotal],
+        calendar: &Calendar,
+        is_replaced: impl Fn(&ValueRef) -> bool,
+    ) {
+        for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
+            if is_replaced(&source.address) {
+                slot.rate_points.clear();
+            }
+        }
+        for total in totals.iter_mut().filter(|total| is_replaced(&total.address)) {
+            total.restart_counter(calendar);
         }
     }
 

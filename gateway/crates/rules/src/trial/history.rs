@@ -10,6 +10,7 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::{address_of, candidates};
+use tidegate_core::devices::hardware_changes;
 use tidegate_core::history_query::page::EntryData;
 use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::SeriesName;
@@ -36,7 +37,9 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
     let mut series = Vec::new();
     let mut stored = Vec::new();
     let mut series_of_value = Vec::new();
+    let mut changes = Vec::new();
     for ((device, address), names) in devices {
+        let change_times = hardware_changes::load(app, tenant, device).await?;
         for value in names {
             stored.push(StoredValue::Discrete { device, name: String::from(&*value), is_text: false, holding: None });
             if !on_off.contains(&(device, String::from(&*value))) {
@@ -52,12 +55,14 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
                 }));
             }
             series_of_value.resize(stored.len(), series.len());
+            changes.extend(change_times.iter().map(|time_ms| (*time_ms, series.len())));
             series.push(ValueRef { device: address.clone(), value });
         }
     }
     let reader = HistoryReader::new(stored, &(period.from_ms..period.to_ms + 1), None);
     let samples = SampleReader { reader, series_of_value }.read_ahead(app.long_reads.clone());
-    Ok(SampleSource { period, series, samples: Box::new(samples), warnings })
+    changes.sort_unstable();
+    Ok(SampleSource { period, series, samples: Box::new(samples), hardware_changes: changes.into(), warnings })
 }
 
 struct SampleReader {

@@ -16,6 +16,7 @@ mod sample;
 mod simulation;
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -108,7 +109,13 @@ impl RuleTrialRequest<'_> {
         let CsvValues { series, samples, warnings } = table.map_err(|reason| InvalidInput::new("csv", reason))?;
         let period = self.period(Some(samples[0].time_ms), samples[samples.len() - 1].time_ms)?;
         let samples = samples.into_iter().take_while(move |sample| sample.time_ms <= period.to_ms);
-        Ok(SampleSource { period, series, samples: Box::new(samples.map(Ok)), warnings })
+        Ok(SampleSource {
+            period,
+            series,
+            samples: Box::new(samples.map(Ok)),
+            hardware_changes: VecDeque::new(),
+            warnings,
+        })
     }
 }
 

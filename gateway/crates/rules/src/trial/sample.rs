@@ -1,5 +1,7 @@
 //! The timed values that a trial runs on.
 
+use std::collections::VecDeque;
+
 use tidegate_csv::Sample;
 use tidegate_store::StoreError;
 
@@ -25,5 +27,7 @@ pub(super) struct SampleSource {
     pub(super) series: Vec<ValueRef>,
     /// Oldest first. Those before the period only give the values at its start.
     pub(super) samples: Box<dyn Iterator<Item = Result<Sample, StoreError>>>,
+    /// The times from which a series comes from other hardware, with its index. Oldest first.
+    pub(super) hardware_changes: VecDeque<(i64, usize)>,
     pub(super) warnings: Vec<String>,
 }

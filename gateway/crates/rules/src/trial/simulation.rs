@@ -72,6 +72,12 @@ impl Simulation {
     fn add_initial_values(&mut self) -> Result<(), StoreError> {
         let mut latest: BTreeMap<usize, Vec<Sample>> = BTreeMap::new();
         while let Some(sample) = self.take_sample_until(self.source.period.from_ms - 1)? {
+            if sample.value.is_some() {
+                // This reading already comes from the hardware that the earlier changes have brought.
+                self.source
+                    .hardware_changes
+                    .retain(|(time_ms, series)| *series != sample.series || *time_ms > sample.time_ms);
+            }
             let row = latest.entry(sample.series).or_default();
             row.retain(|earlier| earlier.value.is_some() && sample.value.is_none());
             row.push(sample);
@@ -91,6 +97,7 @@ impl Simulation {
     }
 
     pub(super) async fn step(&mut self) -> Result<(), ApiError> {
+        self.apply_hardware_changes();
         let mut until_ms = self.step_end_ms();
         let mut report_count = 0;
         while let Some(sample) = self.take_sample_until(until_ms)? {
@@ -124,7 +131,20 @@ impl Simulation {
         let Some(now_ms) = self.now_ms else { return period.from_ms };
         let next_sample_ms = self.next_sample.as_ref().map_or(period.to_ms, |sample| sample.time_ms);
         let next_event_ms = next_sample_ms.min(self.engine.next_wake_ms().unwrap_or(period.to_ms));
-        period.to_ms.min(now_ms.max(next_event_ms) + self.max_step_ms)
+        let last_of_hardware_ms = self.source.hardware_changes.front().map_or(i64::MAX, |(time_ms, _)| time_ms - 1);
+        period.to_ms.min(now_ms.max(next_event_ms) + self.max_step_ms).min(last_of_hardware_ms)
+    }
+
+    /// Applies the changes that precede the next sample, once the engine has the initial values.
+    fn apply_hardware_changes(&mut self) {
+        if self.now_ms.is_none() {
+            return;
+        }
+        let next_ms = self.next_sample.as_ref().map_or(i64::MAX, |sample| sample.time_ms);
+        while let Some((_, series)) = self.source.hardware_changes.pop_front_if(|(time_ms, _)| *time_ms <= next_ms) {
+            let name = &self.source.series[series];
+            self.engine.start_new_baselines(|device, value| device == &*name.device && value == &*name.value);
+        }
     }
 
     fn take_sample_until(&mut self, until_ms: i64) -> Result<Option<Sample>, StoreError> {

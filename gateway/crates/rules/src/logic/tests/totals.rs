@@ -4,7 +4,7 @@ use serde_json::json;
 use tidegate_core::reported::OwnedReading;
 
 use super::site::{DAY, Site, ms, report};
-use crate::logic::{Event, Freshness, Report};
+use crate::logic::{Event, Freshness, HardwareSwap, Report};
 
 const INTEGRAL: &str = "values.e = { value = 'a/w', integrate = 'day' }; on = 'e'; then = [{ event = '{e}' }]";
 
@@ -44,6 +44,20 @@ fn a_jump_that_is_confirmed_after_midnight_is_not_added_to_the_new_day() {
     site.restart(DAY + 2);
     site.read("meter/energy", &[(DAY + 2, 902)]);
     assert_eq!(site.status(DAY + 2, "energy")["instances"][0]["values"]["used"], 2);
+}
+
+#[test]
+fn a_replaced_meter_starts_a_new_baseline() {
+    for baseline in [9000, 470, 0] {
+        let mut site = Site::from_guide(&["energy"]);
+        site.read("meter/energy", &[(0, 500), (1, 502), (2, 504)]);
+        let swap = HardwareSwap { kept: &["meter".into()], new: &["spare".into()], retired: "id:2" };
+        site.engine.replace_hardware(&swap, ms(3));
+        site.process(&[], ms(3));
+        site.restart(4);
+        site.read("meter/energy", &[(5, baseline), (6, baseline + 2), (7, baseline + 4), (8, baseline + 5)]);
+        assert_eq!(site.status(8, "energy")["instances"][0]["values"]["used"], 9, "{baseline}");
+    }
 }
 
 #[test]
