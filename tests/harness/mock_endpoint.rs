@@ -1,7 +1,6 @@
 //! A mock HTTP endpoint for push tests. It replies as scripted and records the requests it receives.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io::read_to_string;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -215,7 +214,7 @@ impl Drop for InFlightGuard {
     }
 }
 
-type Body = BoxBody<Bytes, Infallible>;
+type Body = BoxBody<Bytes, !>;
 
 async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Result<Response<Body>, hyper::Error> {
     let _in_flight = InFlightGuard::new(shared.clone());

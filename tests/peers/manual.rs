@@ -49,7 +49,7 @@ async fn first_broker_example_works() {
 fn script_of(text: &str) -> String {
     let parts: Vec<_> = text.split("```").collect();
     let mut script = String::new();
-    for pair in parts.chunks_exact(2) {
+    for pair in parts.as_chunks::<2>().0 {
         let (language, code) = pair[1].split_once('\n').unwrap();
         if language == "sh" {
             script.push_str(code);

@@ -438,7 +438,9 @@ async fn commits_after_a_damaged_wal_frame_are_saved() {
     let log = fs::read(&file).unwrap();
     // Pick a frame in the second half of the WAL whose page is written again later.
     let pages: Vec<_> = log[32..]
-        .chunks_exact(FRAME_BYTES)
+        .as_chunks::<FRAME_BYTES>()
+        .0
+        .iter()
         .filter(|frame| frame[8..16] == log[16..24])
         .map(|frame| &frame[..4])
         .collect();

@@ -7,6 +7,8 @@ use std::{env, fs};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+// See Cargo.toml.
+use indexmap as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=components");

@@ -220,7 +220,6 @@ fn command_line() -> clap::Command {
 }
 
 /// Parses the process's arguments and runs the command.
-#[must_use]
 pub(crate) fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&command_line().get_matches()).unwrap_or_else(|error| error.exit());
     let result = match cli.command {

@@ -1,6 +1,5 @@
 //! Tenants that differ from the gateway's own API, or that refuse some requests.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,7 +48,7 @@ async fn start_site(
             let intercept = intercept.clone();
             let service = service_fn(move |request| {
                 let response = relay(request, cloud, intercept.clone());
-                async move { Ok::<_, Infallible>(response.await) }
+                async move { Ok::<_, !>(response.await) }
             });
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
         }

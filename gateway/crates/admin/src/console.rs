@@ -4,7 +4,6 @@
 //!
 //! The files are served as written. The build compresses them, so the console costs no startup time.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -92,7 +91,7 @@ fn file(request_path: &str, headers: &HeaderMap) -> Option<Response> {
     let bytes = if encoding.is_some() { file.gzip } else { file.plain() };
     let content_headers = [(CONTENT_TYPE, content_type(path).to_owned()), (CONTENT_LENGTH, bytes.len().to_string())];
     // Streamed from static memory, so that anonymous clients cannot use up the budget for unsent responses.
-    let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(Bytes::from_static).map(Ok::<_, Infallible>).collect();
+    let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(Bytes::from_static).map(Ok::<_, !>).collect();
     Some((common_headers, content_headers, encoding, Body::from_stream(stream::iter(chunks))).into_response())
 }
 

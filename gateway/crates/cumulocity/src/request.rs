@@ -1,7 +1,5 @@
 //! Request parsing shared by the Cumulocity APIs.
 
-use std::convert::Infallible;
-
 use axum::extract::FromRequestParts;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
@@ -19,9 +17,9 @@ use tidegate_server::http::problem::Problem;
 pub(crate) struct PathId(pub(crate) Option<u64>);
 
 impl<S: Sync> FromRequestParts<S> for PathId {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(Self(parts.uri.path().split('/').nth(3).and_then(parse_id)))
     }
 }

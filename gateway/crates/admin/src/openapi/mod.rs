@@ -13,7 +13,6 @@ mod spec_schemas;
 #[cfg(test)]
 mod type_schemas;
 
-use std::convert::Infallible;
 use std::iter;
 use std::sync::LazyLock;
 
@@ -44,7 +43,7 @@ pub(crate) async fn document(BaseUrl(base): BaseUrl) -> Response {
     let rest = DOCUMENT.trim_start_matches('{').as_bytes();
     let length = (prefix.len() + rest.len()).to_string();
     let chunks = iter::once(Bytes::from(prefix)).chain(rest.chunks(CHUNK_BYTES).map(Bytes::from_static));
-    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
+    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, !>)));
     ([(CONTENT_TYPE, "application/json".to_owned()), (CONTENT_LENGTH, length)], body).into_response()
 }
 

@@ -3,7 +3,6 @@
 //! The bridge leaves a fallback address only once it has logged in at the first one. A test of the port alone would
 //! interrupt a working connection again and again for a broker that refuses the login.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -262,7 +261,7 @@ impl BridgeTask {
         let watch_primary = async {
             primary = Some(self.wait_for_primary(known_dialect).await);
             leave.cancel();
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         let served = tokio::select! {
             served = self.serve(remote, pause, history, &leave) => served,

@@ -4,7 +4,6 @@
 //! it never sees a row that is being inserted or deleted, and each row's disk space is subtracted once.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,7 +98,7 @@ impl CommitTask {
     }
 
     /// Makes the writer start a deferred commit as soon as somebody waits for the next one.
-    async fn end_deferral_on_demand(&self) -> Infallible {
+    async fn end_deferral_on_demand(&self) -> ! {
         let wakeup = self.state.lock().writes.wakeup.clone();
         loop {
             let check_at = {

@@ -232,7 +232,7 @@ impl Subscription {
             (SubscriptionContext::Tenant, Api::Measurements, _) | (_, Api::States | Api::Audit, _) => !includes_all,
             _ => true,
         };
-        let plain = Some(api.as_str()).filter(|_| is_forwardable && is_own_source);
+        let plain = (is_forwardable && is_own_source).then(|| api.as_str());
         let with_children = api.name_with_children().filter(|_| self.context == SubscriptionContext::Mo);
         let is_selected = |name: &&str| self.includes_type(name);
         [plain.filter(is_selected), with_children.filter(is_selected)].into_iter().flatten()

@@ -299,7 +299,6 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use std::collections::BTreeSet;
-    use std::convert::Infallible;
 
     use bytes::Bytes;
     use proptest::prelude::*;
@@ -335,8 +334,7 @@ mod tests {
 
     /// Returns the matching subscription ids and their frame types, sorted.
     fn matches(index: &SubscriptionIndex, message: &Message, ancestors: &[u64]) -> Vec<(u64, &'static str)> {
-        let mut matches =
-            index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.to_vec())).unwrap();
+        let mut matches = index.matching(message, |_, _| false, |_| true, || Ok::<_, !>(ancestors.to_vec())).unwrap();
         matches.sort_unstable();
         matches
     }
@@ -408,7 +406,7 @@ mod tests {
                 subscription.type_filter.as_deref() == Some("a")
             };
             let message = Message { action, ..message("t", api, 7) };
-            let found = index.matching(&message, filter_drops, |_| true, || Ok::<_, Infallible>(Vec::new())).unwrap();
+            let found = index.matching(&message, filter_drops, |_| true, || Ok::<_, !>(Vec::new())).unwrap();
             let mut evaluated_filters = evaluated_filters.take();
             evaluated_filters.sort_unstable();
             (found.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), evaluated_filters)

@@ -2,7 +2,6 @@
 //! operations").
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -43,9 +42,9 @@ pub(crate) struct ChildPath {
 }
 
 impl<S: Sync> FromRequestParts<S> for ChildPath {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         let mut segments = parts.uri.path().split('/').skip(3);
         let parent = segments.next().and_then(parse_id);
         let name = segments.next();

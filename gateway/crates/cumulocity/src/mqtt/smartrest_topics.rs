@@ -54,7 +54,7 @@ impl RowTopic {
                 if let (None, Some(reply)) = (found, results.replies.into_iter().next_back()) {
                     let failure = RequestFailure::invalid(format!("the child '{serial}' cannot be created"));
                     let reason = results.refusals.into_values().next().or_else(|| failure.ack_reason());
-                    return Err(DeviceResolutionError { failure, reply, reason });
+                    return Err(DeviceResolutionError { failure: Box::new(failure), reply, reason });
                 }
             }
             device = TargetDevice { is_new, ..existing_device(found.ok_or_else(RequestFailure::unexpected)?, serial) };
@@ -65,7 +65,7 @@ impl RowTopic {
 
 /// Why a topic's device could be neither found nor created, with the error row for the client.
 struct DeviceResolutionError {
-    failure: RequestFailure,
+    failure: Box<RequestFailure>,
     reply: RowReply,
     /// The reason in the negative acknowledgements.
     reason: Option<Reason>,
@@ -73,6 +73,6 @@ struct DeviceResolutionError {
 
 impl From<RequestFailure> for DeviceResolutionError {
     fn from(failure: RequestFailure) -> Self {
-        Self { reply: error_reply(&failure.message), reason: failure.ack_reason(), failure }
+        Self { reply: error_reply(&failure.message), reason: failure.ack_reason(), failure: Box::new(failure) }
     }
 }

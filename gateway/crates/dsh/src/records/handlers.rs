@@ -1,6 +1,5 @@
 //! Handlers for `/tidegate/v1/streams/{name}/records` and `/tidegate/v1/streams/{name}/latest`.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -299,7 +298,7 @@ fn follow(
     let follower = RecordFollower { app, login, stream, selection, newest };
     let lines = stream::unfold(follower, async |mut follower| {
         let lines = follower.next_lines().await?;
-        Some((Ok::<_, Infallible>(lines), follower))
+        Some((Ok::<_, !>(lines), follower))
     });
     let mut response = ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response();
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

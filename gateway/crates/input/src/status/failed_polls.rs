@@ -11,7 +11,7 @@ pub(crate) struct FailedPolls(AtomicU32);
 
 impl FailedPolls {
     pub(crate) fn add(&self) {
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
     }
 
     pub(crate) fn reset(&self) {

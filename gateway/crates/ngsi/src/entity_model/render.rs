@@ -292,9 +292,8 @@ impl<'a> EntityRenderer<'a> {
             object.push_text("datasetId", dataset);
         }
         if !is_deleted {
-            if let Some(entities) = Some(&instance.value)
-                .filter(|_| kind == AttributeKind::Relationship)
-                .and_then(|objects| self.render_related(objects))
+            if kind == AttributeKind::Relationship
+                && let Some(entities) = self.render_related(&instance.value)
             {
                 object.push("entity", &entities);
             }

@@ -46,7 +46,7 @@ impl StatefulLimit {
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<StatefulPermit> {
         let increment = |in_use| (in_use < self.max).then_some(in_use + 1);
-        self.in_use.fetch_update(Relaxed, Relaxed, increment).ok().map(|_| StatefulPermit(Arc::clone(self)))
+        self.in_use.try_update(Relaxed, Relaxed, increment).ok().map(|_| StatefulPermit(Arc::clone(self)))
     }
 
     /// Acquires a permit even above the limit, for subscriptions that existed before the limit was set.

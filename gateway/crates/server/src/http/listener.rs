@@ -1,6 +1,5 @@
 //! The HTTP and HTTPS listeners, which run a hyper connection for each accepted socket.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -134,7 +133,7 @@ impl HttpListener {
 async fn serve_connection<S, V>(stream: S, peer: ClientConnection, service: V, options: KeepAliveOptions)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    V: Service<Request<Incoming>, Response = Response, Error = Infallible>,
+    V: Service<Request<Incoming>, Response = Response, Error = !>,
 {
     let phase = RequestPhase::default();
     let upgraded = options.upgraded.clone();
@@ -156,7 +155,7 @@ where
             if peer.is_over_limit() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         })
     });
     // Responses are short, so copying them into one buffer is cheaper than a vectored write.

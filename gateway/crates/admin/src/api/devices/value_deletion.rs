@@ -238,7 +238,7 @@ fn streamed_response(running: RunningDeletion) -> Response {
         let continues = outcome.is_none();
         Some((running.line(outcome), continues.then_some(running)))
     });
-    let lines = stream::iter([first]).chain(rest).map(Ok::<_, std::convert::Infallible>);
+    let lines = stream::iter([first]).chain(rest).map(Ok::<_, !>);
     let mut response = ([(CONNECTION, "close")], Body::from_stream(lines)).into_response();
     // Otherwise the timeout for idle connections would end a long deletion.
     response.extensions_mut().insert(EndlessResponse);

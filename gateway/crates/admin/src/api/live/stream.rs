@@ -6,7 +6,6 @@
 //!
 //! NGSI-LD's topics cannot be watched, because they have other access rules.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -190,7 +189,7 @@ async fn open(
         _permit: permit,
     };
     let later_lines = stream::unfold(live, async |mut live| Some((live.next_lines().await?, live)));
-    let lines = stream::iter([first_lines]).chain(later_lines).map(Ok::<_, Infallible>);
+    let lines = stream::iter([first_lines]).chain(later_lines).map(Ok::<_, !>);
     let headers = [
         (CONTENT_TYPE, "application/x-ndjson"),
         (CACHE_CONTROL, "no-store"),

@@ -4,7 +4,6 @@
 //! that could diverge from the engine.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -242,7 +241,7 @@ fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -
     }
     let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
     let Ok(matching) =
-        app.subscription_index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.clone()));
+        app.subscription_index.matching(message, |_, _| false, |_| true, || Ok::<_, !>(ancestors.clone()));
     let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| Cow::from(kind)).collect();
     Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
 }

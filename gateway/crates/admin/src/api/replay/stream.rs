@@ -2,7 +2,6 @@
 //!
 //! The replay runs at most one step ahead of the connection.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -100,7 +99,7 @@ async fn get(
     let step = replay.step(PART_LIMITS);
     let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, _permit: permit };
     let rest = stream::unfold(Some(parts), |parts| async { Some(parts?.next().await) });
-    let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, Infallible>(Bytes::from(part)));
+    let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, !>(Bytes::from(part)));
     let mut response = EndlessResponse::with_body(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

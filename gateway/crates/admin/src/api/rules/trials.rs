@@ -3,7 +3,6 @@
 //! A trial computes for seconds, so it has a thread of its own, from reading the body on. It ends when the client
 //! disconnects or the gateway stops.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,7 +127,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
         let (line, trial) = trial?.next_line().await;
         let mut line = to_json(&line);
         line.push(b'\n');
-        Some((Ok::<_, Infallible>(line), trial))
+        Some((Ok::<_, !>(line), trial))
     });
     let mut response = ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response();
     response.extensions_mut().insert(EndlessResponse);

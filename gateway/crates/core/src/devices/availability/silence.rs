@@ -123,7 +123,7 @@ impl AvailabilityMonitor {
             let move_back = |last_seen_ms: i64| {
                 (last_seen_ms <= started_ms).then(|| last_seen_ms.saturating_sub(silence_ms).max(super::LONG_AGO_MS))
             };
-            let _ = device.last_seen_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, move_back);
+            let _ = device.last_seen_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, move_back);
         }
     }
 }

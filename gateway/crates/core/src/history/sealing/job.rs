@@ -1,6 +1,5 @@
 //! The task that runs all passes, one at a time: in the background, and as compactions on request.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -56,7 +55,7 @@ impl SealingJob {
     }
 
     /// Runs until the future is dropped. A compaction interrupts a background pass, and takes over its work.
-    pub fn run(mut self, compactions: Compactions) -> BoxFuture<'static, Infallible> {
+    pub fn run(mut self, compactions: Compactions) -> BoxFuture<'static, !> {
         Box::pin(async move {
             loop {
                 let progress = tokio::select! {
@@ -75,13 +74,13 @@ impl SealingJob {
         })
     }
 
-    async fn run_in_background(&mut self) -> Infallible {
+    async fn run_in_background(&mut self) -> ! {
         if let Err(error) = self.resume_sweep().await {
             self.record_failure(&error);
         }
         let interval = Duration::from_secs(self.space.config.seal_interval_seconds);
         if interval.is_zero() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let mut due_at = Instant::now() + interval;
         let mut previous_pressure = SpacePressure::None;

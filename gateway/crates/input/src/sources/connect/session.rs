@@ -4,7 +4,6 @@
 //! Bytes that have arrived go before any other event. On a busy machine, the driver would otherwise time out although
 //! the equipment has answered.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tidegate_plugin::{DriverEvent, DriverStep, ExchangeEntry, LiveDriver, PluginFault, WaitingCommand};
@@ -183,7 +182,7 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         Self { driver, connection, wake_at: None, shows_outage, established_at, has_messages: false }
     }
 
-    async fn serve(&mut self) -> Result<Infallible, SessionEnd> {
+    async fn serve(&mut self) -> Result<!, SessionEnd> {
         let link = &self.driver.queue.driver;
         self.handle(DriverEvent::Opened { baud: self.connection.baud }).await?;
         loop {

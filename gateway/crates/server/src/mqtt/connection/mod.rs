@@ -214,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         lease: &ClientIdLease,
         handle: &ConnectionHandle,
         keep_alive_timeout: Option<Duration>,
-    ) -> Result<std::convert::Infallible, ConnectionEnd> {
+    ) -> Result<!, ConnectionEnd> {
         let mut last_read_at = Instant::now();
         self.update_quota_sharing();
         // Handle packets that arrived together with the CONNECT.

@@ -209,7 +209,7 @@ impl OutputTransport for MqttTransport {
         let expanded_topic = outgoing.destination;
         let lone_messages_left = self.lone_messages_left.clone();
         let is_lone =
-            lone_messages_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+            lone_messages_left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         let blames_closes = self.address.blames_closes;
         let (reply, result) = oneshot::channel();
         let publication = BrokerPublication {
