@@ -65,10 +65,10 @@ pub(crate) fn binary() -> &'static str {
     &PATH
 }
 
-/// The binary that Cargo has built along with these tests, which are in the folder `deps` next to it.
+/// The binary that Cargo has built along with these tests, which are in `build/PACKAGE/HASH/out` next to it.
 fn built_binary() -> String {
     let tests = std::env::current_exe().unwrap();
-    let binary = tests.ancestors().nth(2).unwrap().join("tidegate");
+    let binary = tests.ancestors().nth(5).unwrap().join("tidegate");
     assert!(binary.exists(), "{} is missing; `cargo test --test e2e` builds it", binary.display());
     binary.to_str().unwrap().to_owned()
 }
