@@ -121,7 +121,10 @@ impl RandomRequests {
         let all = format!("sum,count,first,last,increase{}", if has_ended { ",average" } else { "" });
         if !self.rng.one_in(4) {
             path += &self.sometimes(1, "step", &["1h", "1d", "1d", "1w", "1mo"]);
-            path += &self.sometimes(2, "aggregate", &["increase", &all, &all]);
+            let aggregates = self.sometimes(2, "aggregate", &["increase", &all, &all]);
+            // The default includes the average.
+            let needs_aggregates = aggregates.is_empty() && !has_ended;
+            path += if needs_aggregates { "&aggregate=mean,min,max" } else { aggregates.as_str() };
         }
         let zone = self.time_zone();
         path += &self.sometimes(5, "timeZone", &[zone]);
