@@ -188,6 +188,14 @@ async fn table_of_the_previous_version_keeps_its_meaning_until_it_is_uploaded_ag
     assert_eq!(show().trim(), old_row);
     let exported = gateway.get(SITE).await.expect(200).json();
 
+    fs::write(gateway.path("old.csv"), b"id;site;enabled\r\na;S\xfcd;FALSE\r\nb;Nord;TRUE\r\n").unwrap();
+    fs::write(gateway.path("site.toml"), "[tables.sites]\nfile = 'old.csv'\nkey = 'id'\n").unwrap();
+    let (succeeded, stdout, stderr) = gateway.run(&["apply", "site.toml"], "");
+    let printed = format!("{stdout}{stderr}");
+    assert!(succeeded && printed.contains("is read as in version 0.5"), "{printed}");
+    assert_eq!(show().trim(), old_row);
+    assert_eq!(gateway.get(&format!("{TABLES}/sites/rows/b")).await.expect(200).json()["enabled"], "TRUE");
+
     run(&gateway, &upload, "");
     assert_eq!(show().trim(), r#"{"id":"a","site":"Süd","enabled":false}"#);
     // A site that goes back from a failed revision applies such an export.

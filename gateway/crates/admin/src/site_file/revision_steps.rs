@@ -118,6 +118,11 @@ pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
     if document["retention"].is_null() {
         document["retention"] = json!({});
     }
+    // Without the field, a table would inherit it from the failed revision.
+    let tables = document.get_mut("tables").and_then(Value::as_object_mut).into_iter().flatten();
+    for fields in tables.filter_map(|(_, table)| table.as_object_mut()) {
+        fields.entry("legacy").or_insert(false.into());
+    }
     Ok(document)
 }
 

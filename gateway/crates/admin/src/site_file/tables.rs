@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tidegate_base::digest::sha256_hex;
 use tidegate_core::error::ApiError;
-use tidegate_engine::tables::{LookupTable, TableOptions, TableUpload, check_name};
+use tidegate_engine::tables::{LookupTable, StoredTable, TableOptions, TableUpload, check_name};
 use tidegate_server::http::caller::Caller;
 
 use super::PLUGIN_CONTENT;
@@ -36,11 +36,8 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         let has_legacy_field = fields.contains_key(LEGACY);
         let Some(mut upload) = parse(planner, &path, name, fields) else { continue };
         let digest = sha256_hex(&upload.file);
-        if !has_legacy_field {
-            // A site file from before the upgrade must not change the meaning of its table, or become invalid.
-            let legacy = TableOptions { is_legacy: true, ..upload.options.clone() };
-            let stored = app.tables.loaded().get(tenant, &upload.name);
-            upload.options.is_legacy = stored.is_some_and(|table| table.digest == digest && table.options == legacy);
+        if !has_legacy_field && let Some(stored) = app.tables.loaded().get(tenant, &upload.name) {
+            upload.options.is_legacy = inherits_legacy(&stored, &upload.options, &digest);
         }
         let change = compare(planner, &upload, &digest);
         let new_content = change.is_some().then(|| upload.file.clone());
@@ -63,6 +60,14 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         let Some(change) = planner.prune(KIND, &name, !has_section) else { continue };
         planner.add_to_control(change).tables.deletions.push(name);
     }
+}
+
+/// A site file that omits `legacy` keeps the meaning of its table, even if a row or the key changes. The mark ends with
+/// an option that version 0.5 lacked, or with a new file if the mark made no difference to the old one.
+fn inherits_legacy(stored: &StoredTable, options: &TableOptions, digest: &str) -> bool {
+    let has_new_option = options.encoding.is_some() || options.decimal_mark.is_some();
+    let is_needed = stored.content.as_ref().is_some_and(LookupTable::needs_legacy_rules);
+    stored.options.is_legacy && !has_new_option && (is_needed || stored.digest == digest)
 }
 
 fn parse(planner: &mut Planner<'_>, path: &DocumentPath, name: String, mut fields: Fields) -> Option<TableUpload> {
