@@ -291,7 +291,7 @@ async fn commands_show_values_from_smartrest_and_inputs() {
     for output in [renamed, shown, run(&["list", "--values"])] {
         assert!(!output.contains('\u{1b}') && !output.contains("\nforged"), "{output:?}");
     }
-    assert_eq!(run(&["delete", "pump1"]), "deleted pump1\n");
+    assert_eq!(run(&["delete", "pump1", "--yes"]), "deleted pump1\n");
     let (succeeded, _, stderr) = gateway.run(&["device", "show", "pump1"], "");
     assert!(!succeeded && stderr.contains("no such device"), "{stderr}");
 }

@@ -210,13 +210,14 @@ pub trait ValueObserver: Send + Sync {
     /// Whether any running rule of the tenant sends commands to devices.
     fn sets_values(&self, tenant: &Tenant) -> bool;
 
-    /// Sends these devices the last commands of their rules, and waits for them. The rules switch nothing on there until
-    /// the result is dropped. The caller must hold no object lock.
+    /// Sends these devices the last commands of their rules, and waits for them. Call the result once they are deleted.
+    /// Until then the rules switch nothing on there; if it is dropped instead, they restore their values. The caller
+    /// must hold no object lock.
     fn secure_devices<'a>(
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
-    ) -> BoxFuture<'a, Result<Box<dyn Send>, ApiError>>;
+    ) -> BoxFuture<'a, Result<Box<dyn FnOnce() + Send>, ApiError>>;
 
     /// Called after a client has acknowledged an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);

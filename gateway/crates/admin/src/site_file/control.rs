@@ -54,16 +54,17 @@ impl ControlPlan {
 
         let mut inputs = app.inputs.prepare(user, input_edit).await?;
         let mut device_settings = self.device_settings.prepare(app, caller).await?;
-        // The last commands of the rules must leave through the inputs as they are now.
-        let _closed = app.rules.secure_before(&user.tenant, &inputs.route_loss()).await?;
         let previous_tables = app.tables.loaded().list(&user.tenant);
         let mut tables = app.tables.prepare(&user.tenant, self.tables, app.clock.now_ms()).await?;
+        // The last commands of the rules must leave through the inputs as they are now.
+        let secured = app.rules.secure_before(&user.tenant, &inputs.route_loss()).await?;
         let mut others: [&mut dyn PreparedChange; 3] = [&mut tables, &mut device_settings, &mut inputs];
         let committed = app.rules.edit_with(user, rule_edit, &mut others).await;
         drop(tables);
         retry_after_uploads(app, &user.tenant, &previous_tables);
         inputs.resume().await;
         committed?;
+        secured.finish();
         device_settings.rename_devices().await
     }
 }

@@ -256,8 +256,10 @@ async fn edit_after_safe_commands(app: &AdminState, user: &Principal, edit: Inpu
     // These are the last commands of the rules that the file has ended. Those that stay send theirs next.
     app.commands.wait_for_safe_commands(&user.tenant, &names).await;
     let mut prepared = app.inputs.prepare(user, edit).await?;
-    let _closed = app.rules.secure_before(&user.tenant, &prepared.route_loss()).await?;
-    prepared.commit().await
+    let secured = app.rules.secure_before(&user.tenant, &prepared.route_loss()).await?;
+    prepared.commit().await?;
+    secured.finish();
+    Ok(())
 }
 
 pub(super) fn export(

@@ -49,7 +49,7 @@ pub async fn delete_with_descendants(
     app.deferred_data.commit(tenant).await;
     let mut locked = BTreeSet::from([id]);
     let mut rules = app.observer().filter(|rules| mode.stores() && rules.sets_values(tenant));
-    let mut _secured = None;
+    let mut finish_securing: Option<Box<dyn FnOnce() + Send>> = None;
     for _ in 0..MAX_DELETE_ATTEMPTS {
         let lock = app.object_locks.lock_all(locked.clone()).await;
         let to_delete = collect_deletions(app, tenant, id, options).await?;
@@ -61,11 +61,14 @@ pub async fn delete_with_descendants(
             if let Some(rules) = rules.take() {
                 // The devices confirm their commands with reports, which need the locks.
                 drop(lock);
-                _secured = Some(rules.secure_devices(tenant, to_delete).await?);
+                finish_securing = Some(rules.secure_devices(tenant, to_delete).await?);
                 app.deferred_data.commit(tenant).await;
                 continue;
             }
             delete_objects(app, tenant, mode, id, &to_delete).await?;
+            if let Some(finish) = finish_securing {
+                finish();
+            }
             return Ok(());
         }
         locked = to_delete;

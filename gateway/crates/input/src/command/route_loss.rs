@@ -92,11 +92,11 @@ impl Inputs {
             RouteLoss::Devices(devices) => return Ok(devices.contains(&device)),
             RouteLoss::Inputs(losses) => losses,
         };
-        // The next input that offers the value takes over, but not from one that is only disabled.
+        // The next input that offers the value takes over if it is enabled, but not from one that is only disabled.
         let routes = self.find_routes(tenant, device, Some(name)).await?;
-        for route in &routes {
+        for (index, route) in routes.iter().enumerate() {
             match losses.iter().find(|loss| loss.covers(route)).map(|loss| &loss.kind) {
-                None => return Ok(false),
+                None => return Ok(index > 0 && route.check_enabled().is_err()),
                 Some(InputLossKind::Disabled) => return Ok(true),
                 Some(_) => {}
             }

@@ -240,6 +240,11 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
             Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
             Event::TargetsClosing(targets) => self.engine.secure_targets(targets),
+            Event::TargetsReopened => {
+                for key in self.engine.secured_instances() {
+                    self.evaluate(&key, Stimulus::Timer).await;
+                }
+            }
             Event::AlarmCleared { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {

@@ -42,6 +42,8 @@ pub(crate) enum Event {
     },
     /// Commands will soon no longer reach these targets.
     TargetsClosing(BTreeSet<ValueRef>),
+    /// The change that has closed targets was refused.
+    TargetsReopened,
     /// A user has cleared or deleted the rule's alarm.
     AlarmCleared {
         rule: Name,

@@ -25,6 +25,17 @@ impl RuleEngine {
         targets
     }
 
+    /// The instances that have yet to ask again for a value that [`RuleEngine::secure_targets`] has changed.
+    pub(super) fn secured_instances(&self) -> Vec<InstanceKey> {
+        let mut keys: Vec<InstanceKey> = Vec::new();
+        for running in self.rules.values() {
+            let has_secured = |key: &InstanceKey| !running.instances[&key.instance].state.secured.is_empty();
+            keys.extend(running.keys(None).into_iter().filter(has_secured));
+        }
+        keys.sort_unstable();
+        keys
+    }
+
     /// Sends these targets what deleting their rules would send them.
     pub(super) fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
         let mut keys: Vec<InstanceKey> = Vec::new();
@@ -42,20 +53,32 @@ impl RuleEngine {
 }
 
 impl InstanceStep<'_> {
-    /// Unlike after [`InstanceStep::finish`], the instance goes on. It asks for the values of its state again, so that it
+    /// Unlike after [`InstanceStep::finish`], the instance goes on. It asks for these values again, so that it
     /// shows a problem while they cannot be set, and takes over once they can.
     fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
         let is_selected = |effect: &Effect| matches!(effect, Effect::Set { target, .. } if targets.contains(target));
         let delayed = &mut self.instance.state.delayed;
-        let mut waiting: Vec<_> = delayed.extract_if(.., |action| is_selected(&action.effect)).collect();
-        let has_dropped_actions = !waiting.is_empty();
-        waiting.extend(self.plan_postponed_safe_actions());
-        waiting.retain(|action| action.is_safe() && is_selected(&action.effect));
+        // Half of a sequence could start a pump against a closed valve.
+        let cuts_sequence = delayed.iter().any(|action| action.ends_sequence && is_selected(&action.effect));
+        let is_taken = |effect: &Effect| is_selected(effect) || (cuts_sequence && effect.is_command());
+        let mut waiting: Vec<_> = delayed.extract_if(.., |action| is_taken(&action.effect)).collect();
+        let mut changed: Vec<_> = waiting.iter().map(|action| action.effect.clone()).collect();
+        waiting.extend(self.plan_postponed_safe_actions().into_iter().filter(|action| is_selected(&action.effect)));
+        waiting.retain(DelayedAction::is_safe);
         let mut effects: Vec<_> = waiting.into_iter().filter_map(|action| self.perform(action)).collect();
         let offs = self.plan_offs(|desired| is_selected(&desired.command));
         effects.extend(offs.into_iter().filter_map(|off| self.perform(off)));
+        changed.extend(effects.iter().cloned());
         let state = &mut self.instance.state;
-        state.must_resume |= state.since_ms.is_some() && (has_dropped_actions || !effects.is_empty());
+        for effect in changed {
+            if let Effect::Set { target, .. } = effect
+                && state.since_ms.is_some()
+                && targets.contains(&target)
+                && !state.secured.contains(&target)
+            {
+                state.secured.push(target);
+            }
+        }
         self.record_removal(effects);
     }
 

@@ -47,6 +47,9 @@ pub(super) struct InstanceState {
     /// The targets may differ from what the current branch sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_resume: bool,
+    /// The targets that were switched off because commands would no longer reach them. The rule asks for them again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) secured: Vec<ValueRef>,
     /// After a restore or a reboot, the targets may be in any state although the rule seems never to have fired.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_secure: bool,

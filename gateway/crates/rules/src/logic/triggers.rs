@@ -5,7 +5,7 @@ use tidegate_base::time::timestamps;
 use tidegate_plugin::{DeviceValue, RuleSituation};
 
 use super::actions::{describe_fault, is_repeated};
-use super::firing::Cause;
+use super::firing::{Cause, Effect};
 use super::input::{Freshness, Report};
 use super::instance::BACKLOG_GAP_MS;
 use super::reconciler::DesiredValue;
@@ -315,6 +315,7 @@ impl InstanceStep<'_> {
         state.is_active = is_active;
         state.since_ms = now_ms;
         state.must_resume = false;
+        state.secured.clear();
         state.urgency = None;
         state.is_acknowledged = false;
         state.has_withheld_actions = reach == Reach::Harmless;
@@ -349,8 +350,19 @@ impl InstanceStep<'_> {
             actions = self.plan_branch(branch, |_| true);
             actions.retain(|action| !self.is_harmless(action));
         }
+        let secured = std::mem::take(&mut self.instance.state.secured);
         if std::mem::take(&mut self.instance.state.must_resume) {
             actions.extend(self.plan_missing_commands(&actions));
+        } else if !secured.is_empty() {
+            let mut commands = self.plan_missing_commands(&actions);
+            let table = &self.environment.reconciler.table;
+            // Another rule may have set the target since, and the latest request wins.
+            let is_own = |target| table.get(&target).is_none_or(|desired| desired.owner == *self.key);
+            commands.retain(|action| {
+                matches!(&action.effect, Effect::Set { target, .. } if secured.contains(target))
+                    && action.effect.target().is_some_and(is_own)
+            });
+            actions.extend(commands);
         }
         self.instance.state.has_withheld_actions = false;
         if !actions.is_empty() {

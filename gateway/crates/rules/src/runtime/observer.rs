@@ -134,10 +134,11 @@ impl ValueObserver for Rules {
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
-    ) -> BoxFuture<'a, Result<Box<dyn Send>, ApiError>> {
+    ) -> BoxFuture<'a, Result<Box<dyn FnOnce() + Send>, ApiError>> {
         Box::pin(async move {
-            let closed: Box<dyn Send> = Box::new(self.secure_before(tenant, &RouteLoss::Devices(devices)).await?);
-            Ok(closed)
+            let secured = self.secure_before(tenant, &RouteLoss::Devices(devices)).await?;
+            let finish: Box<dyn FnOnce() + Send> = Box::new(move || secured.finish());
+            Ok(finish)
         })
     }
 

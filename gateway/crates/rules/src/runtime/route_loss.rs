@@ -1,6 +1,7 @@
 //! Leaves equipment in a safe state before its device, its command or its input is deleted or disabled.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
@@ -10,7 +11,7 @@ use tidegate_core::mixed_batch::store_reaction;
 use tidegate_input::command::{ClosedTargets, CommandTarget, RouteLoss};
 
 use super::registry::Rules;
-use super::tenant::{TenantRules, own_request};
+use super::tenant::{Notification, TenantRules, own_request};
 use crate::logic::Event;
 use crate::spec::{Name, ValueRef};
 
@@ -23,6 +24,31 @@ struct LostTargets {
     targets: BTreeSet<CommandTarget>,
 }
 
+/// Keeps rules from switching the secured targets on. If it is dropped without [`SecuredTargets::finish`], the change
+/// has failed, and the rules restore their values at once.
+#[derive(Default)]
+#[must_use]
+pub struct SecuredTargets {
+    closed: ClosedTargets,
+    rules: Option<Arc<TenantRules>>,
+}
+
+impl SecuredTargets {
+    /// Call this once the change is active.
+    pub fn finish(mut self) {
+        self.rules = None;
+    }
+}
+
+impl Drop for SecuredTargets {
+    fn drop(&mut self) {
+        drop(std::mem::take(&mut self.closed));
+        if let Some(rules) = &self.rules {
+            rules.notify(Notification::Event(Event::TargetsReopened));
+        }
+    }
+}
+
 impl Rules {
     /// The running rules that could no longer set a value after the change.
     pub async fn affected_by(&self, tenant: &Tenant, loss: &RouteLoss) -> Result<BTreeSet<Name>, ApiError> {
@@ -33,25 +59,26 @@ impl Rules {
     }
 
     /// Sends the values that the change takes from rules what deleting those rules would send, and waits for the devices.
-    /// Keep the result until the change is active. The caller must hold no object lock, and must run to completion.
+    /// The caller must hold no object lock, and must run to completion.
     pub fn secure_before<'a>(
         &'a self,
         tenant: &'a Tenant,
         loss: &'a RouteLoss,
-    ) -> BoxFuture<'a, Result<ClosedTargets, ApiError>> {
+    ) -> BoxFuture<'a, Result<SecuredTargets, ApiError>> {
         Box::pin(async move {
-            let Some(rules) = self.of_tenant(tenant) else { return Ok(ClosedTargets::default()) };
+            let Some(rules) = self.of_tenant(tenant) else { return Ok(SecuredTargets::default()) };
             let LostTargets { values, targets, .. } = rules.lost_targets(loss).await?;
             if targets.is_empty() {
-                return Ok(ClosedTargets::default());
+                return Ok(SecuredTargets::default());
             }
             let closed = self.context.commands.close_targets(tenant, targets);
+            let secured = SecuredTargets { closed, rules: Some(rules.clone()) };
             rules.secure(values).await?;
             // This fails only during the start, when no device can answer. The rules then report the unsent commands.
             if self.release_commands(tenant).await.is_ok() {
-                self.context.commands.wait_until_safe(tenant, &closed).await;
+                self.context.commands.wait_until_safe(tenant, &secured.closed).await;
             }
-            Ok(closed)
+            Ok(secured)
         })
     }
 }

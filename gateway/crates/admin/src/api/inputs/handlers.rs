@@ -171,8 +171,9 @@ async fn commit_edit(
     let existed = app.inputs.get(tenant, name).is_some();
     let loss = prepared.route_loss();
     check_rules(app, tenant, uri, &loss).await?;
-    let _closed = app.rules.secure_before(tenant, &loss).await?;
+    let secured = app.rules.secure_before(tenant, &loss).await?;
     prepared.commit().await?;
+    secured.finish();
     Ok(existed)
 }
 

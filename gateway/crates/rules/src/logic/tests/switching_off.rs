@@ -340,3 +340,27 @@ fn closing_targets_get_what_a_deletion_would_send_them() {
     close(&mut frost_guard);
     frost_guard.expect(2, &[]);
 }
+
+#[test]
+fn only_the_closed_target_is_restored() {
+    let both = |is_on: bool| format!("[{{ set = 'plug/POWER', to = {is_on} }}, {{ set = 'fan/POWER', to = {is_on} }}]");
+    let mut site =
+        Site::with(&format!("values.t = 'room/t'; when = 't < 19'; then = {}; else = {}", both(true), both(false)));
+    site.put(0, "cutout", &fields("values.x = 'a/x'; when = 'x'; then = [{ set = 'plug/POWER', to = false }]"));
+    site.read("room/t", &[(0, 18)]);
+    site.read("a/x", &[(1, true)]);
+    site.send(2, Event::TargetsClosing([ValueRef::new("fan", "POWER")].into()));
+    site.send(3, Event::TargetsReopened);
+    site.read("room/t", &[(4, 18)]);
+    site.expect(4, &["0 plug on", "0 fan on", "1 plug off", "2 fan off", "3 fan on"]);
+}
+
+#[test]
+fn a_closed_target_ends_its_whole_sequence() {
+    let valve = "{ set = 'valve/POWER', to = true }, { set = 'valve/POWER', to = false, after = '9m' }";
+    let pump = "{ set = 'pump/POWER', to = true, after = '2m' }, { set = 'pump/POWER', to = false, after = '8m' }";
+    let mut site = Site::with(&format!("values.x = 'a/x'; on = 'x'; then = [{valve}, {pump}]"));
+    site.read("a/x", &[(0, true)]);
+    site.send(1, Event::TargetsClosing([ValueRef::new("valve", "POWER")].into()));
+    site.expect(DAY, &["0 valve on", "1 pump off", "1 valve off"]);
+}
