@@ -14,7 +14,7 @@ async fn alarm_returns_without_another_reading() {
     for deletes in [false, true] {
         let alarm = wait_for_alarm(&site.gateway, "rule:warm", &active).await;
         if deletes {
-            site.gateway.delete("/alarm/alarms?type=rule:warm").await.expect(204);
+            site.gateway.delete("/alarm/alarms?type=rule:warm&dateFrom=1970-01-01").await.expect(204);
         } else {
             let path = format!("/alarm/alarms/{}", alarm["id"].as_str().unwrap());
             site.gateway.put(&path, &json!({"status": "CLEARED"})).await.expect(200);

@@ -223,7 +223,7 @@ pub trait ValueObserver: Send + Sync {
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
 
     /// Called after a client has cleared or deleted an open alarm of this type.
-    fn on_alarm_cleared(&self, tenant: &Tenant, kind: &str);
+    fn on_alarm_cleared(&self, tenant: &Tenant, device: u64, kind: &str);
 
     /// Whether a rule reads or sets a value of the device with this external id. A rule with `*` uses every address.
     fn uses_address(&self, tenant: &Tenant, address: &str) -> bool;

@@ -59,8 +59,8 @@ pub struct AlarmTransaction<'a> {
     handled_devices: BTreeSet<u64>,
     /// The types of the alarms that a client acknowledges.
     acknowledged: Vec<Box<str>>,
-    /// The types of the open alarms that a client clears or deletes.
-    cleared: Vec<Box<str>>,
+    /// The devices and types of the open alarms that a client clears or deletes.
+    cleared: Vec<(u64, Box<str>)>,
     /// The devices whose alarms change.
     changed_devices: BTreeSet<u64>,
 }
@@ -194,8 +194,11 @@ impl<'a> AlarmTransaction<'a> {
         let is_acknowledged = |before: &Alarm| before.is_open() && before.status != after.status;
         if self.mode.stores() && before.is_some_and(is_acknowledged) && &*after.status != alarm::ACTIVE {
             self.handled_devices.insert(after.source);
-            let kinds = if after.is_open() { &mut self.acknowledged } else { &mut self.cleared };
-            kinds.push(after.kind.clone());
+            if after.is_open() {
+                self.acknowledged.push(after.kind.clone());
+            } else {
+                self.cleared.push((after.source, after.kind.clone()));
+            }
         }
         self.stage(before, after)
     }
@@ -235,7 +238,7 @@ impl<'a> AlarmTransaction<'a> {
         self.adjust_counts(Some(alarm), None);
         self.deleted.push(alarm.id);
         if alarm.is_open() {
-            self.cleared.push(alarm.kind.clone());
+            self.cleared.push((alarm.source, alarm.kind.clone()));
         }
         let times = alarm.first_occurrence_ms..=alarm.first_occurrence_ms;
         let deletion = SiteDeletion { device: Some(alarm.source), kind: DeletedKind::Alarms, times };
@@ -301,7 +304,7 @@ impl<'a> AlarmTransaction<'a> {
         self.app.pipeline.submit_in_order(self.tenant, self.request, self.order_guard).await?;
         if let Some(observer) = self.app.observer() {
             self.acknowledged.iter().for_each(|kind| observer.on_alarm_acknowledged(self.tenant, kind));
-            self.cleared.iter().for_each(|kind| observer.on_alarm_cleared(self.tenant, kind));
+            self.cleared.iter().for_each(|(device, kind)| observer.on_alarm_cleared(self.tenant, *device, kind));
         }
         for device in self.changed_devices {
             let is_by_client = self.handled_devices.contains(&device);

@@ -245,10 +245,10 @@ impl<E: Evaluator> EventBatch<'_, E> {
                     self.evaluate(&key, Stimulus::Timer).await;
                 }
             }
-            Event::AlarmCleared { rule, instance } => {
+            Event::AlarmCleared { rule, instance, addresses } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {
-                    step.raise_cleared_alarms_again();
+                    step.raise_cleared_alarms_again(addresses);
                 });
             }
             Event::Acknowledged { rule, instance } => {

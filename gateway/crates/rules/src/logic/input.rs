@@ -48,6 +48,8 @@ pub(crate) enum Event {
     AlarmCleared {
         rule: Name,
         instance: Name,
+        /// Those of the alarm's device.
+        addresses: Vec<Name>,
     },
     /// A user has acknowledged the rule's alarm.
     Acknowledged {

@@ -17,6 +17,7 @@ use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
 use crate::logic::{Event, MAX_CURRENT_DELAY_MS, alarm_owner};
+use crate::spec::Name;
 
 impl Rules {
     pub(super) fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
@@ -170,11 +171,14 @@ impl ValueObserver for Rules {
         }
     }
 
-    fn on_alarm_cleared(&self, tenant: &Tenant, kind: &str) {
+    fn on_alarm_cleared(&self, tenant: &Tenant, device: u64, kind: &str) {
         if let Some((rule, instance)) = alarm_owner(kind)
             && let Some(rules) = self.of_tenant(tenant)
         {
-            rules.notify(Notification::Event(Event::AlarmCleared { rule: rule.into(), instance: instance.into() }));
+            let mut addresses: Vec<Name> = vec![format!("id:{device}").into()];
+            self.context.app.inventory.for_each_external_id(device, |address| addresses.push(address.into()));
+            let event = Event::AlarmCleared { rule: rule.into(), instance: instance.into(), addresses };
+            rules.notify(Notification::Event(event));
         }
     }
 }

@@ -179,10 +179,17 @@ fn an_alarm_escalates_until_it_is_acknowledged_and_the_cooldown_spares_the_clear
 
 #[test]
 fn a_cleared_alarm_returns_while_its_condition_holds() {
-    let cleared = || Event::AlarmCleared { rule: "freezer".into(), instance: "".into() };
+    let cleared_at = |device: &str| Event::AlarmCleared {
+        rule: "freezer".into(),
+        instance: "".into(),
+        addresses: vec![device.into()],
+    };
+    let cleared = || cleared_at("freezer");
     let mut site = Site::from_guide(&["freezer"]);
     site.read("freezer/temperature", &[(0, -5), (1, -3)]);
     site.send(1, cleared());
+    site.send(1, cleared());
+    site.send(2, cleared_at("north:device:freezer"));
     site.expect(2, &["0 MAJOR Freezer at -5 °C", "1 MAJOR Freezer at -3 °C"]);
     site.expect(30, &["20 MAJOR Freezer at -3 °C", "30 CRITICAL Freezer still warm"]);
 
