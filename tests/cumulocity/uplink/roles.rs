@@ -65,11 +65,12 @@ async fn smallest_role_carries_everything_and_keeps_sites_apart() {
         let mut uplink = push.clone();
         uplink["subscription"] = "Cloud".into();
         uplink["paused"] = paused.into();
-        gateway.put("/tidegate/v1/site", &json!({"outputs": {"uplink": uplink}})).user("bob", PASSWORD)
+        gateway.put("/tidegate/v1/site", &json!({"outputs": {"uplink": uplink}}))
     };
-    apply(true).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
-    pause().await.expect(200);
-    apply(false).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    apply(true).user("bob", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    // A file can resume only an output that a file has paused.
+    apply(true).await.expect(200);
+    apply(false).user("bob", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
 
     // Without the stored ids, the uplink finds its devices again by their external ids.
     for gateway_id in ["other", "north"] {

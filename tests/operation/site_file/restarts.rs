@@ -73,6 +73,9 @@ async fn apply_enables_only_what_a_file_has_disabled() {
     apply("");
     assert!(is_enabled(&gateway, RULE).await);
 
+    // A file's disabling ends when a person enables the rule.
+    apply("enabled = false");
+    run(&gateway, &["rule", "enable", "heat"]);
     let stopped = [("rule", "heat"), ("input", "room"), ("output", "cloud")];
     for (kind, name) in stopped {
         run(&gateway, &[kind, "disable", name]);

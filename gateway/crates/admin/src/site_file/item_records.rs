@@ -107,6 +107,9 @@ impl ItemRecords {
                     if is_revision && *kind == ItemKind::Input {
                         // An earlier revision may have disabled it, and without the field it would stay so.
                         item.fields.entry(field).or_insert(true.into());
+                    } else if *kind == ItemKind::Input && !has_field && is_item_disabled(planner, *kind, item) {
+                        // It stays as the earlier file has left it, so a later one may still enable it.
+                        described.insert(key, false);
                     }
                     continue;
                 }
@@ -169,6 +172,28 @@ impl ItemRecords {
         }
         Ok(())
     }
+}
+
+/// Call this after a person has changed an item. Once it is enabled, a file's earlier disabling has ended, and must not let
+/// a later file undo the person's next one.
+pub(crate) async fn note_manual_change(app: &AdminState, tenant: &Tenant, kind: ItemKind, name: &str) {
+    if tenant.as_str() != DEFAULT_TENANT || is_disabled(app, tenant, kind, name) {
+        return;
+    }
+    if let Err(error) = record_as_enabled(app, OpenEnum::from(kind).to_string(), name).await {
+        tracing::warn!(%error, "cannot record that an item of the site file is enabled");
+    }
+}
+
+async fn record_as_enabled(app: &AdminState, kind: String, name: &str) -> Result<(), ApiError> {
+    let sql = "SELECT EXISTS (SELECT 1 FROM site_file_item WHERE kind = ? AND name = ? AND NOT enabled)";
+    let is_outdated: bool = sqlx::query_scalar(sql).bind(kind.as_str()).bind(name).fetch_one(&app.store).await?;
+    if is_outdated {
+        let sql = "UPDATE site_file_item SET enabled = 1 WHERE kind = ? AND name = ?";
+        let values = [kind, name.to_owned()].map(tidegate_store::Value::Text).into();
+        app.writer.commit_bookkeeping(vec![Statement { sql, values }]).await?;
+    }
+    Ok(())
 }
 
 pub(super) fn described_items(items: &BTreeMap<ItemKind, Vec<SiteFileItem>>) -> DescribedItems {

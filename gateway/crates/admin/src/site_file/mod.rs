@@ -71,6 +71,7 @@ pub use self::hash::ShortHash;
 pub(crate) use self::hash::{file_hash, setup_hash};
 pub use self::item_records::Leftovers;
 use self::item_records::Occasion;
+pub(crate) use self::item_records::note_manual_change;
 use self::journal::ApplyOptions;
 pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteFileReport, UndescribedItem};

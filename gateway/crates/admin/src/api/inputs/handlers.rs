@@ -29,6 +29,7 @@ use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name, no_such_input};
 use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
 use crate::api::support::rule_targets::{check_rules, check_rules_parameter};
+use crate::site_file::{ItemKind, note_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// Raw messages of an input.
@@ -148,6 +149,7 @@ async fn put(
     let definition = InputDefinition { name: name.clone(), spec, previous: previous.cloned() };
     let edit = InputEdit { puts: vec![definition], deletions: Vec::new() };
     let is_new = !commit_edit(&app, &caller, &uri, &name, edit).await?;
+    note_manual_change(&app, &principal.tenant, ItemKind::Input, &name).await;
     let input = find_input(&app, &caller, &name)?;
     let mut rendered = InputResponse::complete(&input, &caller.base_url);
     if let Some(secret) = secret {

@@ -35,6 +35,7 @@ use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_rule_json;
 use crate::api::support::request_body::read_object;
 use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
+use crate::site_file::{ItemKind, note_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A rule's definition and its status.
@@ -218,6 +219,7 @@ async fn put(
         return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings, safe })));
     }
     app.rules.edit(principal, RuleEdit { puts: vec![(name.clone(), spec)], ..RuleEdit::default() }).await?;
+    note_manual_change(&app, &principal.tenant, ItemKind::Rule, &name).await;
     let mut rule = find(&app, &caller, &name).await?;
     rule.warnings = Some(warnings);
     if stored.is_some() {
