@@ -178,6 +178,9 @@ pub enum ObserverNeed {
     Commit,
 }
 
+/// See [`ValueObserver::secure_devices`].
+pub type FinishSecuring = Box<dyn FnOnce() + Send>;
+
 /// Acts on the values that devices report.
 pub trait ValueObserver: Send + Sync {
     /// Whether these values can wait for a deferred commit.
@@ -217,7 +220,7 @@ pub trait ValueObserver: Send + Sync {
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
-    ) -> BoxFuture<'a, Result<Box<dyn FnOnce() + Send>, ApiError>>;
+    ) -> BoxFuture<'a, Result<FinishSecuring, ApiError>>;
 
     /// Called after a client has acknowledged an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);

@@ -21,6 +21,7 @@ use crate::error::ApiError;
 use crate::fields::deletion_body;
 use crate::output_powers::check_readers;
 use crate::processing_mode::ProcessingOptions;
+use crate::reported::FinishSecuring;
 use crate::subscriptions::subscription_changes::deactivate_for_sources;
 use crate::{App, ownership};
 
@@ -49,7 +50,7 @@ pub async fn delete_with_descendants(
     app.deferred_data.commit(tenant).await;
     let mut locked = BTreeSet::from([id]);
     let mut rules = app.observer().filter(|rules| mode.stores() && rules.sets_values(tenant));
-    let mut finish_securing: Option<Box<dyn FnOnce() + Send>> = None;
+    let mut finish_securing: Option<FinishSecuring> = None;
     for _ in 0..MAX_DELETE_ATTEMPTS {
         let lock = app.object_locks.lock_all(locked.clone()).await;
         let to_delete = collect_deletions(app, tenant, id, options).await?;

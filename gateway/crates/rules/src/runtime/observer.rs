@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate::Power;
-use tidegate_core::reported::{ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
+use tidegate_core::reported::{
+    FinishSecuring, ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport,
+};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_input::command::RouteLoss;
 use tidegate_plugin::DeviceValue;
@@ -135,10 +137,10 @@ impl ValueObserver for Rules {
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
-    ) -> BoxFuture<'a, Result<Box<dyn FnOnce() + Send>, ApiError>> {
+    ) -> BoxFuture<'a, Result<FinishSecuring, ApiError>> {
         Box::pin(async move {
             let secured = self.secure_before(tenant, &RouteLoss::Devices(devices)).await?;
-            let finish: Box<dyn FnOnce() + Send> = Box::new(move || secured.finish());
+            let finish: FinishSecuring = Box::new(move || secured.finish());
             Ok(finish)
         })
     }
