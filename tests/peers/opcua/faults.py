@@ -73,13 +73,14 @@ async def add_faults(server: Server) -> None:
     server.set_security_policy([ua.SecurityPolicyType.Basic256Sha256_SignAndEncrypt])
     refuse_unsecured_channels()
     index = await server.register_namespace("urn:tidegate:faults")
+    objects = server.nodes.objects
     values = {"Mode": 8, "State": 0, "Late": 0} | dict.fromkeys(DEAD_NAMES, 0)
     for name, value in values.items():
         variant = ua.Variant(value, ua.VariantType.Int32)
-        node = await server.nodes.objects.add_variable(ua.NodeId(name, index), f"{index}:{name}", variant)
+        node = await objects.add_variable_with_id(ua.NodeId(name, index), ua.QualifiedName(name, index), variant)
         await node.set_writable()
         if name in DEAD_NAMES:
-            await node.write_value(ua.DataValue(variant, ua.StatusCode(ua.StatusCodes.BadNoCommunication)))
+            await node.write_data_value(ua.DataValue(variant, ua.StatusCode(ua.StatusCodes.BadNoCommunication)))
     # Last, because it also affects the writes above.
     delay_services(server)
 

@@ -83,15 +83,20 @@ async def secure(server, options):
     return hashlib.sha256(certificate.read_bytes()).hexdigest()
 
 
+def identify(name, index):
+    return ua.NodeId(name, index), ua.QualifiedName(name, index)
+
+
 async def add_folder(parent, index, name):
-    return await parent.add_folder(ua.NodeId(name, index), f"{index}:{name}")
+    return await parent.add_folder_with_id(*identify(name, index))
 
 
 async def add_variable(folder, name, kind, value, status=ua.StatusCodes.Good):
     index = folder.nodeid.NamespaceIndex
     variant = ua.Variant(value, ua.VariantType[kind])
-    node = await folder.add_variable(ua.NodeId(f"{folder.nodeid.Identifier}.{name}", index), f"{index}:{name}", variant)
-    await node.write_value(ua.DataValue(variant, ua.StatusCode(status), SourceTimestamp=LONG_AGO))
+    node_id = ua.NodeId(f"{folder.nodeid.Identifier}.{name}", index)
+    node = await folder.add_variable_with_id(node_id, ua.QualifiedName(name, index), variant)
+    await node.write_data_value(ua.DataValue(variant, ua.StatusCode(status), SourceTimestamp=LONG_AGO))
     await node.set_writable(name != "Pressure")
     return node
 
@@ -108,10 +113,10 @@ async def add_nodes(server, options):
         await add_variable(types, kind, kind, value)
     await add_variable(types, "Array", "Int16", [1, -2, 3])
     long_array = await add_variable(types, "LongArray", "Double", [0.5] * 10_000)
-    await long_array.add_variable(ua.NodeId("Element", index), f"{index}:Element", 0.5)
+    await long_array.add_variable_with_id(*identify("Element", index), ua.Variant.from_python(0.5))
     range_type = ua.NodeId(ua.ObjectIds.Range)
-    empty = await types.add_variable(ua.NodeId("Empty", index), f"{index}:Empty", ua.Variant(), datatype=range_type)
-    await empty.add_variable(ua.NodeId("Field", index), f"{index}:Field", 0.5)
+    empty = await types.add_variable_with_id(*identify("Empty", index), ua.Variant(), datatype=range_type)
+    await empty.add_variable_with_id(*identify("Field", index), ua.Variant.from_python(0.5))
     await add_variable(types, "Structure", "ExtensionObject", ua.Range(0.0, 1.0))
     await add_variable(types, "Broken", "Double", 1.0, ua.StatusCodes.BadSensorFailure)
     many = await add_folder(objects, index, "Many")
@@ -119,8 +124,8 @@ async def add_nodes(server, options):
         await add_variable(many, f"v{number}", "Double", float(number))
     hydraulics = await add_folder(objects, index, "Hydraulics")
     pressure = await add_variable(hydraulics, "Pressure", "Double", 181.5)
-    unit = ua.EUInformation(DisplayName=ua.LocalizedText("bar"))
-    await pressure.add_property(ua.NodeId("Unit", index), "0:EngineeringUnits", unit)
+    unit = ua.Variant.from_python(ua.EUInformation(DisplayName=ua.LocalizedText("bar")))
+    await pressure.add_property_with_id(ua.NodeId("Unit", index), ua.QualifiedName("EngineeringUnits"), unit)
     await add_variable(hydraulics, "Target", "Float", 180.0)
     return await add_variable(hydraulics, "Cycles", "UInt32", 0)
 
@@ -147,7 +152,7 @@ async def serve(options):
             # The milliseconds of the source's time are always 0 or 500.
             await asyncio.sleep(0.5)
             time = datetime.fromtimestamp(datetime.now(UTC).timestamp() // 0.5 * 0.5, UTC)
-            await cycles.write_value(ua.DataValue(ua.Variant(count, ua.VariantType.UInt32), SourceTimestamp=time))
+            await cycles.write_data_value(ua.DataValue(ua.Variant(count, ua.VariantType.UInt32), SourceTimestamp=time))
 
 
 parser = argparse.ArgumentParser(description=__doc__)
