@@ -9,8 +9,10 @@ use crate::storage::history::query::create_device;
 use crate::storage::history::{HOUR_MS, compact, days_ago, post_all, reading};
 
 const CHECKS: &str = "
-assert frame.to_dict('list') == {'inside/temperature': [20.5] * 3, 'outside/temperature': [-2.5] * 3}, frame
-assert list(frame.index.hour) == [0] * 3, frame.index
+assert list(frame) == ['inside/temperature', 'outside/temperature'], frame
+assert 20.5 < frame.iloc[0, 0] < 21 and -2.5 < frame.iloc[0, 1] < -2, frame
+assert list(frame.iloc[1]) == [21, -2] and list(frame.iloc[-1]) == [21, -2], frame
+assert len(frame) >= 250 and set(frame.index.hour) == {0}, frame.index
 ";
 
 #[tokio::test]
