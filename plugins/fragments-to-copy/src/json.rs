@@ -164,7 +164,7 @@ mod tests {
             for length in 0..20 {
                 for at in 0..=length {
                     assert_eq!(find_quote_or_backslash(&vec![filler; length], at), length);
-                    for needle in [b'"', b'\\'] {
+                    for needle in *b"\"\\" {
                         let mut text = vec![needle; length];
                         text[..at].fill(filler);
                         assert_eq!(find_quote_or_backslash(&text, 0), at, "{filler:#x} {length}");

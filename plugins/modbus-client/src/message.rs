@@ -64,7 +64,7 @@ impl Poll {
         let mut poll = Self { unit, device, is_online, context, blocks: Vec::new(), misses: Misses::default() };
         if format == FORMAT {
             poll.misses.refused = take_spans(&mut rest)?;
-            poll.misses.recent = Some(take_spans(&mut rest)?).filter(|_| flags & HAS_RECENT_READS != 0);
+            poll.misses.recent = (flags & HAS_RECENT_READS != 0).then_some(take_spans(&mut rest)?);
         }
         while !rest.is_empty() {
             let span = take_span(&mut rest)?;

@@ -187,7 +187,7 @@ impl Nodes {
             self.states[index].health = Responsiveness::Responsive;
         }
         if let Err(problem) = self.check(index, &data) {
-            self.problems.set_for_node(index, Some(problem).filter(|_| !is_write_only));
+            self.problems.set_for_node(index, (!is_write_only).then_some(problem));
             self.states[index].withheld = None;
             return self.report(index, Value::Null, None, arrival);
         }
