@@ -96,6 +96,11 @@ pub(super) fn parse_manifest(bytes: &[u8]) -> Result<Manifest, Refusal> {
         .map_err(|_| vec!["the revision is unreadable; upgrade this gateway".to_owned()].into())
 }
 
+/// Whether a revision that this version has created keeps the rules by which it read CSV files.
+fn is_legacy_version(version: &str) -> bool {
+    version.starts_with("0.5.")
+}
+
 /// A revision with this site's variables.
 struct Rendered {
     file: SiteFile,
@@ -116,8 +121,9 @@ impl Rendered {
         }
         let variables = app.revisions.variables.clone();
         let config = app.config.rollouts.clone();
-        let reading =
-            move || SiteFile::read_revision(TomlFile { name, text: source }, variables.as_deref(), &files, &config);
+        let is_legacy = is_legacy_version(&version);
+        let source = TomlFile { name, text: source };
+        let reading = move || SiteFile::read_revision(source, variables.as_deref(), &files, &config, is_legacy);
         let file = tokio::task::spawn_blocking(reading).await.map_err(|error| vec![error.to_string()])??;
         let name = app.config.rollouts.accept_from.as_deref().unwrap_or_default();
         let output = &file.site["outputs"][name];
@@ -133,7 +139,7 @@ impl Rendered {
     fn step(&self, kept: &ItemNames, removed: &ItemNames, data: DataPolicy) -> RevisionStep {
         let mut document = self.file.site.clone();
         // A revision never changes, so nobody can add an option to its tables.
-        if self.version.starts_with("0.5.") {
+        if is_legacy_version(&self.version) {
             mark_legacy_tables(&mut document);
         }
         RevisionStep { document, file_hash: self.file.hash, kept: kept.clone(), removed: removed.clone(), data }

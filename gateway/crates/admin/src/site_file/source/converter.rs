@@ -258,7 +258,10 @@ impl<'a> Converter<'a> {
             ReferenceKind::DriverFile(label) => {
                 let encoding = label.map(str::parse::<TextEncoding>).transpose();
                 let encoding = encoding.map_err(|reason| format!("encoding {reason}"))?;
-                let text = self.read_file(argument, |bytes| spreadsheet_text(&bytes, encoding))?;
+                let files = self.files;
+                let decode =
+                    |bytes: Vec<u8>| spreadsheet_text(&bytes, encoding.or_else(|| files.legacy_encoding(&bytes)));
+                let text = self.read_file(argument, decode)?;
                 self.reserve(text.len())?;
                 self.report.file_digests.insert(sha256_hex(text.as_bytes()));
                 Ok(text.into())
@@ -291,7 +294,7 @@ impl<'a> Converter<'a> {
         check_environment_name(name)?;
         let other_cause = match self.files {
             FileSource::Directory(_) => "",
-            FileSource::Revision(..) => ", or the site's configuration does not list it in rollouts.environment",
+            FileSource::Revision { .. } => ", or the site's configuration does not list it in rollouts.environment",
         };
         (self.environment)(name)
             .ok_or_else(|| format!("the environment variable {name} is not set, or is empty{other_cause}"))

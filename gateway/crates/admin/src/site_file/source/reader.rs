@@ -105,12 +105,13 @@ impl SiteFile {
         values: Option<&Path>,
         files: &BTreeMap<String, Vec<u8>>,
         config: &RolloutsConfig,
+        is_legacy: bool,
     ) -> Result<Self, Vec<String>> {
         let values = values.map(|path| TomlFile::read(path, MAX_FILE_BYTES)).transpose();
         let values = values.map_err(|error| vec![format!("{error:#}")])?;
         let environment = |name: &str| read_variable(name).filter(|_| config.lists_variable(name));
-        let file =
-            Self::parse(source, values.as_ref(), Undeclared::Warn, FileSource::Revision(files, config), &environment)?;
+        let files = FileSource::Revision { files, config, is_legacy };
+        let file = Self::parse(source, values.as_ref(), Undeclared::Warn, files, &environment)?;
         if !file.has_errors() {
             return Ok(file);
         }
@@ -299,6 +300,20 @@ mod tests {
 
     fn parse(text: &str) -> SiteFile {
         parse_in(Path::new("/nonexistent"), text).unwrap()
+    }
+
+    #[test]
+    fn only_a_revision_of_version_0_5_can_have_a_map_in_an_unnamed_encoding() {
+        let read = |map: &[u8], is_legacy| {
+            let text = "[inputs.meter.driver.settings]\nmap = { file = 'map.csv' }".to_owned();
+            let source = TomlFile { name: "site.toml".to_owned(), text };
+            let files = BTreeMap::from([("map.csv".to_owned(), map.to_vec())]);
+            let file = SiteFile::read_revision(source, None, &files, &RolloutsConfig::default(), is_legacy);
+            file.map(|file| file.site["inputs"]["meter"]["driver"]["settings"]["map"].clone())
+        };
+        assert_eq!(read(b"t,\xb0C", true).unwrap(), "t,°C");
+        assert_eq!(read("t,°C".as_bytes(), true).unwrap(), "t,°C");
+        assert!(read(b"t,\xb0C", false).unwrap_err()[0].contains("line 1 is not UTF-8"));
     }
 
     fn gateway_error(path: &str, message: &str) -> FieldError {
