@@ -127,5 +127,9 @@ const forever = new AbortController().signal;
 every(PROBE_MS, forever, () => isReachable || probe());
 // A hidden page also renews, or the user would be logged out after a short break.
 setInterval(renewLoginIfDue, RENEWAL_CHECK_MS);
+// Leaving a page cancels its requests, also those that nothing awaits yet. That is not an error.
+addEventListener("unhandledrejection", (event) => {
+  if (event.reason instanceof DOMException && event.reason.name === "AbortError") event.preventDefault();
+});
 addEventListener("hashchange", () => showPage(true));
 await showPage(true);
