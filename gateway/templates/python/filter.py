@@ -3,16 +3,15 @@
 import json
 
 from componentize_py_types import Err, Ok
-from wit.exports.tidegate.plugin_v1 import filtering
-from wit.exports.tidegate.plugin_v1.filtering import Interest
-from wit.imports.tidegate.plugin_v1.types import BodyForm, MetaFields, State, Value_Number
+from wit_world import exports
+from wit_world.exports.filtering import Interest
+from wit_world.imports.types import BodyForm, MetaFields, State, Value_Number
 
 # Each call gets a new object, so the settings are kept in a global variable.
 limit = None
 
 
-@filtering.guest
-class Filtering:
+class Filtering(exports.Filtering):
     def configure(self, settings):
         global limit
         try:

@@ -3,16 +3,15 @@
 import json
 
 from componentize_py_types import Err, Ok
-from wit.exports.tidegate.plugin_v1 import transforming
-from wit.exports.tidegate.plugin_v1.transforming import Interest, NewBody_Text, NewBody_Unchanged
-from wit.imports.tidegate.plugin_v1.types import BodyForm, MetaFields, State
+from wit_world import exports
+from wit_world.exports.transforming import Interest, NewBody_Text, NewBody_Unchanged
+from wit_world.imports.types import BodyForm, MetaFields, State
 
 # Each call gets a new object, so the settings are kept in a global variable.
 offset = None
 
 
-@transforming.guest
-class Transforming:
+class Transforming(exports.Transforming):
     def configure(self, settings):
         global offset
         try:
