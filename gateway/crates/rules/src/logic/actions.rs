@@ -291,7 +291,7 @@ impl InstanceStep<'_> {
             return;
         }
         if !self.rule.trigger.has_state() {
-            // Its next firing raises the alarm.
+            // A rule without a state raises the alarm again when it next fires.
             return self.acknowledge();
         }
         let branch = self.instance.branch();

@@ -48,7 +48,7 @@ pub(crate) enum Event {
     AlarmCleared {
         rule: Name,
         instance: Name,
-        /// Those of the alarm's device.
+        /// All addresses of the alarm's device.
         addresses: Vec<Name>,
     },
     /// A user has acknowledged the rule's alarm.

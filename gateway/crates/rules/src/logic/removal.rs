@@ -27,28 +27,24 @@ impl RuleEngine {
 
     /// The instances that have yet to ask again for a value that [`RuleEngine::secure_targets`] has changed.
     pub(super) fn secured_instances(&self) -> Vec<InstanceKey> {
-        let mut keys: Vec<InstanceKey> = Vec::new();
-        for running in self.rules.values() {
-            let has_secured = |key: &InstanceKey| !running.instances[&key.instance].state.secured.is_empty();
-            keys.extend(running.keys(None).into_iter().filter(has_secured));
-        }
-        keys.sort_unstable();
-        keys
+        self.select_instances(|key| !self.rules[&key.rule].instances[&key.instance].state.secured.is_empty())
     }
 
-    /// Sends these targets what deleting their rules would send them.
+    /// Sends these targets the commands that deleting their rules would send.
     pub(super) fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
-        let mut keys: Vec<InstanceKey> = Vec::new();
-        for running in self.rules.values() {
-            let sets_one = |key: &InstanceKey| {
-                running.rule.set_targets().any(|it| targets.contains(&it.for_instance(&key.instance)))
-            };
-            keys.extend(running.keys(None).into_iter().filter(sets_one));
-        }
-        keys.sort_unstable();
+        let keys = self.select_instances(|key| {
+            self.rules[&key.rule].rule.set_targets().any(|target| targets.contains(&target.for_instance(&key.instance)))
+        });
         for key in keys {
             self.step(&key, &[], |step| step.secure_targets(targets));
         }
+    }
+
+    /// The keys are sorted, so that commands are sent in the same order on every run.
+    fn select_instances(&self, is_selected: impl Fn(&InstanceKey) -> bool) -> Vec<InstanceKey> {
+        let mut keys: Vec<_> = self.rules.values().flat_map(|running| running.keys(None)).filter(is_selected).collect();
+        keys.sort_unstable();
+        keys
     }
 }
 

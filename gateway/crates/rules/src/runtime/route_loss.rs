@@ -58,7 +58,7 @@ impl Rules {
         }
     }
 
-    /// Sends the values that the change takes from rules what deleting those rules would send, and waits for the devices.
+    /// Switches off the targets that rules lose by the change, as deleting those rules would, and waits for the devices.
     /// The caller must hold no object lock, and must run to completion.
     pub fn secure_before<'a>(
         &'a self,
