@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 75] = files![
+const FILES: [(&str, &str); 83] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -90,6 +90,14 @@ const FILES: [(&str, &str); 75] = files![
     "0074_waiting_messages",
     "0075_refills",
     "0076_table_options",
+    "0077_reporting_intervals",
+    "0078_rule_units",
+    "0079_output_units",
+    "0080_decoder_defaults",
+    "0081_alarm_defaults",
+    "0082_reading_times",
+    "0083_secured_targets",
+    "0084_site_defaults",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -145,7 +153,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 75] = [
+    const RELEASED: [(i64, &str); 83] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -221,5 +229,13 @@ mod tests {
         (74, "b4320bd04a2e"),
         (75, "90e611a48107"),
         (76, "1d7709243f55"),
+        (77, ""),
+        (78, ""),
+        (79, ""),
+        (80, ""),
+        (81, ""),
+        (82, ""),
+        (83, ""),
+        (84, ""),
     ];
 }
