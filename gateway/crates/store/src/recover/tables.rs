@@ -109,6 +109,11 @@ pub(super) const TABLES: [TableSpec; 100] = [
     TableSpec { recognizes: |_| false, ..table("current_number", "", NUMBER_JSON) },
     // Indistinguishable from several indexes.
     TableSpec { recognizes: |_| false, ..table("forecast", "times at which forecasts become current", ANY) },
+    // The gateway finds them again in the history.
+    TableSpec {
+        recognizes: |_| false,
+        ..table("silent_value", "", "max_silence BETWEEN 0 AND 1 << 50 AND abs(time) < 1 << 50")
+    },
     // The gateway measures the errors again.
     TableSpec { recognizes: |_| false, ..table("source_clock", "", "abs(error) < 1 << 50") },
     TableSpec { recognizes: |_| false, ..table("time_correction", "", "abs(ifnull(ahead, 0)) < 1 << 50") },
