@@ -7,7 +7,7 @@ use sqlx::Connection as _;
 
 use crate::devices::drivers::{ModbusMock, wait_for_device};
 use crate::devices::inputs::{connect, create_input, find_device, has_fields, json_input, publish};
-use crate::harness::{Gateway, Mqtt5Client, PASSWORD, eventually};
+use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, PASSWORD, eventually};
 use crate::rules::put_rule;
 
 const OUTPUTS: &str = "/tidegate/v1/consumers";
@@ -55,6 +55,13 @@ impl HomeAssistant {
 async fn create_output(gateway: &Gateway, name: &str, push: &Value) -> String {
     let output = gateway.post(OUTPUTS, &json!({"subscriber": name, "push": push})).await.expect(201).json();
     format!("{OUTPUTS}/{}", output["id"].as_str().unwrap())
+}
+
+/// Connects a new user that may publish to `filter`.
+async fn connect_user(gateway: &Gateway, user: &str, filter: &str) -> Mqtt5Client {
+    gateway.add_user("edge", user, "").await;
+    gateway.put(&format!("/tidegate/v1/mqtt/permissions/{user}"), &json!({"publish": [filter]})).await.expect(200);
+    Mqtt5Login::new(user).user(user, PASSWORD).connect(gateway.listener_addr("mqtt")).await
 }
 
 async fn wait_for_error(gateway: &Gateway, output: &str, part: &str) {
@@ -139,15 +146,17 @@ async fn meter_is_announced_set_and_withdrawn_at_the_own_broker() {
     let (topic, limit) = home.entity("meter/limit", &json!({"max": 600.0})).await;
     assert!(topic.starts_with("homeassistant/number/box/"), "{topic}");
 
-    // Only the last command is live, within the range, and for a listed device.
+    // Only the last command is allowed by name, live, within the range, and for a listed device.
     let command_topic = limit["command_topic"].as_str().unwrap();
+    let mut plug = connect_user(&gateway, "devices", "#").await;
+    plug.publish(command_topic, 1, "4").await;
     home.client.retain(command_topic, "2").await;
     home.client.publish(command_topic, 1, "601").await;
     home.client.publish("tidegate/box/spare/limit/set", 1, "3").await;
-    home.client.publish(command_topic, 1, "450.0").await;
+    connect_user(&gateway, "ha", "tidegate/+/+/+/set").await.publish(command_topic, 1, "450.0").await;
     home.expect("tidegate/box/meter/limit", "450").await;
     assert_eq!(crate::access::audit::summaries(&gateway, "action=command").await, ["ha output command device meter"]);
-    wait_for_ignored(&gateway, 3.0).await;
+    wait_for_ignored(&gateway, 4.0).await;
     assert_eq!(written(&mock), [450]);
     home.client.retain(command_topic, "").await;
 

@@ -211,8 +211,8 @@ export const KINDS = {
         label: "Devices that it may set",
         type: "list-or-all",
         example: "None",
-        hint: "Their IDs, or * for all. Whoever may publish to the command topics, tidegate/+/+/+/set, can switch " +
-          "these devices.",
+        hint: "Their IDs, or * for all. Home Assistant's user needs a permission that names the command topics, " +
+          "tidegate/+/+/+/set. At another broker, keep other clients from publishing there.",
       },
       gatewayId: { example: "Random", hint: "Part of each topic, unique per gateway." },
     },

@@ -38,6 +38,9 @@ pub struct Publisher {
     pub is_replaying: bool,
     /// Whether it passes on the messages of another broker, whose real publishers are unknown.
     pub is_bridge: bool,
+    /// Whether a permission names the first level of the topic, or the client may use all topics by its role. This is
+    /// checked only if the message has a durable subscriber.
+    pub is_allowed_by_name: bool,
     /// How its message has arrived.
     pub reception: Reception,
 }

@@ -136,6 +136,16 @@ impl Inbox {
 /// The inbox looks at each message as it is routed, and takes none, so the broker never stores one for it.
 impl DurableSubscriber for Inbox {
     fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool {
+        // Devices often share a user that may publish to `#`, and one of them must not switch the others.
+        if !publisher.is_allowed_by_name && *message.topic != *self.birth_topic {
+            let reason = format!(
+                "a permission that begins with a wildcard does not allow commands; if this is Home Assistant, run: \
+                 tidegate mqtt allow {} --publish 'tidegate/+/+/+/set'",
+                publisher.user
+            );
+            self.issuer.refuse(&message.topic, &message.payload, &reason);
+            return false;
+        }
         let is_late = publisher.reception.is_duplicate || publisher.reception.max_delay_ms > 0;
         self.receive(&message.topic, &message.payload, !message.retain && !is_late);
         false

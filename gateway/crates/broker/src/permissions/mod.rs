@@ -161,6 +161,12 @@ impl TopicAccess {
         self.allows(Grant::Write, name)
     }
 
+    /// Whether the client may publish to this topic by a filter that names its first level, unlike `#`.
+    pub(super) fn may_publish_by_name(&self, topic: &str) -> bool {
+        let mut named = self.rules.iter().filter(|rule| !rule.filter.starts_with(['#', '+']));
+        self.is_admin || named.any(|rule| rule.decide(Grant::Write, topic) == Some(true))
+    }
+
     /// Whether the client may receive this topic, or all topics of this filter.
     #[must_use]
     pub fn may_receive(&self, name: &str) -> bool {
@@ -303,6 +309,15 @@ mod tests {
         }
         for filter in ["cmnd/+/+", "cmnd/#", "home/+/x", "+/set", "one/#", "own//x", "fan", "fan/set/x"] {
             assert!(!permissions.for_user("ann").may_publish(filter), "{filter}");
+        }
+    }
+
+    #[test]
+    fn only_a_filter_with_a_first_level_names_a_topic() {
+        for (filter, is_named) in [("#", false), ("+/door/set", false), ("home/#", true), ("home/+/set", true)] {
+            let publish = ["#", "other/#", filter].map(String::from).into();
+            let access = TopicPermissions { publish, ..Default::default() }.for_user("ann");
+            assert_eq!(access.may_publish_by_name("home/door/set"), is_named, "{filter}");
         }
     }
 

@@ -98,6 +98,8 @@ impl BrokerState {
             return Ok(());
         }
         publisher.arrival_ms = self.wall_clock.now_ms();
+        publisher.is_allowed_by_name =
+            self.sessions.get(&id).is_some_and(|session| session.access.may_publish_by_name(&message.topic));
         durable_subscribers.retain(|subscriber| {
             if is_repetition {
                 subscriber.wants_repetition(&message.topic)
@@ -122,6 +124,7 @@ impl BrokerState {
         let publisher = Publisher {
             arrival_ms: self.wall_clock.now_ms(),
             is_replaying: message.retain && connection.replays.may_be_old(message),
+            is_allowed_by_name: session.access.may_publish_by_name(&message.topic),
             ..publisher_of(session, reception)
         };
         tenant.durable_subscribers.for_each_match(&message.topic, &mut |subscribers| {
@@ -392,6 +395,7 @@ pub(super) fn publisher_of(session: &SessionState, reception: Reception) -> Publ
         arrival_ms: 0,
         is_replaying: false,
         is_bridge: session.connection.as_ref().is_some_and(|connection| connection.replays.is_bridge),
+        is_allowed_by_name: false,
         reception,
     }
 }
