@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { barPath, linePaths, pointAt } from "../../gateway/console/lib/chart/shapes.js";
-import { DAY_MS, fromWall, timeTicks, wholePeriods } from "../../gateway/console/lib/chart/time.js";
+import { DAY_MS, fromWall, timeTicks } from "../../gateway/console/lib/chart/time.js";
 import { linePoints, shareOn, stepPoints, withGaps } from "../../gateway/console/lib/history/series.js";
 import {
   barPeriod, chartAddress, isoTime, joinKey, parseAddress, splitKey, stepFor, zoomed,
@@ -25,15 +25,6 @@ test("the time axis follows the zone, also when its clocks change", () => {
     ["Oct=09-30T18:15", "2026=12-31T18:15", "Apr=03-31T18:15"]);
   // This day has no midnight.
   assert.equal(fromWall(at("2026-09-06T00:00Z"), "America/Santiago"), at("2026-09-06T04:00Z"));
-});
-
-test("a range widens to whole local periods, and no further", () => {
-  const span = { start: at("2026-10-25T01:10Z"), end: at("2026-10-25T01:20Z") };
-  for (const [step, from, to] of [["1h", "10-25T01", "10-25T02"], ["1d", "10-24T22", "10-25T23"],
-    ["1w", "10-18T22", "10-25T23"], ["1mo", "09-30T22", "10-31T23"]]) {
-    const whole = { start: at(`2026-${from}:00Z`), end: at(`2026-${to}:00Z`) };
-    for (const given of [span, whole]) assert.deepEqual(wholePeriods(given, step, "Europe/Berlin"), whole);
-  }
 });
 
 test("an address keeps odd names, and names what it ignores", () => {

@@ -115,7 +115,7 @@ test("charts", async (t) => {
     await click("Download CSV");
     const [download] = await Promise.all([page.waitForEvent("download"), confirm("Download")]);
     const days = fs.readFileSync(await download.path(), "utf8").trim().split(/\r?\n/);
-    assert.deepEqual(days.map((line) => line.split(",").at(-1)), ["fan/energy", "12", "12", "12", "12"]);
+    assert.deepEqual(days.map((line) => line.split(",").at(-1)), ["fan/energy", "9.5", "12", "12", "9"]);
 
     await visit(page, whole);
     await seeHours(0, 96);

@@ -155,7 +155,7 @@ async function renderChart({ root, query, signal }) {
   const actions = row(
     hasRole("INVENTORY_ADMIN") && button("Pin to Home", () => shown && pinChart(spec, shown.history), { icon: "pin" }),
     record,
-    button("Download CSV", () => shown && downloadCsv(spec, shown.history), { icon: "download" }),
+    button("Download CSV", () => shown && downloadCsv(shown.history), { icon: "download" }),
     mayDelete && button("Delete readings", () => shown && deleteIn(shown.history.span, shown.history.tracks)));
   const warning = notice("warning", `A chart has up to ${MAX_VALUES} values, each as DEVICE/VALUE, and one range. `,
     `These parts of the address were ignored: ${shorten(parsed.ignored.join(", "), 200)}`);

@@ -38,27 +38,6 @@ export function fromWall(wall, zone) {
 }
 
 /**
- * Widens a range to whole local periods.
- * @param {{start: number, end: number}} span
- * @param {string} step `1h`, `1d`, `1w` or `1mo`.
- * @param {Zone} zone
- */
-export function wholePeriods({ start, end }, step, zone) {
-  /** @type {(time: number, periodsLater: number) => number} */
-  const periodStart = (time, periodsLater) => {
-    const wall = toWall(time, zone);
-    // An hour can occur twice, so it keeps the offset of `time`.
-    if (step === "1h") return time - wall % HOUR_MS + periodsLater * HOUR_MS;
-    const date = new Date(wall);
-    if (step === "1mo") return fromWall(Date.UTC(date.getUTCFullYear(), date.getUTCMonth() + periodsLater), zone);
-    const length = step === "1w" ? 7 * DAY_MS : DAY_MS;
-    const index = Math.floor((wall - FIRST_MONDAY_MS) / length) + periodsLater;
-    return fromWall(FIRST_MONDAY_MS + index * length, zone);
-  };
-  return { start: periodStart(start, 0), end: periodStart(end - 1, 1) };
-}
-
-/**
  * @param {number} first
  * @param {number} last
  * @param {number} roughStep

@@ -1,10 +1,10 @@
 // The dialogs of the Charts page: dates, the CSV download, and pinning.
 
 import { get, path, request, send } from "../../lib/api.js";
-import { fromWall, periodText, toWall, wholePeriods } from "../../lib/chart/time.js";
+import { fromWall, periodText, toWall } from "../../lib/chart/time.js";
 import { field, fields, formDialog, input, select } from "../../lib/form.js";
 import { QUERY_TIMEOUT_MS, historyPath, timeParameters } from "../../lib/history/load.js";
-import { DEFAULT_RANGE, PERIOD_STEPS, isoTime } from "../../lib/history/spec.js";
+import { PERIOD_STEPS, isoTime } from "../../lib/history/spec.js";
 import { PINNED_CHARTS } from "../../lib/resources.js";
 import { confirmAction, download, muted, toast } from "../../lib/ui.js";
 
@@ -55,11 +55,8 @@ async function saveResponse(suggestedName, fetchFile) {
   }
 }
 
-/**
- * @param {ChartSpec} spec
- * @param {ChartHistory} history
- */
-export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, timeZone, period }) {
+/** @param {ChartHistory} history */
+export function downloadCsv({ tracks, span, timeZone, period }) {
   /** @type {[step: string, text: string][]} */
   const steps = Object.entries(PERIOD_STEPS).map(([name, step]) => [step, `One for each ${name}`]);
   const hasBars = tracks.some(({ style }) => style === "bars");
@@ -68,10 +65,7 @@ export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, tim
   const element = formDialog("Download as CSV", {
     submitText: "Download",
     async submit({ step }, close) {
-      const wanted = step ? wholePeriods(span, step, timeZone) : span;
-      // The gateway rounds a relative start down to a whole step.
-      const times = from ? timeParameters(wanted) : { from: range === "all" ? "" : range };
-      const query = { ...times, step, format: "csv" };
+      const query = { ...timeParameters(span), step, format: "csv" };
       const distinct = [...new Map(tracks.map((track) => [historyPath([track]), track])).values()];
       const aggregates = tracks.map(({ style }) => (style === "bars" ? "increase" : ""));
       const target = step ? historyPath(tracks, aggregates) : historyPath(distinct);
@@ -83,7 +77,7 @@ export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, tim
   },
   muted(periodText(span.start, span.end, timeZone)),
   field("Rows", select("step", [["", "Every reading"], ...steps], hasBars ? PERIOD_STEPS[period] : ""),
-    "A row has the average, minimum and maximum, or the consumption, of its whole period."));
+    "A row has the average, minimum and maximum, or the consumption, of its period within the range."));
   element.addEventListener("close", () => closed.abort());
 }
 
