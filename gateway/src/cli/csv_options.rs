@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use tidegate_base::text::text_encoding::TextEncoding;
-use tidegate_csv::CsvOptions;
+use tidegate_csv::{CsvOptions, DecimalMark};
 
 #[derive(Args, Debug)]
 pub(super) struct CsvArgs {
@@ -29,8 +30,8 @@ pub(super) struct CsvArgs {
     #[arg(long, value_name = "ORDER", value_parser = ["dmy", "mdy", "ymd"])]
     date_order: Option<String>,
     /// How to read a CSV number such as 1.234
-    #[arg(long, value_name = "MARK", value_parser = ["point", "comma"])]
-    decimal_mark: Option<String>,
+    #[arg(long, value_name = "MARK", value_parser = decimal_mark_parser())]
+    decimal_mark: Option<DecimalMark>,
     /// How to read a CSV time that occurs twice when the clocks go back
     #[arg(long, value_name = "PASS", value_parser = ["first", "second"])]
     repeated_hour: Option<String>,
@@ -48,10 +49,14 @@ impl CsvArgs {
             time_column: self.time_column.clone(),
             time_zone: self.time_zone.clone(),
             date_order: parse_choice(self.date_order.as_deref())?,
-            decimal_mark: parse_choice(self.decimal_mark.as_deref())?,
+            decimal_mark: self.decimal_mark,
             repeated_hour: parse_choice(self.repeated_hour.as_deref())?,
         })
     }
+}
+
+pub(super) fn decimal_mark_parser() -> impl TypedValueParser<Value = DecimalMark> {
+    PossibleValuesParser::new(["point", "comma"]).try_map(|name| name.parse::<DecimalMark>())
 }
 
 fn parse_choice<T: DeserializeOwned>(choice: Option<&str>) -> serde_json::Result<Option<T>> {

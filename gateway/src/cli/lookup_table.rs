@@ -64,8 +64,8 @@ pub(crate) struct TableFileArgs {
     /// The encoding of a table without a byte order mark, such as windows-1252 [default: utf-8]
     #[arg(long, value_name = "NAME")]
     encoding: Option<TextEncoding>,
-    /// How to read a number such as 1.234 in a table: point or comma
-    #[arg(long, value_name = "MARK")]
+    /// How to read a number such as 1.234 in a table
+    #[arg(long, value_name = "MARK", value_parser = super::csv_options::decimal_mark_parser())]
     decimal_mark: Option<DecimalMark>,
 }
 

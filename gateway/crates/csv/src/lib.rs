@@ -53,7 +53,7 @@ pub use self::sample::Sample;
 pub use self::series::{Series, match_key};
 use self::timeline::Timeline;
 use self::times::{DateEvidence, WrittenTime};
-pub use self::units::find_conversion;
+pub use self::units::{find_conversion, is_row_of_units};
 
 /// The most entries in each of the options that name series. Each is compared with all series.
 const MAX_OPTION_ENTRIES: usize = 1_000;

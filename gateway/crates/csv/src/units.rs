@@ -15,6 +15,16 @@ pub(super) fn is_known(unit: &str) -> bool {
     (is_convertible(unit) || OTHER_UNITS.contains(&unit)) && !DOUBTFUL_UNITS.contains(&unit)
 }
 
+/// Whether a row has only units, as the second line of a logger's export can.
+pub fn is_row_of_units(cells: &[impl AsRef<str>]) -> bool {
+    let mut filled = cells
+        .iter()
+        .map(|cell| cell.as_ref().trim_matches(['[', ']', '(', ')']))
+        .filter(|cell| !cell.is_empty())
+        .peekable();
+    filled.peek().is_some() && filled.all(is_known)
+}
+
 /// Like [`Conversion::between`], with the spellings that files have. Returns `None` if it is impossible.
 pub fn find_conversion(from: &str, to: &str) -> Option<Conversion> {
     Some(Conversion::between(normalize(from), normalize(to))).filter(|found| *found != Conversion::Impossible)

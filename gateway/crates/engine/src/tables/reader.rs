@@ -9,7 +9,7 @@ use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, check_kind, decode, decode_text};
-use tidegate_csv::{LegacyNumbers, PlainColumns, PlainRows, PlainValue};
+use tidegate_csv::{LegacyNumbers, PlainColumns, PlainRows, PlainValue, is_row_of_units};
 
 use super::options::TableOptions;
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
@@ -104,6 +104,9 @@ fn read_csv(rows: &mut PlainRows<'_>, options: &TableOptions, builder: &mut Tabl
                 "has several cells, but the header is {}; remove the lines above the table",
                 quote(&header[0])
             ));
+        }
+        if cells[key_index].is_empty() && is_row_of_units(cells) {
+            return Err("has units and no key; remove this row, because a table has no place for units".to_owned());
         }
         builder.start_row(&cells[key_index])?;
         for (index, (column, cell)) in columns.iter().zip(cells).enumerate() {

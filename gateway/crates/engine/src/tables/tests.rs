@@ -88,6 +88,12 @@ fn the_column_or_the_file_settles_the_decimal_mark() {
 }
 
 #[test]
+fn a_row_of_units_is_named() {
+    assert_refused("id,limit,flow\n,[°C],%\na,5,7\n", None, "line 2: has units and no key; remove this row");
+    assert_refused("id,limit\n,5\n", None, "line 2: the key is empty");
+}
+
+#[test]
 fn another_encoding_must_be_named() {
     let file = b"id;site\r\na;Hall\r\nb;\xd6\xe5\xf5\r\n";
     let reason = read_table(file, &keyed(None), MIB).err().unwrap();
