@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use super::client::KafkaClient;
 use super::fixture::{StreamFixture, config, default_config, unique_name};
 use super::proxy::BrokerProxy;
+use crate::devices::inputs::find_device;
 use crate::harness::{Gateway, PASSWORD, TestRequest, eventually, measurement_subscription, value_of};
+use crate::operation::link::Site;
 
 const CONSUMERS: &str = "/tidegate/v1/consumers";
 
@@ -75,6 +77,32 @@ async fn messages_reach_a_plain_topic_in_order_and_wait_out_an_outage() {
             assert_eq!(own[0]["headers"][name], value, "{name}");
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn keys_of_a_centre_have_its_tags_and_the_site() {
+    let mut kafka = KafkaClient::start();
+    let centre = Gateway::with_config(&default_config()).await;
+    let topic = unique_name();
+    kafka.create(&topic, 1).await;
+    let uri = format!("kafka:{topic}");
+    let outputs =
+        json!({"tagged": {"uri": uri, "format": "values", "tags": {"centre": "east"}}, "plain": {"uri": uri}});
+    centre.put("/tidegate/v1/site", &json!({"outputs": outputs})).await.expect(200);
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    site.report(json!({"Heat": 21})).await;
+    let pump = centre.device("pump").await;
+    centre.measure(&pump, "t", 1).await;
+
+    let fan = find_device(&centre, "north:device:fan").await.unwrap();
+    let expected = [pump.clone(), format!("east:{pump}"), format!("north:{fan}"), format!("east:north:{fan}")];
+    eventually(&format!("records have the keys {expected:?}"), async || {
+        let records = kafka.read(&topic).await;
+        expected.iter().all(|key| records.iter().any(|record| record["rawKey"] == **key)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -112,6 +112,27 @@ async fn dead_letters_survive_a_kill_and_can_be_listed_retried_and_deleted() {
 }
 
 #[tokio::test]
+async fn retry_replaces_no_newer_retained_message() {
+    let (gateway, device) = start_gateway("").await;
+    let mut broker = MockBroker::start().await;
+    let refuse = || BrokerAction::Refuse(0x99);
+    broker.script([refuse(), BrokerAction::Ack, refuse()]);
+    let push = json!({"uri": format!("mqtt://{}/t", broker.addr), "format": "raw", "retained": true});
+    let path = create_output(&gateway, "subA", push).await;
+    for value in 1..=3 {
+        measure(&gateway, &device, value..=value).await;
+        broker.next().await;
+        gateway.wait_for_backlog("Sub1", "subA", 0).await;
+    }
+    assert_eq!(dead_values(&gateway, &path).await, [1, 3]);
+    for (letter, is_retained) in list(&gateway, &path, "").await.iter().zip([false, true]) {
+        let retry = format!("{path}/dead-letters/{}/retry", letter["messageId"].as_str().unwrap());
+        assert_eq!(gateway.call("POST", &retry).await.expect(200).json(), json!({"delivered": true}));
+        assert_eq!(broker.next().await.retain, is_retained, "{letter}");
+    }
+}
+
+#[tokio::test]
 async fn refused_batch_is_split_to_find_the_message() {
     let (gateway, device) = start_gateway("").await;
     let mut endpoint = MockEndpoint::start().await;

@@ -29,7 +29,7 @@ const SITE_CONFIG: &str = "[push]\nallowed_networks = '127.0.0.0/8'\nretry_secon
 const OUTPUTS: &str = "/tidegate/v1/consumers";
 
 /// A gateway with the common site file, and its device `fan`.
-struct Site {
+pub(crate) struct Site {
     gateway: Gateway,
     network: Network,
     fan: Fan,
@@ -41,7 +41,7 @@ struct Site {
 
 impl Site {
     /// Enrols a site, and sets up everything but its output. So the fan's first values precede the link.
-    async fn install(centre: &Gateway, name: &str, builder: GatewayBuilder) -> Self {
+    pub(crate) async fn install(centre: &Gateway, name: &str, builder: GatewayBuilder) -> Self {
         let gateway = builder.config(SITE_CONFIG).start().await;
         let network = Network::start(centre.addr).await;
         let variables = cli(centre, &["site", "enrol", name, "--central", &format!("http://{}", network.addr)]).await;
@@ -55,7 +55,7 @@ impl Site {
     }
 
     /// Applies the whole file, and waits until the centre has the fan.
-    async fn connect(&self, centre: &Gateway, more_variables: &str) {
+    pub(crate) async fn connect(&self, centre: &Gateway, more_variables: &str) {
         self.apply(SITE_FILE, more_variables).await;
         self.wait_for(centre, json!({"values": {"Mode": {"value": "eco"}, "White": {"unit": "%"}}})).await;
         self.wait_for(centre, json!({"descriptions": {"White": {"label": "Light"}}})).await;
@@ -72,7 +72,7 @@ impl Site {
     }
 
     /// Has the fan report, and waits until the site has stored its numbers.
-    async fn report(&mut self, values: Value) {
+    pub(crate) async fn report(&mut self, values: Value) {
         self.publish(values.clone()).await;
         for (name, value) in values.as_object().unwrap().iter().filter(|(_, value)| value.is_number()) {
             wait_for_json(&self.gateway, "/tidegate/v1/devices/fan", "/values", &json!({name: {"value": value}})).await;

@@ -106,7 +106,7 @@ impl Receiver {
         let list = match self {
             Self::Consumer(list) => list,
             Self::Output(output) => {
-                let result = output.send_now(message_id, &frame).await;
+                let result = output.retry(message_id, &frame).await;
                 let is_refused = result.as_ref().is_err_and(|failure| failure.is_message_specific);
                 return (OutputAttempt::new(result), is_refused);
             }

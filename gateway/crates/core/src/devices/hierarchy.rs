@@ -390,6 +390,10 @@ impl SourceDirectory for InventoryIndex {
     fn former_external_id(&self, tenant: &Tenant, source: &str, message_id: Option<u64>) -> Option<String> {
         self.former_addresses.find(tenant, source.parse().ok()?, message_id)
     }
+
+    fn site(&self, tenant: &Tenant, external_id: &str) -> Option<String> {
+        self.site_prefixes.site_of(tenant, external_id).map(str::to_owned)
+    }
 }
 
 impl IndexState {

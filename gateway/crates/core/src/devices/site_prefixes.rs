@@ -43,7 +43,7 @@ impl SitePrefixes {
     }
 
     /// Inputs ask for every message, so an ordinary id takes no lock.
-    fn site_of<'a>(&self, tenant: &Tenant, external_id: &'a str) -> Option<&'a str> {
+    pub(super) fn site_of<'a>(&self, tenant: &Tenant, external_id: &'a str) -> Option<&'a str> {
         let (site, rest) = external_id.split_at(external_id.find(':')?);
         (rest.starts_with(SITE_SEPARATOR) && self.0.read().contains(&(tenant.clone(), site.to_owned()))).then_some(site)
     }

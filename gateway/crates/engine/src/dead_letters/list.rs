@@ -13,6 +13,7 @@ use tidegate_base::message::RecordRef;
 use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
 
 use super::overflow::{DroppedLetter, Overflow, loss_of};
+use super::overtaking::NewestLetters;
 use crate::backlog::{GapKind, ReplayReceiver, TopicKey, TopicRegistry, request_refused_statement};
 use crate::writer::{Change, WriteError, Writer};
 
@@ -152,6 +153,7 @@ struct DeadLetterIndex {
     dropped: u64,
     /// Whether a message has not fitted since the entries last changed.
     is_full: bool,
+    newest: NewestLetters,
 }
 
 struct IndexEntry {
@@ -209,7 +211,7 @@ impl DeadLetterStore {
         let query = sqlx::query_as(self.queries.sizes);
         let rows: Vec<(u64, u64, Option<u64>)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
         let entries = rows.into_iter().map(|(id, bytes, record_id)| (id, IndexEntry::new(bytes, record_id))).collect();
-        let index = Mutex::new(DeadLetterIndex { entries, dropped, is_full: false });
+        let index = Mutex::new(DeadLetterIndex { entries, dropped, ..DeadLetterIndex::default() });
         Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id, topic, consumer) })
     }
 }
@@ -235,6 +237,16 @@ impl DeadLetters {
     /// Records that the receiver has accepted a message.
     pub(crate) fn record_delivery(&self, message_id: u64) {
         self.last_delivered.fetch_max(message_id, Ordering::Relaxed);
+    }
+
+    /// Records which entries a message that the receiver has accepted overtakes.
+    pub(crate) fn record_overtaking(&self, message_id: u64, frame: &[u8]) {
+        self.index.lock().newest.record_acceptance(message_id, frame);
+    }
+
+    /// Whether the receiver may have accepted a later message of the same device and API as this entry.
+    pub(crate) fn is_overtaken(&self, message_id: u64, frame: &[u8]) -> bool {
+        !self.index.lock().newest.contains(message_id, frame)
     }
 
     /// Stores a refused message.
@@ -277,6 +289,12 @@ impl DeadLetters {
             index.entries.remove(&id);
         }
         index.entries.insert(message_id, IndexEntry::new(frame.len() as u64, record.map(|record| record.id)));
+        let DeadLetterIndex { entries, newest, .. } = &mut *index;
+        newest.retain(|id| entries.contains_key(&id));
+        // A later message may have gone ahead of this one, to find out whether the endpoint works.
+        if message_id > last_delivered {
+            newest.add(message_id, frame);
+        }
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 mod consumers;
 mod list;
 mod overflow;
+mod overtaking;
 
 pub use self::consumers::{ConsumerDeadLetters, ConsumerList, RetryFailure, SkipError};
 pub use self::list::{DeadLetter, DeadLetterTotals, DeadLetters, SetAsideError};

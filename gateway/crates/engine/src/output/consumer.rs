@@ -125,18 +125,25 @@ impl Output {
 
     /// Sends a test message, even if the consumer is paused.
     pub async fn send_test(&self, now_ms: i64) -> Result<(), ClientFailure> {
-        self.send_now(0, &test_frame(&self.topic, now_ms)).await
+        self.send_now(0, &test_frame(&self.topic, now_ms), false).await
     }
 
-    /// Sends one stored message outside the order of the topic, even if the consumer is paused.
-    pub async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), ClientFailure> {
+    /// Sends a dead letter again, even if the consumer is paused.
+    pub async fn retry(&self, message_id: u64, stored: &Bytes) -> Result<(), ClientFailure> {
+        self.send_now(message_id, stored, self.dead_letters.is_overtaken(message_id, stored)).await?;
+        self.dead_letters.record_overtaking(message_id, stored);
+        Ok(())
+    }
+
+    /// Sends one stored message outside the order of the topic.
+    async fn send_now(&self, message_id: u64, stored: &Bytes, is_overtaken: bool) -> Result<(), ClientFailure> {
         let (settings, options) = {
             let active = self.active.lock();
             (active.settings.clone(), active.options.clone())
         };
         let options =
             options.ok_or_else(|| ClientFailure::new(ClientFailureKind::Unavailable, "the consumer has stopped"))?;
-        let message = self.render_for(&settings, message_id, stored)?;
+        let message = self.render_for(&settings, message_id, stored, is_overtaken)?;
         let message = message.ok().filter(|message| message.is_test() || options.transport.accepts(message));
         let message =
             message.ok_or_else(|| ClientFailure::message_refused("the format cannot express this message"))?;
@@ -144,10 +151,18 @@ impl Output {
         options.transport.send_alone(message).await
     }
 
-    fn render_for(&self, settings: &OutputSettings, id: u64, stored: &Bytes) -> Result<Rendered, ClientFailure> {
+    fn render_for(
+        &self,
+        settings: &OutputSettings,
+        id: u64,
+        stored: &Bytes,
+        is_overtaken: bool,
+    ) -> Result<Rendered, ClientFailure> {
         let Self { topic, consumer, sources, influx_points, .. } = self;
-        let (target, loop_guard) = (&settings.target, &self.loop_guard.lock().clone());
-        MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard }.render(id, stored)
+        let target = &settings.target;
+        let loop_guard = &self.loop_guard.lock().clone();
+        let renderer = MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard };
+        renderer.render(id, stored, is_overtaken)
     }
 }
 
@@ -167,7 +182,7 @@ impl OutputNotifier for Output {
         stored: &'a Bytes,
     ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, ClientFailure>> {
         let id = message_id(id);
-        let rendered = self.render_for(&self.settings(), id, stored);
+        let rendered = self.render_for(&self.settings(), id, stored, false);
         if let Ok(Err(reason)) = &rendered {
             self.skipped.note_reason(id, *reason);
         }

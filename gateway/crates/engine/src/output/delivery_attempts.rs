@@ -366,13 +366,13 @@ impl OutputSender<'_> {
         backoff: Duration,
         blame: &mut BlameTracker,
     ) -> Duration {
-        let (id, message) = loop {
+        let (stored, message) = loop {
             let Some(id) = blame.choose_probe(&later) else { return Duration::ZERO };
-            if let Some((_, stored)) = self.connection.read(&[id], self.bodies).await.unwrap_or_default().first()
-                && let Ok(Some(message)) = self.notifier.render(id, stored).await
+            if let Some(stored) = self.connection.read(&[id], self.bodies).await.unwrap_or_default().pop()
+                && let Ok(Some(message)) = self.notifier.render(id, &stored.1).await
                 && options.transport.accepts(&message)
             {
-                break (id, message);
+                break (stored, message);
             }
             later.retain(|other| *other != id);
         };
@@ -393,7 +393,10 @@ impl OutputSender<'_> {
                 sleep(backoff).await;
                 continue;
             }
-            blame.record_probe(id, outcome.is_ok());
+            blame.record_probe(stored.0, outcome.is_ok());
+            if outcome.is_ok() {
+                record_overtaking(options, &stored);
+            }
             return outcome.err().and_then(|failure| failure.retry_after).unwrap_or_default();
         }
     }
@@ -443,6 +446,7 @@ impl OutputSender<'_> {
                     self.notifier.record_attempt(&outcome);
                     if outcome.is_ok() {
                         state.blame.record_delivery();
+                        record_overtaking(options, message);
                     }
                     let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == ClientFailureKind::Refused);
                     result = self.settle(options, message, if is_named { 1 } else { stored.len() }, outcome).await;
@@ -529,6 +533,9 @@ impl OutputSender<'_> {
             if outcome.is_ok() {
                 state.size.record_delivered_batch(messages.len(), elapsed);
                 state.blame.record_delivery();
+                for message in &messages {
+                    record_overtaking(options, message);
+                }
             }
             let decisive = if outcome.is_ok() { messages[messages.len() - 1] } else { messages[0] };
             let settled = self.settle(options, decisive, messages.len(), outcome).await;
@@ -652,6 +659,12 @@ fn blame_reason(endpoint: &RemoteEndpoint, failure: &ClientFailure, failures: u3
         );
     }
     format!("this message failed {times}, and again after the endpoint had accepted a later one: {reason}")
+}
+
+fn record_overtaking(options: &DeliveryOptions, (id, stored): &StoredMessage) {
+    if let RefusalPolicy::SetAside(dead_letters) = &options.on_refusal {
+        dead_letters.record_overtaking(message_id(*id), stored);
+    }
 }
 
 fn count_request(outcome: &Result<(), ClientFailure>) {

@@ -42,9 +42,14 @@ pub(super) struct MessageRenderer<'a> {
 
 impl MessageRenderer<'_> {
     /// Skips the message if the format cannot express it, or if it has come round in a loop.
-    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Rendered, ClientFailure> {
+    pub(super) fn render(
+        &self,
+        message_id: u64,
+        stored: &Bytes,
+        is_overtaken: bool,
+    ) -> Result<Rendered, ClientFailure> {
         let OutputTarget { destination, format, .. } = self.target;
-        let mut message = self.with_headers(message_id, stored);
+        let mut message = OutgoingMessage { is_overtaken, ..self.with_headers(message_id, stored) };
         // The target may have been edited since the replay began.
         if message.is_replayed()
             && let Some(reason) = self.target.replay_refusal()
@@ -73,8 +78,19 @@ impl MessageRenderer<'_> {
         if let Some(content_type) = format.content_type().filter(|_| !destination.is_batched()) {
             message.media_type = content_type.to_owned().into();
         }
+        if destination.shares_keys() {
+            message.key = Some(self.shared_key(&message));
+        }
         self.check_size(&message)?;
         Ok(Ok(message))
+    }
+
+    /// Each gateway numbers its own devices, so the tags and the site keep their keys apart.
+    fn shared_key(&self, message: &OutgoingMessage) -> String {
+        let source = message.notification_path().source;
+        let site = self.sources.site(&self.topic.tenant, &self.external_id(message));
+        let parts = self.target.format.tag_values().iter().chain(&site).map(String::as_str).chain([source]);
+        parts.collect::<Vec<_>>().join(":")
     }
 
     /// Applies only the format, so that the loop guard does not see the message. `body` replaces the stored body.

@@ -45,6 +45,10 @@ pub struct OutgoingMessage {
     pub destination: Option<String>,
     /// Whether the payload for a broker or a stream is the body alone, without the metadata around it.
     pub is_raw: bool,
+    /// The key of a Kafka record, if it is not the id of the source.
+    pub key: Option<String>,
+    /// Whether it is a dead letter that a later message of its device may have overtaken.
+    pub is_overtaken: bool,
     /// The transport passes it the bytes that it sends.
     pub trace: LoopTrace,
 }
@@ -84,9 +88,14 @@ impl OutgoingMessage {
         !self.header(REPLAYED_HEADER).is_empty()
     }
 
-    /// Whether the message was set aside, and follows later messages of its device. It must replace no retained value.
+    /// Whether the message was set aside, and follows later messages of its device.
     pub fn is_late(&self) -> bool {
         !self.header(LATE_HEADER).is_empty()
+    }
+
+    /// Whether the message may replace a retained value, because no later one has gone ahead.
+    pub(super) fn may_be_retained(&self) -> bool {
+        !self.is_late() && !self.is_overtaken
     }
 
     fn header(&self, name: &str) -> &str {

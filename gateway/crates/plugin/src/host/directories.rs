@@ -20,6 +20,11 @@ pub trait SourceDirectory: Send + Sync {
         None
     }
 
+    /// The site whose device has this external id, at a central gateway.
+    fn site(&self, _tenant: &Tenant, _external_id: &str) -> Option<String> {
+        None
+    }
+
     /// What the receiver of a queued message knows its device by: the external id, or else `source`.
     fn device_of_message(&self, tenant: &Tenant, source: &str, message_id: Option<u64>) -> String {
         let former = self.former_external_id(tenant, source, message_id);

@@ -81,6 +81,11 @@ pub(super) trait Format: Send + Sync {
         false
     }
 
+    /// The values of the constant tags, in the order of their names. Only keys need them.
+    fn tag_values(&self) -> &[String] {
+        &[]
+    }
+
     /// Whether the output also takes operations from its endpoint, which needs further roles.
     fn is_uplink(&self) -> bool {
         false

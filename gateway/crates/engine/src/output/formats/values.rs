@@ -29,6 +29,7 @@ pub(super) struct ValuesConfig {
 struct ValuesFormat {
     /// As a JSON object.
     tags: Option<String>,
+    tag_values: Vec<String>,
 }
 
 impl FormatConfig for ValuesConfig {
@@ -36,7 +37,8 @@ impl FormatConfig for ValuesConfig {
 
     fn build(self, _target: &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput> {
         let tags = self.tags.validate()?;
-        Ok(Arc::new(ValuesFormat { tags: (!tags.is_empty()).then(|| serde_json::json!(tags).to_string()) }))
+        let json = (!tags.is_empty()).then(|| serde_json::json!(tags).to_string());
+        Ok(Arc::new(ValuesFormat { tags: json, tag_values: tags.into_values().collect() }))
     }
 }
 
@@ -55,6 +57,10 @@ impl Format for ValuesFormat {
             body.insert_str(body.len() - "}".len(), r#","late":true"#);
         }
         Ok(OutgoingMessage { body: body.into(), is_raw: true, ..message })
+    }
+
+    fn tag_values(&self) -> &[String] {
+        &self.tag_values
     }
 
     fn joins_states(&self) -> bool {

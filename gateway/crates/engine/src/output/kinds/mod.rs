@@ -94,6 +94,11 @@ pub(super) trait Destination: Send + Sync {
         false
     }
 
+    /// Whether messages have keys, which must differ from those of other gateways that send here.
+    fn shares_keys(&self) -> bool {
+        false
+    }
+
     /// Whether only a user with access to the data of streams may send here.
     fn needs_stream_role(&self) -> bool {
         false

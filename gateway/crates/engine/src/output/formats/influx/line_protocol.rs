@@ -36,6 +36,7 @@ pub(super) struct LineRenderer<'a> {
     pub(crate) api: &'a str,
     pub(crate) device: &'a str,
     pub(crate) is_replayed: bool,
+    pub(crate) is_overtaken: bool,
 }
 
 impl LineRenderer<'_> {
@@ -64,9 +65,16 @@ impl LineRenderer<'_> {
 
         let mut lines = String::new();
         if let Some(key) = key.filter(|_| api == "alarms") {
-            let status = string_fields(&body, &["status"]);
-            for (time_ms, part) in self.earlier_occurrences(&body, key) {
-                self.write_line(&mut lines, ALARMS, &tags, part, &status, Some(time_ms));
+            if self.has_outdated_status(&body, key) {
+                points.retain_mut(|(_, fields)| {
+                    fields.remove("status");
+                    !fields.is_empty()
+                });
+            } else {
+                let status = string_fields(&body, &["status"]);
+                for (time_ms, part) in self.earlier_occurrences(&body, key) {
+                    self.write_line(&mut lines, ALARMS, &tags, part, &status, Some(time_ms));
+                }
             }
         }
         for (measurement, fields) in &points {
@@ -115,6 +123,13 @@ impl LineRenderer<'_> {
         // A late reading that `window` passes on can have the time of its window's aggregate.
         let key = (!self.points.is_empty()).then(|| key(-self.message_id))?;
         self.points.is_taken(key, self.message_id).then_some(key)
+    }
+
+    /// A retried dead letter must not reopen an alarm that a later message has acknowledged or cleared.
+    fn has_outdated_status(&self, body: &JsonFields<'_>, key: PointKey) -> bool {
+        self.is_overtaken
+            && text(body, "status").is_some_and(|status| status != "CLEARED")
+            && self.points.has_later_message(key, self.message_id)
     }
 
     /// The times and parts of an alarm's other points, if the message may change their status.
@@ -248,12 +263,43 @@ mod tests {
     const TIME: &str = "1970-01-01T00:00:01.500Z";
 
     fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
-        LineRenderer { precision, points: &InfluxPoints::new(1), message_id: 1, api, device, is_replayed: false }
-            .render(body)
+        LineRenderer {
+            precision,
+            points: &InfluxPoints::new(1),
+            message_id: 1,
+            api,
+            device,
+            is_replayed: false,
+            is_overtaken: false,
+        }
+        .render(body)
     }
 
     fn render(body: &Value, api: &str, device: &str) -> String {
         String::from_utf8(render_lines(body.to_string().as_bytes(), api, device, Precision::Milliseconds)).unwrap()
+    }
+
+    #[test]
+    fn retried_alarm_keeps_its_status_unless_a_later_message_has_changed_it() {
+        let points = InfluxPoints::new(1);
+        let render = |message_id, alarm: &str, status: &str, is_overtaken| {
+            let body = json!({"id": alarm, "type": alarm, "time": TIME, "text": "Hot", "status": status});
+            let renderer = LineRenderer {
+                precision: Precision::Seconds,
+                points: &points,
+                message_id,
+                api: "alarms",
+                device: "",
+                is_replayed: false,
+                is_overtaken,
+            };
+            String::from_utf8(renderer.render(body.to_string().as_bytes())).unwrap()
+        };
+        render(1, "7", "ACTIVE", false);
+        render(2, "8", "ACTIVE", false);
+        render(3, "7", "CLEARED", false);
+        assert_eq!(render(1, "7", "ACTIVE", true), format!(r#"{ALARMS},type=7 text="Hot" 1"#));
+        assert!(render(2, "8", "ACTIVE", true).contains(r#"status="ACTIVE""#));
     }
 
     /// Renders messages in order and then again, as after a failure. Returns the lines of each.
@@ -267,6 +313,7 @@ mod tests {
                 api,
                 device: "",
                 is_replayed: false,
+                is_overtaken: false,
             };
             String::from_utf8(renderer.render(body.to_string().as_bytes())).unwrap()
         };

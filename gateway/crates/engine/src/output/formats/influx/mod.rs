@@ -80,6 +80,7 @@ impl Format for InfluxFormat {
             points: context.influx_points,
             message_id: context.message_id.cast_signed(),
             is_replayed: message.is_replayed(),
+            is_overtaken: message.is_overtaken,
             api: message.notification_path().api,
             device: &context.devices.external_id(&message),
         };

@@ -39,6 +39,8 @@ struct Point {
     part: i64,
     /// The message that first wrote the point.
     message_id: i64,
+    /// The newest message that has written it. After a restart, that is unknown, and may be any.
+    last_message_id: i64,
 }
 
 #[derive(Default)]
@@ -52,6 +54,11 @@ struct PointIndex {
 }
 
 impl PointIndex {
+    fn of_owner(&self, key: PointKey) -> impl Iterator<Item = (&PointKey, &Point)> {
+        let at = |time_ms| PointKey { time_ms, ..key };
+        self.points.range(at(i64::MIN)..=at(i64::MAX)).filter(move |(other, _)| other.owner == key.owner)
+    }
+
     fn insert(&mut self, key: PointKey, point: Point) {
         if self.points.insert(key, point).is_none() {
             self.oldest_first.push_back(key);
@@ -81,7 +88,7 @@ impl InfluxPoints {
             sqlx::query_as(sql).bind(output_id.cast_signed()).fetch_all(readers).await?;
         let mut index = PointIndex::default();
         for (seq, series, time_ms, owner, part, message_id) in rows {
-            index.insert(PointKey { series, time_ms, owner }, Point { part, message_id });
+            index.insert(PointKey { series, time_ms, owner }, Point { part, message_id, last_message_id: i64::MAX });
             index.added = seq + 1;
         }
         Ok(Self { output_id, index: Mutex::new(index) })
@@ -90,7 +97,8 @@ impl InfluxPoints {
     /// Returns the part number of a point, and remembers it. `is_late` says that another point came first.
     pub(super) fn assign_part(&self, key: PointKey, message_id: i64, is_late: bool) -> i64 {
         let mut index = self.index.lock();
-        if let Some(point) = index.points.get(&key) {
+        if let Some(point) = index.points.get_mut(&key) {
+            point.last_message_id = point.last_message_id.max(message_id);
             return point.part;
         }
         let part = match index.points.range(key.with_any_owner()).map(|(_, point)| point.part).max() {
@@ -99,7 +107,7 @@ impl InfluxPoints {
             None if is_late => FIRST_PART + message_id,
             None => FIRST_PART,
         };
-        index.insert(key, Point { part, message_id });
+        index.insert(key, Point { part, message_id, last_message_id: message_id });
         index.added += 1;
         index.unsaved = (index.unsaved + 1).min(index.oldest_first.len());
         part
@@ -121,11 +129,14 @@ impl InfluxPoints {
 
     /// The times and part numbers of the points that earlier messages have written for the owner of `key`.
     pub(super) fn earlier_points(&self, key: PointKey, message_id: i64) -> BTreeMap<i64, i64> {
-        let at = |time_ms| PointKey { time_ms, ..key };
         let index = self.index.lock();
-        let of_series = index.points.range(at(i64::MIN)..=at(i64::MAX));
-        let earlier = of_series.filter(|(other, point)| other.owner == key.owner && point.message_id < message_id);
+        let earlier = index.of_owner(key).filter(|(_, point)| point.message_id < message_id);
         earlier.map(|(other, point)| (other.time_ms, point.part)).collect()
+    }
+
+    /// Whether a message after `message_id` has written a point for the owner of `key`.
+    pub(super) fn has_later_message(&self, key: PointKey, message_id: i64) -> bool {
+        self.index.lock().of_owner(key).any(|(_, point)| point.last_message_id > message_id)
     }
 
     /// The statement that stores the points added since the last call. Each one replaces the oldest row.
@@ -137,7 +148,7 @@ impl InfluxPoints {
         }
         let keys = index.oldest_first.range(index.oldest_first.len() - unsaved..);
         let to_row = |(seq, key): (i64, &PointKey)| {
-            let Point { part, message_id } = index.points[key];
+            let Point { part, message_id, .. } = index.points[key];
             serde_json::json!([seq % MAX_POINTS as i64, seq, key.series, key.time_ms, key.owner, part, message_id])
         };
         let rows: serde_json::Value = (index.added - unsaved as i64..).zip(keys).map(to_row).collect();

@@ -94,6 +94,11 @@ impl Destination for KafkaDestination {
         self.config.in_flight.max_in_flight
     }
 
+    fn shares_keys(&self) -> bool {
+        // In a stream, the key is the MQTT topic that clients subscribe to.
+        self.address.retained.is_none()
+    }
+
     fn needs_stream_role(&self) -> bool {
         true
     }

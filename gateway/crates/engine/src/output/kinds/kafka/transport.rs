@@ -38,7 +38,7 @@ pub struct KafkaMessage {
     pub tenant: Tenant,
     /// The output's name, recorded as the publisher in a stream's topic.
     pub publisher: Box<str>,
-    /// The id of the message's source, unescaped.
+    /// Identifies the message's source. It is not escaped.
     pub key: String,
     /// The body of the message.
     pub value: Bytes,
@@ -77,7 +77,7 @@ impl From<KafkaOutputError> for ClientFailure {
     }
 }
 
-/// The destination of a Kafkan output.
+/// The destination of a Kafka output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KafkaAddress {
     pub(super) topic: Arc<str>,
@@ -133,10 +133,10 @@ impl OutputTransport for KafkaTransport {
             topic: self.address.topic.clone(),
             tenant: self.tenant.clone(),
             publisher: self.consumer.clone(),
-            key: outgoing.notification_path().source.to_owned(),
+            key: outgoing.key.clone().unwrap_or_else(|| outgoing.notification_path().source.to_owned()),
             value: outgoing.body.clone(),
             headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            retained: self.address.retained == Some(true) && !outgoing.is_late(),
+            retained: self.address.retained == Some(true) && outgoing.may_be_retained(),
         });
         Box::pin(async move { Ok(receipt.await?) })
     }

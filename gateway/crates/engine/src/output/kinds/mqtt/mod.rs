@@ -173,7 +173,7 @@ impl MqttTransport {
             topic: outgoing.destination.as_deref().unwrap_or(&self.address.topic).into(),
             qos,
             // A test message or a late one must not replace the retained value.
-            retain: self.address.retained && !outgoing.is_test() && !outgoing.is_late(),
+            retain: self.address.retained && !outgoing.is_test() && outgoing.may_be_retained(),
             properties,
             payload,
             ..RemoteMessage::default()

@@ -132,7 +132,7 @@ impl OutputTransport for StreamTransport {
             publisher: self.consumer.clone(),
             topic: outgoing.destination.clone().unwrap_or_else(|| self.address.topic.to_string()),
             payload: encode_payload(&outgoing, text_headers(&self.headers)).into(),
-            retained: self.address.retained && !outgoing.is_late(),
+            retained: self.address.retained && outgoing.may_be_retained(),
             may_be_dropped: self.address.qos == 0,
         };
         outgoing.trace.record(&message.payload);
