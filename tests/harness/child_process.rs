@@ -35,7 +35,9 @@ impl ChildProcess {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TIDEGATE_")) {
             command.env_remove(name);
         }
+        // A site takes the machine's time zone.
         let child = command
+            .env("TZ", "UTC")
             .envs(env.iter().map(|(name, value)| (name, value)))
             .current_dir(directory)
             .stdin(Stdio::null())

@@ -2,6 +2,7 @@
 
 mod queues;
 mod rules;
+mod time_zone;
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;

@@ -11,6 +11,14 @@ const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 export const loadSiteSettings = (/** @type {AbortSignal} */ signal) => get(SETTINGS, {}, signal);
 
+/**
+ * The zone that applies, unless that is UTC only because nobody has chosen another.
+ * @param {{timeZone?: string, defaultTimeZone?: string}} settings
+ */
+function localZone({ timeZone, defaultTimeZone }) {
+  return timeZone ?? (defaultTimeZone === "UTC" ? undefined : defaultTimeZone);
+}
+
 /** @param {object} change */
 export async function saveSiteSettings(change) {
   return request("PUT", SETTINGS, { json: { ...(await get(SETTINGS)), ...change } });
@@ -18,7 +26,8 @@ export async function saveSiteSettings(change) {
 
 /** @param {(settings: any) => unknown} onSaved */
 export async function openSiteSettings(onSaved) {
-  const { timeZone = BROWSER_ZONE, latitude, longitude } = await get(SETTINGS);
+  const settings = await get(SETTINGS);
+  const { timeZone = localZone(settings) ?? BROWSER_ZONE, latitude, longitude } = settings;
   const zones = [...new Set([timeZone, "UTC", ...Intl.supportedValuesOf("timeZone")])].sort();
   const degrees = (/** @type {number} */ max) => ({ type: "number", step: "any", min: -max, max });
   const toNumber = (/** @type {string} */ text) => (text === "" ? undefined : Number(text));
@@ -42,12 +51,14 @@ export async function siteBar(signal) {
   const element = h("div");
 
   /** @param {any} settings */
-  function show({ timeZone, latitude, longitude }) {
+  function show(settings) {
+    const { latitude, longitude } = settings;
+    const timeZone = localZone(settings);
     const sun = latitude === undefined ? "Sunrise and sunset need a location." : `Location: ${latitude}, ${longitude}.`;
     fill(element, notice(timeZone ? "neutral" : "info",
       h("p", null, timeZone ? `Rules use the time zone ${timeZone}. ${sun}` : "Without a time zone, rules use UTC."),
       canChange(RULES) && row(
-        !timeZone &&
+        !settings.timeZone && timeZone !== BROWSER_ZONE &&
           button(`Use ${BROWSER_ZONE}`, () => saveSiteSettings({ timeZone: BROWSER_ZONE }).then(show), { small: true }),
         button("Time zone and location", () => openSiteSettings(show), { small: true }))));
   }

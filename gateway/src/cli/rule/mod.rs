@@ -121,7 +121,7 @@ fn rule_path(name: &str) -> String {
 
 async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {
     let site: SiteTimeZone = decode(&client.get(SITE_SETTINGS_PATH).await?)?;
-    Ok(LocalTimes::new(site.time_zone.as_deref()))
+    Ok(LocalTimes::new(site.name()))
 }
 
 async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ use crate::api::rules::validation::{check_location, parse_settings};
 const KIND: ItemKind = ItemKind::Site;
 
 /// Returns the calendar that rules will run with, or `None` if the table is invalid. The settings are not pruned while
-/// there are rules, because that would move their times to UTC.
+/// there are rules, because that would move their times to another zone.
 pub(super) fn plan_and_prune(
     planner: &mut Planner<'_>,
     item: Option<SiteFileItem>,
@@ -29,25 +29,24 @@ pub(super) fn plan_and_prune(
         if !current.is_empty()
             && let Some(change) = planner.prune(KIND, SETTINGS_NAME, has_rules)
         {
-            planner.add_to_control(change).site = Some(SiteSettings::default());
+            planner.add_to_control(change).site = Some(SiteSettings::initial());
         }
         return Ok(Some(app.rules.calendar(tenant)));
     };
-    let parsed = parse_settings(&to_text(&fields));
+    let stored = app.rules.site_settings(tenant);
+    let parsed = parse_settings(&to_text(&fields), &stored);
     let Ok((settings, calendar)) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)) else {
         return Ok(None);
     };
     app.rules.check_calendar_rights(user, &calendar)?;
-    let stored = app.rules.site_settings(tenant);
     if let Some((old, new)) = stored.name.as_ref().zip(settings.name.as_ref()).filter(|(old, new)| old != new) {
         let warning = format!("renames this gateway from '{old}' to '{new}'; check that the variables are its own");
         planner.warnings.add(&path.join("name"), warning);
     }
-    let settings = settings.replacing(&stored);
     if let Err(error) = check_location(&calendar, kept_rules.iter().copied()) {
         planner.errors.add_invalid(&path, error);
     }
-    if let Some(change) = planner.compare(KIND, SETTINGS_NAME, Some(&current), &into_fields(json!(settings))) {
+    if let Some(change) = planner.compare(KIND, SETTINGS_NAME, Some(&current), &to_fields(settings.clone())) {
         planner.add_to_control(change).site = Some(settings);
     }
     Ok(Some(calendar))
@@ -59,6 +58,9 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)>
 }
 
 fn current_fields(app: &AdminState, tenant: &Tenant) -> Fields {
-    let settings = app.rules.site_settings(tenant);
-    into_fields(json!(settings))
+    to_fields(app.rules.site_settings(tenant))
+}
+
+fn to_fields(settings: SiteSettings) -> Fields {
+    into_fields(json!(settings.without_machine_zone()))
 }

@@ -1,7 +1,11 @@
-//! Finds time zones by their IANA names.
+//! Finds time zones by their IANA names, and that of the machine.
 //!
 //! The system's database comes first, because the system's updates keep it current. The copy in the binary covers
 //! systems that have none, or that lack older names such as `Asia/Calcutta`, which browsers still report.
+
+use std::path::Path;
+use std::sync::LazyLock;
+use std::{env, fs};
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
@@ -23,6 +27,28 @@ pub fn find(name: &str) -> Result<TimeZone, String> {
     }
 }
 
+/// The zone that the machine had when it was first asked for. UTC if that zone has no IANA name, which a site needs to
+/// store and report it. `jiff` finds no name where `/etc/localtime` is a copy, as in many containers.
+pub fn of_machine() -> &'static TimeZone {
+    static ZONE: LazyLock<TimeZone> = LazyLock::new(|| detect(env::var("TZ").ok(), Path::new("/etc")));
+    &ZONE
+}
+
+fn detect(variable: Option<String>, etc: &Path) -> TimeZone {
+    let follow_link = |path: &Path| Some(fs::read_link(path).ok()?.to_str()?.to_owned());
+    let setting = variable
+        .map(|value| value.trim_start_matches(':').to_owned())
+        .map(|value| if value.starts_with('/') { follow_link(Path::new(&value)).unwrap_or(value) } else { value })
+        .or_else(|| follow_link(&etc.join("localtime")))
+        .or_else(|| fs::read_to_string(etc.join("timezone")).ok())
+        .unwrap_or_default();
+    let name = setting.trim().rsplit("zoneinfo/").next().unwrap_or_default().trim_start_matches("posix/");
+    match name.trim_start_matches("Etc/") {
+        "" | "UTC" | "UCT" | "GMT" | "Universal" | "Zulu" => TimeZone::UTC,
+        _ => find(name).unwrap_or(TimeZone::UTC),
+    }
+}
+
 fn most_similar(name: &str) -> Option<String> {
     let database = TimeZoneDatabase::bundled();
     let candidates = database.available().map(|known| {
@@ -37,6 +63,25 @@ fn most_similar(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_machines_zone_comes_from_the_variable_or_else_from_its_files() -> std::io::Result<()> {
+        let etc = tempfile::tempdir()?;
+        let name_with =
+            |variable: Option<&str>| detect(variable.map(str::to_owned), etc.path()).iana_name().map(str::to_owned);
+        assert_eq!(name_with(None).as_deref(), Some("UTC"));
+        fs::write(etc.path().join("timezone"), "Europe/Oslo\n")?;
+        assert_eq!(name_with(None).as_deref(), Some("Europe/Oslo"));
+        std::os::unix::fs::symlink("../usr/share/zoneinfo/America/Lima", etc.path().join("localtime"))?;
+        assert_eq!(name_with(None).as_deref(), Some("America/Lima"));
+        let link = format!(":{}/localtime", etc.path().display());
+        for (variable, name) in
+            [("Asia/Tokyo", "Asia/Tokyo"), (&*link, "America/Lima"), ("Etc/UTC", "UTC"), ("", "UTC"), ("JST-9", "UTC")]
+        {
+            assert_eq!(name_with(Some(variable)).as_deref(), Some(name), "{variable}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn an_unknown_zone_gets_a_suggestion() {

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::time_zones;
 
-use super::settings::SiteSettings;
+use super::settings::{SiteSettings, UTC};
 use super::sun::{Location, SunEvent};
 
 const NOON: Time = jiff::civil::time(12, 0, 0, 0);
@@ -24,8 +24,11 @@ impl Calendar {
         if settings.name.as_deref().is_some_and(|name| name.trim() != name || name.contains(char::is_control)) {
             return Err(InvalidInput::new("name", "must have no control characters, and no spaces at its ends"));
         }
-        let zone = settings.time_zone.as_deref().map(time_zones::find).transpose();
-        let zone = zone.map_err(|reason| InvalidInput::new("timeZone", reason))?;
+        let find = |field: &str, name: Option<&str>| {
+            name.map(time_zones::find).transpose().map_err(|reason| InvalidInput::new(field, reason))
+        };
+        let default_zone = find("defaultTimeZone", settings.default_time_zone.as_deref().filter(|name| *name != UTC))?;
+        let zone = find("timeZone", settings.time_zone.as_deref())?.or(default_zone);
         let location = match (settings.latitude, settings.longitude) {
             (None, None) => None,
             (latitude, longitude) => Some(Location {
@@ -36,18 +39,18 @@ impl Calendar {
         Ok(Self { zone, location })
     }
 
-    /// UTC if the site has set none.
+    /// UTC if the settings name none.
     pub fn zone(&self) -> &TimeZone {
-        static UTC: TimeZone = TimeZone::UTC;
-        self.zone.as_ref().unwrap_or(&UTC)
+        static FALLBACK: TimeZone = TimeZone::UTC;
+        self.zone.as_ref().unwrap_or(&FALLBACK)
     }
 
     /// The IANA name of the zone.
     pub fn zone_name(&self) -> &str {
-        self.zone().iana_name().unwrap_or("UTC")
+        self.zone().iana_name().unwrap_or(UTC)
     }
 
-    /// Whether the user has chosen the zone.
+    /// False if the zone is UTC only because nobody has chosen another, for the site or for its machine.
     pub fn has_zone(&self) -> bool {
         self.zone.is_some()
     }

@@ -12,8 +12,9 @@ use tidegate_store::{Statement, Value};
 
 use crate::App;
 
-const SELECT_TIME_ZONE: &str =
-    "SELECT settings ->> 'timeZone' FROM rule_site WHERE tenant = ? AND json_valid(settings)";
+pub(super) const UTC: &str = "UTC";
+const SELECT_TIME_ZONE: &str = "SELECT coalesce(settings ->> 'timeZone', settings ->> 'defaultTimeZone', 'UTC')
+    FROM rule_site WHERE tenant = ? AND json_valid(settings)";
 
 /// Where the gateway is, which rules need for local times, sunrise and sunset, and whether it raises alarms by itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -24,9 +25,13 @@ pub struct SiteSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 80))]
     pub name: Option<String>,
-    /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
+    /// The IANA name of the time zone, such as `Europe/Berlin`. The default is `defaultTimeZone`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
+    /// The zone that applies without `timeZone`. Each start sets it to the machine's, unless that would move the local
+    /// times of a rule. At first `UTC`. Without this field, the setting stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_time_zone: Option<String>,
     /// Degrees north, from -90 to 90.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latitude: Option<f64>,
@@ -40,11 +45,38 @@ pub struct SiteSettings {
 }
 
 impl SiteSettings {
-    /// Takes `problemAlarms` from `current` if it is not set, so that a client or a site file that only knows the time
-    /// zone does not silence a phone.
+    /// Those of a tenant that has stored none.
+    pub fn initial() -> Self {
+        Self { default_time_zone: machine_zone_name(), ..Self::default() }
+    }
+
+    /// The settings after a start. `has_local_times` says whether a rule depends on the zone. Such a site keeps its zone,
+    /// also after an upgrade from a version whose default was UTC, and after a restore on another machine.
+    #[must_use]
+    pub fn after_start(self, has_local_times: bool) -> Self {
+        let machine = machine_zone_name();
+        let default_time_zone = if has_local_times && self.time_zone.is_none() {
+            // Written out, UTC reaches an export.
+            self.default_time_zone.or(machine.map(|_| UTC.to_owned()))
+        } else {
+            machine
+        };
+        Self { default_time_zone, ..self }
+    }
+
+    /// Leaves out a default zone that is the machine's, because nobody has chosen it.
+    #[must_use]
+    pub fn without_machine_zone(self) -> Self {
+        let machine = machine_zone_name();
+        Self { default_time_zone: self.default_time_zone.filter(|name| Some(name) != machine.as_ref()), ..self }
+    }
+
+    /// Takes `problemAlarms` and `defaultTimeZone` from `current` if they are not set, so that a client or a site file
+    /// that does not know them neither silences a phone nor moves a schedule.
     #[must_use]
     pub fn replacing(self, current: &Self) -> Self {
-        Self { problem_alarms: self.problem_alarms.or(current.problem_alarms), ..self }
+        let default_time_zone = self.default_time_zone.or_else(|| current.default_time_zone.clone());
+        Self { problem_alarms: self.problem_alarms.or(current.problem_alarms), default_time_zone, ..self }
     }
 
     /// Stores the settings. It does nothing if the tenant has just been removed.
@@ -60,18 +92,24 @@ impl SiteSettings {
     }
 }
 
-/// The time zone of the tenant's site, or else UTC.
+/// The time zone of the tenant's site.
 pub async fn time_zone(app: &App, tenant: &Tenant) -> sqlx::Result<TimeZone> {
     let query = sqlx::query_scalar::<_, Option<String>>(SELECT_TIME_ZONE).bind(tenant.as_str());
-    Ok(find_or_utc(query.fetch_optional(&app.store).await?.flatten()))
+    Ok(find_stored(query.fetch_optional(&app.store).await?.flatten()))
 }
 
 /// Like [`time_zone`], within a blocking read.
 pub(crate) fn read_time_zone(connection: &Connection, tenant: &str) -> rusqlite::Result<TimeZone> {
     let name = connection.prepare_cached(SELECT_TIME_ZONE)?.query_row([tenant], |row| row.get::<_, Option<String>>(0));
-    Ok(find_or_utc(name.optional()?.flatten()))
+    Ok(find_stored(name.optional()?.flatten()))
 }
 
-fn find_or_utc(name: Option<String>) -> TimeZone {
-    name.and_then(|name| time_zones::find(&name).ok()).unwrap_or(TimeZone::UTC)
+/// `name` is `None` for a tenant that has stored no settings.
+fn find_stored(name: Option<String>) -> TimeZone {
+    name.map_or_else(|| time_zones::of_machine().clone(), |name| time_zones::find(&name).unwrap_or(TimeZone::UTC))
+}
+
+/// `None` for UTC.
+fn machine_zone_name() -> Option<String> {
+    time_zones::of_machine().iana_name().filter(|name| *name != UTC).map(str::to_owned)
 }

@@ -64,11 +64,17 @@ impl Rules {
         let sites: Vec<(Option<u64>, String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
         for (stored_id, tenant, settings) in sites {
             let tenant = Tenant::from(tenant.as_str());
-            let set = RuleSet::load(&app.store, &tenant, &settings).await?;
+            let mut set = RuleSet::load(&app.store, &tenant, &settings).await?;
+            let has_new_zone = set.follow_machine_zone();
             let site_id = match stored_id {
                 Some(site_id) => site_id,
-                None => create_site(app, &tenant).await?,
+                None => create_site(app, &tenant, &set).await?,
             };
+            if has_new_zone
+                && let Err(error) = app.writer.commit_bookkeeping(vec![set.settings.statement(&tenant, site_id)]).await
+            {
+                tracing::warn!(%error, %tenant, "cannot store the site's time zone; the next start tries again");
+            }
             rules.add_tenant(&tenant, site_id, set);
         }
         let observer = Arc::downgrade(&rules);
@@ -159,12 +165,15 @@ impl Rules {
         }
         match self.of_tenant(tenant) {
             Some(rules) => Ok(rules),
-            None => Ok(self.add_tenant(tenant, create_site(app, tenant).await?, RuleSet::default())),
+            None => {
+                let set = RuleSet::initial();
+                Ok(self.add_tenant(tenant, create_site(app, tenant, &set).await?, set))
+            }
         }
     }
 
     fn committed(&self, tenant: &Tenant) -> Arc<RuleSet> {
-        self.of_tenant(tenant).map(|rules| rules.committed()).unwrap_or_default()
+        self.of_tenant(tenant).map_or_else(|| Arc::new(RuleSet::initial()), |rules| rules.committed())
     }
 
     /// The number of rules of all tenants.
@@ -220,7 +229,7 @@ impl Rules {
         self.committed(tenant).definitions.get(name)?.rule.clone().ok()
     }
 
-    /// The tenant's time zone and location, as the user wrote them.
+    /// The tenant's time zone and location, as they are stored.
     pub fn site_settings(&self, tenant: &Tenant) -> SiteSettings {
         self.committed(tenant).settings.clone()
     }
@@ -298,9 +307,9 @@ impl Rules {
     }
 }
 
-/// Stores a site with default settings, and returns its id.
-async fn create_site(app: &App, tenant: &Tenant) -> Result<u64, WriteError> {
+/// Stores a new site with the settings of `set`, and returns its id.
+async fn create_site(app: &App, tenant: &Tenant, set: &RuleSet) -> Result<u64, WriteError> {
     let site_id = app.ids.allocate(1, &app.writer).await?;
-    app.writer.commit_bookkeeping(vec![SiteSettings::default().statement(tenant, site_id)]).await?;
+    app.writer.commit_bookkeeping(vec![set.settings.statement(tenant, site_id)]).await?;
     Ok(site_id)
 }

@@ -50,6 +50,25 @@ pub(super) struct RuleSet {
 }
 
 impl RuleSet {
+    /// That of a tenant that has stored neither rules nor settings.
+    pub(super) fn initial() -> Self {
+        let settings = SiteSettings::initial();
+        Self { calendar: Calendar::new(&settings).unwrap_or_default(), settings, ..Self::default() }
+    }
+
+    /// Takes the machine's time zone as the default, unless that could move a rule's times. Returns whether the settings
+    /// have changed.
+    pub(super) fn follow_machine_zone(&mut self) -> bool {
+        // A plugin can read the zone.
+        let has_local_times = self.definitions.values().any(|definition| {
+            definition.spec.plugin.is_some() || definition.rule.as_ref().ok().is_none_or(|rule| rule.uses_local_time())
+        });
+        let settings = self.settings.clone().after_start(has_local_times);
+        let Ok(calendar) = Calendar::new(&settings) else { return false };
+        self.calendar = calendar;
+        std::mem::replace(&mut self.settings, settings) != self.settings
+    }
+
     /// Reads a tenant's rules. An unusable row does not keep the others, or the gateway, from starting.
     pub(super) async fn load(store: &SqlitePool, tenant: &Tenant, settings: &str) -> sqlx::Result<Self> {
         let mut set = Self::default();

@@ -173,7 +173,7 @@ async fn prepare(
 
 async fn read(client: &GatewayClient, file: &CsvFile<'_>, series: &[usize], path: &Path) -> anyhow::Result<CsvTable> {
     let site: SiteTimeZone = decode(&client.get(SITE_SETTINGS_PATH).await?)?;
-    let zone_name = site.time_zone.as_deref();
+    let zone_name = site.name();
     let zone = time_zones::find(zone_name.unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
     let selection = Selection {
         series,

@@ -81,8 +81,16 @@ enum PutRuleResponse {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteTimeZone {
-    /// The IANA name, if one is set.
-    pub time_zone: Option<String>,
+    time_zone: Option<String>,
+    default_time_zone: Option<String>,
+}
+
+impl SiteTimeZone {
+    /// The IANA name of the zone that applies. `None` stands for UTC.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.time_zone.as_deref().or(self.default_time_zone.as_deref())
+    }
 }
 
 impl RuleResponse {
@@ -288,10 +296,10 @@ fn describe_put_settings() -> Operation {
 
 async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
+    let text = read_object(&app, request, &[]).await?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    let (settings, calendar) = parse_settings(&text, &app.rules.site_settings(tenant))?;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
-    let settings = settings.replacing(&app.rules.site_settings(tenant));
     app.rules.edit(&caller.principal, RuleEdit { settings: Some(settings.clone()), ..RuleEdit::default() }).await?;
     Ok(ok(&settings))
 }

@@ -205,7 +205,11 @@ async fn prepare(
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     check_fields(&fields, app.config.limits.body_bytes)?;
     let calendar = match fields.get("site") {
-        Some(raw) => parse_settings(raw).map_err(|error| DocumentError::invalid(error.within("site")))?.1,
+        Some(raw) => {
+            parse_settings(raw, &app.rules.site_settings(tenant))
+                .map_err(|error| DocumentError::invalid(error.within("site")))?
+                .1
+        }
         None => app.rules.calendar(tenant),
     };
     let mut rule = find_rule(app, tenant, &fields)?;

@@ -36,8 +36,9 @@ pub(crate) fn parse_rule(name: &str, text: &str) -> Result<(RuleSpec, Rule), Inv
     Ok((spec, rule))
 }
 
-pub(crate) fn parse_settings(text: &str) -> Result<(SiteSettings, Calendar), InvalidInput> {
-    let settings = spec::parse(text)?;
+/// Parses settings that replace `stored`.
+pub(crate) fn parse_settings(text: &str, stored: &SiteSettings) -> Result<(SiteSettings, Calendar), InvalidInput> {
+    let settings = spec::parse::<SiteSettings>(text)?.replacing(stored);
     let calendar = Calendar::new(&settings)?;
     Ok((settings, calendar))
 }
