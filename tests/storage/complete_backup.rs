@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use age::secrecy::ExposeSecret as _;
 use serde_json::json;
 
-use crate::harness::{Gateway, eventually, loopback, measurement_subscription};
+use crate::harness::{Gateway, PASSWORD, eventually, loopback, measurement_subscription};
 
 const SITE: &str = r#"
 plugins.pass.file = "pass.js"
@@ -211,4 +211,62 @@ async fn gateways_restored_from_one_backup_do_not_delete_each_others_backups() {
         eventually("the first backup of a new series", async || has_backup(&gateway).await).await;
         assert_eq!(files_in(directory.path()).len(), expected_count);
     }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn the_setup_is_copied_daily_by_default_and_can_be_restored() {
+    const STREAM: &str = "/tidegate/v1/streams/weather";
+    let mut clock = crate::rules::StoppedClock::at("2027-07-01T12:00:00Z");
+    let mut gateway = clock.gateway().config("[backup]\nkeep = 1").start().await;
+    let status = succeed(&gateway, &["status"]);
+    assert!(status.contains("history has no daily backup; set backup.directory"), "{status}");
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.consumer("Sub1", "reader").await.close().await;
+    gateway.measure(&device, "t", 1).await;
+    let event = json!({"source": {"id": device}, "type": "door", "text": "Open", "time": "2027-07-01T12:00:00Z"});
+    gateway.post("/event/events", &event).await.expect(201);
+    gateway.put(STREAM, &json!({})).await.expect(201);
+    gateway.post(&format!("{STREAM}/records"), &json!({"key": "k", "payload": "1"})).await.expect(201);
+    for (hours, number) in [(1, "-00001-"), (24, "-00002-")] {
+        clock.advance(hours * 3_600_000);
+        eventually("the copy", async || gateway.wait_for_status("backup", "ok").await.find(number)).await;
+    }
+    let directory = gateway.data_dir().join("backups");
+    let [file] = &files_in(&directory)[..] else { panic!("{:?}", files_in(&directory)) };
+    assert_eq!([&directory, file].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777), [0o700, 0o600]);
+
+    gateway.kill9();
+    let file = file.to_str().unwrap();
+    succeed(&gateway, &["check", file]);
+    succeed(&gateway, &["restore", file, "--data", "data", "--force"]);
+    gateway.start_process().await;
+    assert_eq!(measurement_count(&gateway).await, 0);
+    assert_eq!(gateway.get("/event/events").await.expect(200).json()["events"], json!([]));
+    gateway.post(&format!("{STREAM}/records"), &json!({"key": "k", "payload": "2"})).await.expect(201);
+    let mut consumer = gateway.consumer("Sub1", "reader").await;
+    gateway.measure(&device, "t", 2).await;
+    assert_eq!(consumer.drain().await.len(), 1, "the subscription is back, without its waiting message");
+}
+
+#[tokio::test]
+async fn a_restore_revives_no_deleted_user_or_revoked_key() {
+    let mut gateway = Gateway::start().await;
+    for name in ["ann", "bob"] {
+        gateway.add_user("edge", name, "ROLE_INVENTORY_READ").await;
+    }
+    succeed(&gateway, &["site", "create", "north"]);
+    succeed(&gateway, &["backup", "--complete", "box.tar"]);
+    gateway.delete("/user/edge/users/bob").await.expect(204);
+    succeed(&gateway, &["site", "revoke", "north"]);
+    gateway.kill9();
+
+    let output = succeed(&gateway, &["restore", "box.tar", "--data", "data", "--force"]);
+    assert!(output.contains("stay deleted: edge/bob.") && output.contains("stay revoked: north."), "{output}");
+    gateway.start_process().await;
+    for (name, status) in [("ann", 200), ("bob", 401)] {
+        gateway.get("/inventory/managedObjects").user(name, PASSWORD).await.expect(status);
+    }
+    assert_eq!(gateway.get("/tidegate/v1/sites/north").await.expect(200).json()["state"], "revoked");
 }

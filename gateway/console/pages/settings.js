@@ -4,7 +4,7 @@ import { get, path, request, send } from "../lib/api.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { fill, h } from "../lib/dom.js";
 import { field, form, input } from "../lib/form.js";
-import { bytes, count, dateTime } from "../lib/format.js";
+import { bytes, capitalize, count, dateTime } from "../lib/format.js";
 import { DESTINATIONS, RULES, canChange } from "../lib/resources.js";
 import { retentionFacts } from "../lib/retention.js";
 import { table } from "../lib/table.js";
@@ -16,6 +16,7 @@ import { siteBar } from "./rules/site.js";
 const RETENTION = "/tidegate/v1/retention";
 /** The gateway copies the whole database before it answers, which is slow on an SD card. */
 const BACKUP_TIMEOUT_MS = 3_600_000;
+const NOTICE = "notice: ";
 
 async function downloadBackup() {
   const response = await send("POST", "/tidegate/v1/backup", { timeoutMs: BACKUP_TIMEOUT_MS });
@@ -83,9 +84,9 @@ async function destinationsCard({ signal, reload }) {
 /** @param {StatusPart[]} parts */
 function backupCard(parts) {
   const daily = parts.find(({ part }) => part === "backup");
+  const tone = daily?.about.startsWith(NOTICE) ? "warning" : "good";
   return card({ title: "Backup" },
-    daily ? notice(daily.state === "ok" ? "good" : "bad", `Daily backup: ${daily.about}`)
-      : muted("There are no daily backups. To get them, set ", code("backup.directory"), " in the configuration file."),
+    daily && notice(daily.state === "ok" ? tone : "bad", capitalize(daily.about.replace(NOTICE, ""))),
     muted("The download is a copy of the database, with all data, users and secrets. To include the keys and the ",
       "configuration, run ", code("tidegate backup --complete FILE"), "."),
     row(button("Download a backup", downloadBackup, { icon: "download" })));

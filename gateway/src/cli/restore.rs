@@ -91,7 +91,7 @@ fn describe_upgrade_copy(file: &Path) -> Option<String> {
     let written = file.metadata().and_then(|metadata| metadata.modified()).ok()?;
     let written_ms = Timestamp::try_from(written).ok()?.as_millisecond();
     Some(format!(
-        "Readings, rules, users and passwords are now as they were when the copy was made. The file is dated {}.",
+        "Readings, rules and passwords are now as they were when the copy was made. The file is dated {}.",
         timestamps::format_ms(written_ms)
     ))
 }
@@ -121,7 +121,7 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
         config_dir: args.config_dir.as_deref(),
         identity: args.identity.as_deref(),
     };
-    let staged = StagedRestore::stage(ByteProgress::new(input, "read"), &options).await?;
+    let mut staged = StagedRestore::stage(ByteProgress::new(input, "read"), &options).await?;
     let replaced = staged.replaced_files()?;
     let mut names: Vec<_> = replaced.iter().take(MAX_LISTED_FILES).map(|file| file.display().to_string()).collect();
     if replaced.len() > MAX_LISTED_FILES {
@@ -133,6 +133,7 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
         names.join(", ")
     );
     staged.skip_used_ids(Timestamp::now().as_millisecond()).await?;
+    staged.apply_revocations()?;
     Ok(staged)
 }
 

@@ -4,6 +4,8 @@
 //! directory. A restore or a recovery starts a new series, so that it never rotates out the backups with the data that it
 //! lacks. The number orders the files, because the date may be wrong.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Seek as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -21,6 +23,8 @@ use crate::{Contents, Recipient};
 const FLUSH_INTERVAL_BYTES: usize = 4 << 20;
 /// Covers the headers of the archive, and what encryption adds besides its share of the size.
 const OVERHEAD_BYTES: u64 = 2 << 20;
+/// The last backup before a restore or a recovery may have what that has lost.
+const MAX_EARLIER_SERIES: usize = 2;
 
 /// The backups of one gateway in a directory. All methods block.
 pub struct BackupDirectory {
@@ -46,12 +50,16 @@ impl BackupDirectory {
 
     /// The numbers and paths of the series, oldest first.
     fn list(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        self.list_series(&self.prefix)
+    }
+
+    fn list_series(&self, prefix: &str) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut backups = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_archive = name.strip_suffix(".age").unwrap_or(&name).strip_suffix(".tar").is_some();
-            let number = name.strip_prefix(&self.prefix).and_then(|rest| rest.split_once('-')?.0.parse::<u32>().ok());
+            let number = name.strip_prefix(prefix).and_then(|rest| rest.split_once('-')?.0.parse::<u32>().ok());
             if let Some(number) = number.filter(|_| is_archive) {
                 backups.push((number.into(), entry.path()));
             }
@@ -128,6 +136,45 @@ impl BackupDirectory {
     pub fn rotate(&self, keep: usize) -> io::Result<()> {
         self.list()?.into_iter().rev().skip(keep).try_for_each(|(_, path)| fs::remove_file(path))
     }
+
+    /// Bounds a directory that no other gateway uses. It keeps the newest backup, and then, while they fit into
+    /// `max_bytes`, the last backups of a few earlier series, and up to `keep` of this one. It deletes all other files of
+    /// earlier series.
+    pub fn rotate_all(&self, keep: usize, max_bytes: u64) -> io::Result<()> {
+        self.rotate(keep)?;
+        let mut earlier_prefixes = BTreeSet::new();
+        let mut obsolete = BTreeSet::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let prefix = name.get(..self.prefix.len()).filter(|it| it.starts_with("tidegate-") && it.ends_with('-'));
+            if let Some(prefix) = prefix.filter(|prefix| *prefix != self.prefix) {
+                earlier_prefixes.insert(prefix.to_owned());
+                obsolete.insert(entry.path());
+            }
+        }
+        let mut last_of_earlier = Vec::new();
+        for prefix in earlier_prefixes {
+            if let Some((_, path)) = self.list_series(&prefix)?.pop() {
+                last_of_earlier.push((Reverse(path.metadata()?.modified()?), path));
+            }
+        }
+        last_of_earlier.sort_unstable();
+        let last_of_earlier = last_of_earlier.into_iter().take(MAX_EARLIER_SERIES).map(|(_, path)| path);
+        let mut own = self.list()?.into_iter().rev().map(|(_, path)| path);
+        let mut bytes = own.next().map_or(Ok(0), |newest| newest.metadata().map(|file| file.len()))?;
+        for path in last_of_earlier.chain(own) {
+            bytes += path.metadata()?.len();
+            if bytes <= max_bytes {
+                obsolete.remove(&path);
+            } else {
+                obsolete.insert(path);
+            }
+        }
+        obsolete
+            .iter()
+            .try_for_each(|path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) })
+    }
 }
 
 /// Returns the size of the file.
@@ -164,5 +211,34 @@ impl Write for FlushingFile<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    #[test]
+    fn a_directory_of_its_own_is_bounded_and_keeps_what_preceded_a_restore() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = |series: u32, number: u32| format!("tidegate-{series:08x}-{number:05}-2027-01-04.tar");
+        for (age, (series, number)) in (0..).zip([(1, 3), (1, 2), (1, 1), (9, 2), (9, 1), (5, 1), (7, 1)]) {
+            let file = File::create(dir.path().join(name(series, number))).unwrap();
+            file.set_len(10).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(100 - age)).unwrap();
+        }
+        fs::create_dir(dir.path().join("tidegate-00000009-staging")).unwrap();
+        fs::write(dir.path().join("notes.txt"), "").unwrap();
+        for (max_bytes, kept) in
+            [(100, &[(1, 2), (1, 3), (5, 1), (9, 2)][..]), (25, &[(1, 3), (9, 2)][..]), (5, &[(1, 3)][..])]
+        {
+            BackupDirectory::new(dir.path(), 1).rotate_all(2, max_bytes).unwrap();
+            let names = fs::read_dir(dir.path()).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+            let expected = kept.iter().map(|(series, number)| name(*series, *number)).chain(["notes.txt".to_owned()]);
+            assert_eq!(names.collect::<BTreeSet<_>>(), expected.collect::<BTreeSet<_>>());
+        }
     }
 }

@@ -17,7 +17,7 @@ use tidegate_base::process::data_dir::{
 };
 use tidegate_base::process::fault_points;
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind, SIGNATURE_BYTES};
-use tidegate_store::{FILE_NAME, StoreError};
+use tidegate_store::{FILE_NAME, Revocations, StoreError};
 
 use crate::archive::{self, DATABASE_ENTRY, damaged};
 use crate::contents::{ENVIRONMENT_FILE, normalize};
@@ -151,14 +151,38 @@ impl StagedRestore {
 
     /// Advances the backup's counters beyond the ids that an earlier restore may have assigned.
     pub async fn skip_used_ids(&self, now_ms: i64) -> Result<(), StoreError> {
-        // An interrupted restore has already moved the database.
-        let moved = self.kept_dir().join(FILE_NAME);
-        let replaced = if moved.exists() { moved } else { self.data_dir.join(FILE_NAME) };
-        match tidegate_store::skip_ids_for_restore(&self.database(), &replaced, now_ms).await {
+        match tidegate_store::skip_ids_for_restore(&self.database(), &self.replaced_database(), now_ms).await {
             // The rest of a damaged database is still worth restoring.
             Err(StoreError::Damaged(_)) => Ok(()),
             result => result,
         }
+    }
+
+    /// Takes out of the backup the users and the keys of sites that the replaced database has revoked since. It blocks.
+    pub fn apply_revocations(&mut self) -> anyhow::Result<()> {
+        let Revocations { users, sites } =
+            tidegate_store::apply_revocations(&self.database(), &self.replaced_database())
+                .context("cannot keep deleted users and revoked keys out of the backup")?;
+        if !users.is_empty() {
+            self.notes.push(format!(
+                "These users were deleted after the backup, and stay deleted: {}. If you need one, or have no \
+                 administrator left, use `tidegate user create` with --data.",
+                users.join(", ")
+            ));
+        }
+        if !sites.is_empty() {
+            self.notes.push(format!(
+                "The keys of these sites were revoked after the backup, and stay revoked: {}.",
+                sites.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    fn replaced_database(&self) -> PathBuf {
+        // An interrupted restore has already moved it.
+        let moved = self.kept_dir().join(FILE_NAME);
+        if moved.exists() { moved } else { self.data_dir.join(FILE_NAME) }
     }
 
     /// Moves the backup into place, and returns notes for the user. The caller must hold the data directory's lock.

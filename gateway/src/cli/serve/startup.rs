@@ -128,7 +128,7 @@ pub(super) async fn start_components(
         CurrentValues::load(write_connection.live_values(), &long_reads, &clock).await.with_context(open_error)?;
     let backups = Backups::load(
         data_dir,
-        config.backup.directory.as_deref(),
+        &config.backup,
         installation.clone(),
         find_references,
         write_connection.live_values().0,

@@ -232,7 +232,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("store.recover_at_start", ValueRule::Flag),
     ("backup.directory", ValueRule::Path),
     ("backup.time", ValueRule::TimeOfDay),
-    ("backup.keep", ValueRule::Number(1..=1_000)),
+    ("backup.keep", ValueRule::Number(0..=1_000)),
     ("backup.history", ValueRule::Flag),
     ("backup.recipient", ValueRule::Text),
     ("rollouts.accept_from", ValueRule::Text),

@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BackupConfig {
-    /// The existing directory that gets a complete backup every day. Choose one on another disk.
+    /// The existing directory that gets a complete backup every day. Choose one on another disk. Without it, the
+    /// gateway only [copies its setup](backups.md#copies-of-the-setup) within the data directory.
     pub directory: Option<PathBuf>,
     /// When the backup starts, in the site's time zone.
     pub time: String,
-    /// How many backups are kept.
+    /// How many backups are kept. 0 turns them off.
     pub keep: usize,
-    /// Whether backups include the history of values.
+    /// Whether the backups in `backup.directory` include the history of values.
     pub history: bool,
     /// The public key that backups are [encrypted](backups.md#encryption) to, which starts with `age1`.
     pub recipient: Option<String>,

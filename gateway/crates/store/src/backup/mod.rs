@@ -6,9 +6,10 @@
 //! The snapshot is one `VACUUM INTO`, because SQLite's backup API would restart after every write. It goes to a
 //! temporary file, so a slow client blocks nothing.
 
+mod partial_copy;
 pub(crate) mod restored_ids;
+pub(crate) mod revocations;
 pub(crate) mod series;
-mod without_history;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -93,6 +94,12 @@ pub enum BackupScope {
     Everything,
     /// All rows except measurements and the changes of on/off and text values.
     WithoutHistory,
+    /// Also without events, files, ended alarms and operations, waiting messages, the records of streams, and older
+    /// entries of the audit log.
+    Setup {
+        /// A larger copy fails with [`BackupError::Full`].
+        max_bytes: u64,
+    },
 }
 
 /// A backup in a temporary directory, which is deleted when this is dropped. An open descriptor stays valid.
@@ -136,9 +143,9 @@ pub async fn back_up_running(
     parent: &Path,
     reserve_bytes: u64,
 ) -> Result<DatabaseCopy, BackupError> {
-    if scope == BackupScope::WithoutHistory {
+    if scope != BackupScope::Everything {
         let copy = DatabaseCopy::create(parent)?;
-        without_history::copy(&long_reads.file(), &copy.path(), reserve_bytes).await?;
+        partial_copy::copy(&long_reads.file(), scope, &copy.path(), reserve_bytes).await?;
         return Ok(copy);
     }
     let mut connection = long_reads.begin_within(Duration::MAX).await?;
@@ -170,9 +177,9 @@ pub(super) async fn ensure_free_space(
 pub async fn back_up_stopped(file: &Path, scope: BackupScope, target: &Path) -> Result<(), BackupError> {
     match scope {
         BackupScope::Everything => back_up_before(file, target, None).await,
-        BackupScope::WithoutHistory => {
+        BackupScope::WithoutHistory | BackupScope::Setup { .. } => {
             ensure_known_schema(file).await?;
-            without_history::copy(file, target, 0).await
+            partial_copy::copy(file, scope, target, 0).await
         }
     }
 }

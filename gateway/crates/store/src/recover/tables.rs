@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 101] = [
+pub(super) const TABLES: [TableSpec; 102] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -79,6 +79,10 @@ pub(super) const TABLES: [TableSpec; 101] = [
         grants_access: true,
         advice: "Enrol lost sites again with `tidegate site create`. They keep their devices.",
         ..table("site", "sites", "json_valid(limits)")
+    },
+    TableSpec {
+        recognizes: |_| false,
+        ..table("revoked_credential", "records of deleted users and revoked keys", ANY)
     },
     // A site adopts its devices again.
     TableSpec { recognizes: |_| false, ..table("site_device", "", ANY) },
@@ -376,7 +380,9 @@ pub(super) const TABLES: [TableSpec; 101] = [
     },
     TableSpec {
         recognizes: |values| {
-            ["{}", "{\"timeZone\":", "{\"latitude\":"].iter().any(|start| starts_with(&values[2], start))
+            ["{}", "{\"timeZone\":", "{\"defaultTimeZone\":", "{\"latitude\":"]
+                .iter()
+                .any(|start| starts_with(&values[2], start))
         },
         advice: "Set the site's time zone and location again. Its rules start without their states and timers.",
         ..table("rule_site", "site settings", "json_valid(settings)")

@@ -1,4 +1,7 @@
 //! Complete backups of the running gateway: on request, and every day into `backup.directory`.
+//!
+//! Without that setting, the gateway copies only its setup, within the data directory. That helps after a slip or a damaged
+//! database, and takes neither space nor flash wear to speak of.
 
 mod schedule;
 
@@ -13,11 +16,12 @@ use futures_util::future::BoxFuture;
 use jiff::tz::TimeZone;
 use parking_lot::Mutex;
 use serde_json::json;
-use tidegate_backup::{BackupDirectory, Contents, Recipient, SiteReader, WrittenBackup};
+use tidegate_backup::{BackupDirectory, Contents, Recipient, SITE_FILE, SiteReader, VARIABLES_FILE, WrittenBackup};
 use tidegate_base::clock::Clock;
+use tidegate_base::config::BackupConfig;
 use tidegate_base::problems::Condition;
 use tidegate_base::process::background;
-use tidegate_base::process::data_dir::write_private_file;
+use tidegate_base::process::data_dir::{create_private_dir, write_private_file};
 use tidegate_base::time::timestamps;
 use tidegate_core::site::time_zone;
 use tidegate_server::access::DEFAULT_TENANT;
@@ -27,9 +31,17 @@ use tokio::sync::oneshot;
 
 use self::schedule::{BackupState, LastBackup};
 use crate::AdminState;
+use crate::monitoring::status::format_bytes;
 
 const LAST_BACKUP_FILE: &str = "last-backup.json";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The subdirectory of the data directory for the copies of the setup.
+const SETUP_COPIES_DIR: &str = "backups";
+/// Those copies may take `store.max_bytes` divided by this, or else [`MIN_SETUP_COPIES_BYTES`].
+const SETUP_COPIES_DIVISOR: u64 = 16;
+const MIN_SETUP_COPIES_BYTES: u64 = 32 << 20;
+/// The setup is not copied sooner after a start. A new gateway has none yet, and one that keeps failing may have a bad one.
+const SETUP_COPY_DELAY_MS: i64 = 10 * 60_000;
 
 /// What complete backups are made from, and the state of the daily ones.
 pub struct Backups {
@@ -37,26 +49,32 @@ pub struct Backups {
     installation: Installation,
     read_site: SiteReader,
     unsaved: UnsavedMeasurements,
-    /// `None` without `backup.directory`.
+    /// Where the daily ones go.
+    directory: PathBuf,
+    /// Whether that is within the data directory, which gets only the setup.
+    is_local: bool,
+    /// `None` if they are turned off.
     state: Option<Mutex<BackupState>>,
 }
 
 impl Backups {
-    /// Reads the record of the last backup into `directory`.
+    /// Reads the record of the last daily backup.
     #[must_use]
     pub fn load(
         data_dir: &Path,
-        directory: Option<&Path>,
+        config: &BackupConfig,
         installation: Installation,
         read_site: SiteReader,
         unsaved: UnsavedMeasurements,
     ) -> Self {
-        let state = directory.map(|directory| {
+        let is_local = config.directory.is_none();
+        let directory = config.directory.clone().unwrap_or_else(|| data_dir.join(SETUP_COPIES_DIR));
+        let state = (config.keep > 0).then(|| {
             let json = fs::read(data_dir.join(LAST_BACKUP_FILE)).unwrap_or_default();
             let last = serde_json::from_slice(&json).ok().filter(|last: &LastBackup| last.directory == directory);
             Mutex::new(BackupState { last, ..BackupState::default() })
         });
-        Self { data_dir: data_dir.to_owned(), installation, read_site, unsaved, state }
+        Self { data_dir: data_dir.to_owned(), installation, read_site, unsaved, directory, is_local, state }
     }
 
     /// Finds the files besides the database. It blocks.
@@ -64,13 +82,39 @@ impl Backups {
         Contents::collect(&self.data_dir, &self.installation, self.read_site)
     }
 
+    /// A faulty site file is left out. It is reported elsewhere, and the database has the setup that is in use.
+    fn contents_for_setup_copy(&self) -> anyhow::Result<Contents> {
+        self.contents().or_else(|_| {
+            let mut installation = self.installation.clone();
+            installation.files.retain(|purpose, _| purpose != SITE_FILE && purpose != VARIABLES_FILE);
+            Contents::collect(&self.data_dir, &installation, self.read_site)
+        })
+    }
+
+    /// The last backup in `backup.directory`.
     pub(crate) fn last(&self) -> Option<LastBackup> {
-        self.state.as_ref()?.lock().last.clone()
+        self.state.as_ref().filter(|_| !self.is_local)?.lock().last.clone()
     }
 
     /// The `backup` lines of the status.
-    pub(crate) fn check(&self, clock: &Clock) -> (String, Vec<(Condition, String)>) {
-        self.state.as_ref().map(|state| state.lock().check(clock.now_ms(), clock.monotonic_ms())).unwrap_or_default()
+    pub(crate) fn check(&self, config: &BackupConfig, clock: &Clock) -> (String, Vec<(Condition, String)>) {
+        const NOTICE: &str = "notice: history has no daily backup";
+        let Some(state) = &self.state else { return (format!("{NOTICE}, because backup.keep is 0"), Vec::new()) };
+        let state = state.lock();
+        let summary = match (&state.last, self.is_local) {
+            (None, true) => format!("{NOTICE}; set backup.directory; the first daily copy of the setup is pending"),
+            (Some(last), true) => {
+                format!("{NOTICE}; set backup.directory; the setup was copied {}", last.describe(clock.now_ms()))
+            }
+            (None, false) => "this gateway has written no backup there yet".to_owned(),
+            (Some(last), false) => {
+                let notice = if config.history { String::new() } else { format!("{NOTICE} (backup.history); ") };
+                format!("{notice}the last backup was {}", last.describe(clock.now_ms()))
+            }
+        };
+        let problem =
+            state.problem(clock.monotonic_ms()).map(|(condition, text)| (condition, format!("{text}; {summary}")));
+        (summary, problem.into_iter().collect())
     }
 }
 
@@ -80,11 +124,8 @@ pub(crate) async fn copy_database(
     scope: BackupScope,
     spare_dir: Option<&Path>,
 ) -> Result<DatabaseCopy, BackupError> {
-    if scope == BackupScope::WithoutHistory {
-        // Most current numbers are stored only in the newest measurements. The save follows the first of these batches.
-        app.backups.unsaved.request_save();
-        app.writer.wait_until_written().await;
-        app.writer.wait_until_written().await;
+    if scope != BackupScope::Everything {
+        save_current_numbers(app).await;
     }
     let copy_to =
         |parent| tidegate_store::back_up_running(&app.long_reads, scope, parent, app.config.store.reserve_bytes);
@@ -101,6 +142,14 @@ pub(crate) async fn copy_database(
         }
     }
     copy_to(spare_dir).await
+}
+
+/// Most current numbers are stored only in the newest measurements, which a backup without history lacks.
+async fn save_current_numbers(app: &AdminState) {
+    app.backups.unsaved.request_save();
+    // The save follows the first of these batches.
+    app.writer.wait_until_written().await;
+    app.writer.wait_until_written().await;
 }
 
 /// Runs blocking work on a thread of its own with a low priority, so that it delays no rule.
@@ -121,11 +170,11 @@ pub(crate) fn in_background<T: Send + 'static>(
 /// Runs until the gateway stops.
 pub fn run_daily(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (Some(directory), Some(state)) = (&app.config.backup.directory, &app.backups.state) else { return };
+        let Some(state) = &app.backups.state else { return };
         let polls = async {
             loop {
                 state.lock().busy_since_ms = Some(app.clock.monotonic_ms());
-                poll(&app, directory, state).await;
+                poll(&app, state).await;
                 state.lock().busy_since_ms = None;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -134,23 +183,36 @@ pub fn run_daily(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
     })
 }
 
-async fn poll(app: &Arc<AdminState>, directory: &Path, state: &Mutex<BackupState>) {
+/// Returns whether `backup.directory` is on a disk of its own, or `None` if it cannot be used.
+async fn check_directory(app: &AdminState, state: &Mutex<BackupState>) -> Option<bool> {
     let was_on_own_mount = state.lock().last.as_ref().is_some_and(|last| last.is_on_own_mount);
-    let (checked_dir, data_dir) = (directory.to_owned(), app.backups.data_dir.clone());
+    let (checked_dir, data_dir) = (app.backups.directory.clone(), app.backups.data_dir.clone());
     let mounted = tokio::task::spawn_blocking(move || check_mount(&checked_dir, &data_dir, was_on_own_mount)).await;
     let mounted = mounted.unwrap_or_else(|error| Err(error.into()));
     state.lock().directory_error = mounted.as_ref().err().map(|error| format!("{error:#}"));
-    let Ok(is_on_own_mount) = mounted else {
+    if mounted.is_err() {
         // The next attempt need not wait once the directory is back.
         state.lock().failure = None;
+    }
+    mounted.ok()
+}
+
+async fn poll(app: &Arc<AdminState>, state: &Mutex<BackupState>) {
+    let Backups { directory, is_local, .. } = &app.backups;
+    let mut is_on_own_mount = false;
+    if !is_local {
+        let Some(is_mounted) = check_directory(app, state).await else { return };
+        is_on_own_mount = is_mounted;
+    } else if app.clock.monotonic_ms() < SETUP_COPY_DELAY_MS || app.writer.is_degraded() || app.writer.is_rejecting() {
+        // A failing or full store is a problem of its own.
         return;
-    };
+    }
     let zone = time_zone(app, &DEFAULT_TENANT.into()).await.unwrap_or(TimeZone::UTC);
     let time_ms = app.clock.now_ms();
     if !state.lock().is_due(app.config.backup.time_of_day(), &zone, time_ms, app.clock.monotonic_ms()) {
         return;
     }
-    let (own_app, own_dir, runtime) = (app.clone(), directory.to_owned(), Handle::current());
+    let (own_app, own_dir, runtime) = (app.clone(), directory.clone(), Handle::current());
     let work = move || {
         let WrittenBackup { name, bytes } = back_up(&own_app, &own_dir, &local_date(time_ms, &zone), &runtime)?;
         let last = LastBackup { directory: own_dir, is_on_own_mount, name, bytes, time_ms };
@@ -192,16 +254,25 @@ fn check_mount(directory: &Path, data_dir: &Path, was_on_own_mount: bool) -> any
 
 fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> anyhow::Result<WrittenBackup> {
     let config = &app.config.backup;
+    let is_local = app.backups.is_local;
+    if is_local {
+        create_private_dir(directory)?;
+    }
     if nix::unistd::access(directory, nix::unistd::AccessFlags::W_OK).is_err() {
         bail!("the gateway's user cannot write there; the packaged service also needs the directory in ReadWritePaths");
     }
     let recipient = config.recipient.as_deref().map(str::parse::<Recipient>).transpose()?;
     let backups = BackupDirectory::new(directory, runtime.block_on(tidegate_store::backup_series(&app.store))?);
-    let contents = app.backups.contents()?;
-    let scope = if config.history { BackupScope::Everything } else { BackupScope::WithoutHistory };
+    let contents = if is_local { app.backups.contents_for_setup_copy()? } else { app.backups.contents()? };
     // The copy is not encrypted, so it must stay off a disk that is not trusted.
-    let spare_dir = if recipient.is_none() { Some(backups.staging_dir()?) } else { None };
-    let copy = runtime.block_on(copy_database(app, scope, spare_dir.as_ref().map(tempfile::TempDir::path)))?;
+    let staging_dir = if is_local || recipient.is_none() { Some(backups.staging_dir()?) } else { None };
+    let copy = match staging_dir.as_ref().map(tempfile::TempDir::path) {
+        Some(staging_dir) if is_local => runtime.block_on(copy_setup(app, staging_dir))?,
+        spare_dir => {
+            let scope = if config.history { BackupScope::Everything } else { BackupScope::WithoutHistory };
+            runtime.block_on(copy_database(app, scope, spare_dir))?
+        }
+    };
     if let Some(finding) = runtime.block_on(tidegate_store::check(&copy.path()))?.findings.first() {
         // It may be the only backup of the newest data, so it is kept, but outside the rotation.
         let file = File::open(copy.path())?;
@@ -214,6 +285,25 @@ fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> 
     let file = File::open(copy.path())?;
     drop(copy);
     let written = backups.add(&contents, &file, recipient.as_ref(), date, app.config.store.reserve_bytes)?;
-    backups.rotate(config.keep).context("cannot delete an old backup")?;
+    let rotated =
+        if is_local { backups.rotate_all(config.keep, setup_copies_bytes(app)) } else { backups.rotate(config.keep) };
+    rotated.context("cannot delete an old backup")?;
     Ok(written)
+}
+
+fn setup_copies_bytes(app: &AdminState) -> u64 {
+    (app.config.store.max_bytes / SETUP_COPIES_DIVISOR).max(MIN_SETUP_COPIES_BYTES)
+}
+
+/// In a directory of its own, the copy does not keep a user's backup from starting.
+async fn copy_setup(app: &AdminState, staging_dir: &Path) -> anyhow::Result<DatabaseCopy> {
+    save_current_numbers(app).await;
+    let max_bytes = setup_copies_bytes(app);
+    let scope = BackupScope::Setup { max_bytes };
+    match tidegate_store::back_up_running(&app.long_reads, scope, staging_dir, app.config.store.reserve_bytes).await {
+        Err(BackupError::Full) => {
+            bail!("the disk is full, or the setup has more than {}; set backup.directory", format_bytes(max_bytes))
+        }
+        result => Ok(result?),
+    }
 }

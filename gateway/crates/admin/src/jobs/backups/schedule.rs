@@ -50,30 +50,21 @@ impl BackupState {
         is_ahead || next_after(last.time_ms, time, zone).is_none_or(|due_ms| wall_ms >= due_ms)
     }
 
-    pub(super) fn check(&self, wall_ms: i64, monotonic_ms: i64) -> (String, Vec<(Condition, String)>) {
-        let summary = self
-            .last
-            .as_ref()
-            .map_or_else(|| "this gateway has written no backup there yet".to_owned(), |last| last.describe(wall_ms));
-        let error = self.directory_error.as_ref().or(self.failure.as_ref().map(|(error, _)| error));
-        let problem = if self.busy_since_ms.is_some_and(|since_ms| monotonic_ms - since_ms >= OVERDUE_MS) {
-            Some((
-                Condition::Behind,
-                format!("the backup is overdue, because a disk is slow or does not respond; {summary}"),
-            ))
-        } else {
-            error.map(|error| (Condition::Failing, format!("{error}; {summary}")))
-        };
-        (summary, problem.into_iter().collect())
+    pub(super) fn problem(&self, monotonic_ms: i64) -> Option<(Condition, &str)> {
+        if self.busy_since_ms.is_some_and(|since_ms| monotonic_ms - since_ms >= OVERDUE_MS) {
+            return Some((Condition::Behind, "the backup is overdue, because a disk is slow or does not respond"));
+        }
+        let error = self.directory_error.as_ref().or(self.failure.as_ref().map(|(error, _)| error))?;
+        Some((Condition::Failing, error))
     }
 }
 
 impl LastBackup {
-    fn describe(&self, now_ms: i64) -> String {
+    pub(super) fn describe(&self, now_ms: i64) -> String {
         let age = format_duration(u64::try_from(now_ms - self.time_ms).unwrap_or(0) / 1_000);
         let place = if self.is_on_own_mount { "" } else { ", on the gateway's own disk" };
         let file = self.directory.join(&self.name);
-        format!("the last backup was {age} ago: {} ({}{place})", file.display(), format_bytes(self.bytes))
+        format!("{age} ago: {} ({}{place})", file.display(), format_bytes(self.bytes))
     }
 }
 
@@ -121,7 +112,7 @@ mod tests {
     #[test]
     fn a_failed_or_stuck_backup_is_a_problem() {
         let mut state = after_backup("2027-01-04T01:31:00Z");
-        let condition = |state: &BackupState, now_ms| state.check(0, now_ms).1.first().map(|(condition, _)| *condition);
+        let condition = |state: &BackupState, now_ms| state.problem(now_ms).map(|(condition, _)| condition);
         state.busy_since_ms = Some(0);
         assert_eq!([OVERDUE_MS - 1, OVERDUE_MS].map(|ms| condition(&state, ms)), [None, Some(Condition::Behind)]);
         state.failure = Some(("no space".into(), 0));

@@ -141,7 +141,7 @@ pub(super) fn collect_status(
             problems.push(eviction_problem(elapsed, &summary));
         }
         sections.push(StatusSection::new(Component::Disk, (summary, problems)));
-        sections.push(StatusSection::new(Component::Backup, app.backups.check(&app.clock)));
+        sections.push(StatusSection::new(Component::Backup, app.backups.check(&app.config.backup, &app.clock)));
     }
     sections
 }
