@@ -1,7 +1,7 @@
 // Names, orders, formats and follows the current values of devices.
 
 import { h } from "./dom.js";
-import { capitalize, dateTime, number, shorten, withExponent } from "./format.js";
+import { capitalize, dateTime, duration, number, shorten, withExponent } from "./format.js";
 import { follow } from "./live.js";
 import { hasRole } from "./session.js";
 import { badge, timeAgo } from "./ui.js";
@@ -10,7 +10,7 @@ import { badge, timeAgo } from "./ui.js";
  * @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string,
  *   decimals?: number, isDiagnostic: boolean, retained?: boolean, fragment?: string, series?: string,
  *   quality?: string, hidden?: boolean, class?: string, onLabel?: string, offLabel?: string,
- *   color?: boolean}} Value Only an ambiguous name has a fragment and a series.
+ *   color?: boolean, clockErrorSeconds?: number}} Value Only an ambiguous name has a fragment and a series.
  */
 
 const MAX_SUMMARY_VALUES = 4;
@@ -99,8 +99,11 @@ export function shortReading(reading) {
 }
 
 /** @param {Value} reading */
-export function ageOf({ time, retained }) {
-  return retained ? "Last known" : timeAgo(time);
+export function ageOf({ time, retained, clockErrorSeconds }) {
+  if (retained) return "Last known";
+  if (!clockErrorSeconds) return timeAgo(time);
+  const direction = clockErrorSeconds > 0 ? "later" : "earlier";
+  return h("span", null, timeAgo(time), ` (dated ${duration(Math.abs(clockErrorSeconds))} ${direction})`);
 }
 
 /**
@@ -218,7 +221,8 @@ function merge(device, values, unavailable) {
   for (const [name, reported] of Object.entries(values)) {
     const current = device.values?.[name];
     if (reported.time < current?.time && !current.retained) continue;
-    device.values = { ...device.values, [name]: reported };
+    // The stream does not say whether a time is an estimate.
+    device.values = { ...device.values, [name]: { clockErrorSeconds: current?.clockErrorSeconds, ...reported } };
     if (reported.time > (device.lastSeen ?? "")) device.lastSeen = reported.time;
   }
 }

@@ -228,6 +228,27 @@ async fn states_are_replayed_only_for_a_subscription_that_has_chosen_them() {
     assert_eq!(Vec::from_iter(messages.iter().map(|message| &message["api"])), ["measurements"; 2]);
 }
 
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn replayed_states_have_the_times_of_a_slow_clock_as_live_ones_do() {
+    let mut clock = crate::rules::StoppedClock::at("2027-07-01T12:00:00Z");
+    let gateway = clock.gateway().start().await;
+    let decoder = json!({"plugin": "json", "settings": {"device": "door", "time": "/time"}});
+    create_input(&gateway, "door", &json!({"topic": "door", "decoder": decoder})).await;
+    succeed(&gateway, "subscription create hot --include-states true");
+    connect(&gateway, "hot", "").await.close().await;
+    let mut sensor = Mqtt5Login::new("sensor").connect(gateway.listener_addr("mqtt")).await;
+    for second in [10, 20, 30] {
+        let reading = json!({"time": format!("2027-07-01T11:50:{second}Z"), "open": second == 20});
+        sensor.publish("door", 1, reading.to_string()).await;
+        gateway.wait_for_backlog("hot", "me", second / 10).await;
+        clock.advance(10_000);
+    }
+    let live = receive_backlog(&gateway, 3).await;
+    assert_eq!(live[2]["time"], "2027-07-01T11:50:30.000Z");
+    assert_same_results(&stream(&gateway, "from=7d").await.0, &live);
+}
+
 #[tokio::test]
 async fn a_fault_stops_the_replay_only_under_hold_and_quarantines_nothing() {
     let gateway = Gateway::start().await;

@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 
 use super::*;
+use crate::devices::inputs::{assert_notice, measurements_of, wait_for_measurements};
 use crate::rules::{StoppedClock, connect_devices, expect_message, post_number, rule_status};
 use crate::storage::crash::switches::FaultSwitches;
 use crate::storage::history::select_number;
@@ -93,6 +94,7 @@ async fn a_wrong_clock_hides_no_reading_and_is_shown() {
         let mut devices = connect_devices(&gateway).await;
         let level = get_device(&gateway, "tank").await["values"]["level"].take();
         assert_eq!((&level["value"], &level["time"]), (&json!(95), &json!("2027-07-01T12:02:20.000Z")));
+        assert_eq!(level["clockErrorSeconds"], error);
         clock.advance(60_000);
         post_number(&gateway, &tank, "level", 1, at(200 + error - 600)).await.expect(201);
         post_number(&gateway, &tank, "level", 50, at(200 + error)).await.expect(201);
@@ -103,8 +105,62 @@ async fn a_wrong_clock_hides_no_reading_and_is_shown() {
         post_number(&gateway, &tank, "level", 60, at(259)).await.expect(201);
         expect_message(&mut devices, "down/echo", "60").await;
         assert_eq!(numbers(&gateway, "tank").await, json!({"level": 60}));
+        assert_eq!(get_device(&gateway, "tank").await["values"]["level"].get("clockErrorSeconds"), None);
         assert_eq!(rule_status(&gateway, "echo").await["problem"], Value::Null);
     }
+}
+
+async fn create_dated_input(gateway: &Gateway, name: &str, trusts_time: bool) {
+    let settings = json!({"device": name, "time": "/at", "trustTime": trusts_time});
+    create_input(gateway, name, &json!({"topic": name, "decoder": {"plugin": "json", "settings": settings}})).await;
+}
+
+#[tokio::test]
+async fn a_device_whose_clock_says_2020_has_a_history() {
+    const ERROR: i64 = -7 * 365 * 24 * HOUR;
+    let mut clock = StoppedClock::at(START);
+    let gateway = clock.gateway().default_retention().start().await;
+    create_dated_input(&gateway, "tank", false).await;
+    create_dated_input(&gateway, "archive", true).await;
+    let mut sensor = connect(&gateway, "sensor").await;
+    // The last reading is from the device's backlog.
+    for (level, seconds) in [(1, 0), (2, 60), (3, 30)] {
+        let reading = json!({"at": at(ERROR + seconds).to_string(), "level": level, "full": level == 2});
+        publish(&mut sensor, "tank", reading.to_string()).await;
+        wait_for_measurements(&gateway, "tank", level).await;
+        clock.advance(60_000);
+    }
+    let stored = measurements_of(&gateway, "tank").await;
+    let mut times: Vec<_> =
+        stored.iter().map(|it| it["time"].as_str().unwrap().parse::<Timestamp>().unwrap()).collect();
+    times.sort();
+    assert_eq!(times, [0, 30, 60].map(at));
+    assert_eq!(select_number(&gateway, "SELECT min(time) FROM value_change").await, at(0).as_millisecond());
+    assert_eq!(numbers(&gateway, "tank").await, json!({"level": 2, "full": true}));
+    assert_notice(&gateway, "tank", "replaced time", "2020-").await;
+
+    publish(&mut sensor, "archive", json!({"at": at(ERROR).to_string(), "level": 1}).to_string()).await;
+    assert_notice(&gateway, "archive", "expired time", "2020-").await;
+}
+
+#[tokio::test]
+async fn a_reading_from_the_future_waits_until_a_second_one_proves_a_fast_clock() {
+    let mut clock = StoppedClock::at(START);
+    let gateway = clock.gateway().start().await;
+    create_dated_input(&gateway, "cellar", false).await;
+    let mut sensor = connect(&gateway, "sensor").await;
+    let first = json!({"at": at(20 * HOUR).to_string(), "t": 9, "battery": 80, "leak": true});
+    publish(&mut sensor, "cellar", first.to_string()).await;
+    wait_for_measurements(&gateway, "cellar", 1).await;
+    let values = get_device(&gateway, "cellar").await["values"].take();
+    assert!(values.as_object().is_none_or(serde_json::Map::is_empty), "{values}");
+
+    clock.advance(10_000);
+    publish(&mut sensor, "cellar", json!({"at": at(20 * HOUR + 10).to_string(), "t": 8}).to_string()).await;
+    let expected = json!({"t": 8, "battery": 80, "leak": true});
+    eventually("both are current", async || (numbers(&gateway, "cellar").await == expected).then_some(())).await;
+    let leak = json!({"value": true, "time": "2027-07-01T12:00:00.000Z", "clockErrorSeconds": 20 * HOUR});
+    assert_eq!(get_device(&gateway, "cellar").await["values"]["leak"], leak);
 }
 
 #[tokio::test]

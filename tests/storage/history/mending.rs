@@ -246,7 +246,8 @@ async fn states_are_mended_and_a_removed_value_returns_when_it_is_reported() {
     // More changes than one step takes, and a current value whose change has expired.
     gateway.stop().await;
     let sql = "WITH RECURSIVE number(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM number WHERE n < 1001)
-        INSERT INTO value_change SELECT 1000000 + n, tenant, source, name, time - 1, json
+        INSERT INTO value_change(id, tenant, source, name, time, json)
+               SELECT 1000000 + n, tenant, source, name, time - 1, json
           FROM number, value_change WHERE name = 'note';
         DELETE FROM value_change WHERE name = 'note' AND id < 1000000";
     Connection::open(database(&gateway)).unwrap().execute_batch(sql).unwrap();

@@ -141,7 +141,8 @@ async fn old_history_gives_way_in_the_largest_tenant_first_and_sixty_days_stay()
     post_large(&gateway, USER, &[58, 62, 64, 66, 68, 70, 72]).await;
     compact(&gateway).await;
     post_large(&gateway, USER, &[57, 63, 65, 67, 69, 71, 73]).await;
-    let sql = "INSERT INTO value_change SELECT value, 'edge', 1, 'open', (unixepoch() - value * 86400) * 1000, 'true'
+    let sql = "INSERT INTO value_change(id, tenant, source, name, time, json)
+               SELECT value, 'edge', 1, 'open', (unixepoch() - value * 86400) * 1000, 'true'
                FROM json_each('[58, 100]')";
     sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();
     let all = ages(&gateway, USER).await;

@@ -373,7 +373,8 @@ async fn more_gaps_than_one_page_knows_are_all_left_out() {
     post_all(&gateway, &Vec::from_iter((0..2 * OUTAGES).map(on_hour))).await;
     // Each reading of 100 holds for only 20 minutes.
     let sql = "WITH RECURSIVE outage(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM outage WHERE n + 1 < ?)
-               INSERT INTO value_change SELECT 1000000 + n, 'edge', ?, 'w', ? + n * 7200000, 'null' FROM outage";
+               INSERT INTO value_change(id, tenant, source, name, time, json)
+               SELECT 1000000 + n, 'edge', ?, 'w', ? + n * 7200000, 'null' FROM outage";
     let insert = sqlx::query(sql).bind(OUTAGES).bind(device.parse::<i64>().unwrap()).bind(start_ms + 80 * MINUTE_MS);
     insert.execute(&mut gateway.database().await).await.unwrap();
     for _ in ["unsealed", "sealed"] {

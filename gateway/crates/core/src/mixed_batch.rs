@@ -2,12 +2,11 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
-use tidegate_base::reading::{StoredReadings, is_historical};
+use tidegate_base::reading::is_historical;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -18,8 +17,9 @@ use super::App;
 use super::alarms::alarm::NewAlarm;
 use super::alarms::transaction::AlarmTransaction;
 use super::current_values::retained;
+use super::current_values::source_clocks::GatewayClock;
 use super::device_data::ingest::{add_to_request, react_unstored};
-use super::device_data::object::{DatedReading, NewObject, Timing};
+use super::device_data::object::{NewObject, Timing};
 use super::devices::managed_object::ManagedObject;
 use super::devices::storage;
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
@@ -156,13 +156,9 @@ pub(crate) fn classify_times(app: &App, objects: &mut [(u64, ParsedObject)], rep
         ParsedObject::Measurement(new) if new.has_live_numbers() => Some(new.as_dated_reading(*device)),
         _ => None,
     });
-    let states = reports.iter_mut().map(|(device, report)| {
-        let series = foldhash::fast::FixedState::default().hash_one(report.values.first().map(|(name, _)| name));
-        let values = StoredReadings::Discrete(&report.values);
-        DatedReading { device: *device, series, values, time_ms: report.time_ms, arrival: &mut report.arrival }
-    });
+    let states = reports.iter_mut().map(|(device, report)| report.as_dated_reading(*device));
     // Of two readings with one time, the clocks learn from the later one. Numbers are in nearly every message.
-    app.current_values.clocks.classify(states.chain(numbers), app.topics.to_wall_ms(0));
+    app.current_values.clocks.classify(states.chain(numbers), GatewayClock::of(app));
 }
 
 fn record_activity(app: &App, objects: &[(u64, ParsedObject)], reports: &[(u64, DiscreteReport)]) {

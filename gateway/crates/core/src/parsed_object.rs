@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_base::config::Config;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::reading::is_historical;
 use tidegate_base::time::timestamps;
 use tidegate_base::typed_measurement::TypedMeasurement;
 use tidegate_server::http::request::json_limits;
@@ -99,10 +100,19 @@ impl ParsedObject {
 
     /// Records how the object's message has arrived.
     pub fn with_arrival(mut self, arrival: Arrival) -> Self {
-        if let Self::Measurement(measurement) = &mut self {
-            measurement.arrival = arrival;
+        if let Self::Measurement(object) | Self::Event(object) | Self::Alarm(NewAlarm { object, .. }) = &mut self {
+            object.arrival = arrival;
         }
         self
+    }
+
+    /// `None` for an update, which has no time, and for a measurement that its source has marked as historical.
+    pub(crate) fn as_live_object(&mut self) -> Option<&mut NewObject> {
+        match self {
+            Self::Measurement(object) if is_historical(&object.kind) => None,
+            Self::Measurement(object) | Self::Event(object) | Self::Alarm(NewAlarm { object, .. }) => Some(object),
+            Self::Update(_) => None,
+        }
     }
 
     pub(super) fn changes_device(&self) -> bool {

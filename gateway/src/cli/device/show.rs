@@ -3,6 +3,7 @@
 use serde_json::json;
 use tidegate_admin::api::devices::{DesiredValue, Device, LatestValue, SettableValue, SettableValueKind};
 use tidegate_base::text::join_with_or;
+use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::lookup::expand_number;
@@ -113,7 +114,14 @@ fn desired_row(name: &str, desired: &DesiredValue, is_offline: bool) -> Vec<Stri
 }
 
 fn time_of(value: &LatestValue) -> String {
-    if value.retained { "unknown (retained)".to_owned() } else { value.time.clone() }
+    match value.clock_error_seconds {
+        _ if value.retained => "unknown (retained)".to_owned(),
+        Some(seconds) => {
+            let direction = if seconds > 0 { "later" } else { "earlier" };
+            format!("{} (estimated; dated {} {direction})", value.time, format_duration(seconds.unsigned_abs()))
+        }
+        None => value.time.clone(),
+    }
 }
 
 fn accepted_values(settable: &SettableValue) -> String {

@@ -1,5 +1,8 @@
 //! The background task of the current values. It makes forecasts current at their time, and shows them to rules then.
 //! It also stores the errors of clocks.
+//!
+//! The first readings of a fast clock look like forecasts. So a forecast is due at its time minus the known error of such a
+//! clock, which makes those readings due as soon as the error is stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +37,20 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Nearer entries of deleted readings end at their time.
 const CLEANUP_DISTANCE_MS: i64 = 30 * DAY_MS;
 
+/// Selects from the forecasts that are due by the time `?1`. The first condition keeps SQLite from reading later ones.
+macro_rules! select_due {
+    ($columns:literal, $rest:literal) => {
+        concat!(
+            "SELECT ",
+            $columns,
+            " FROM forecast LEFT JOIN source_clock ON source_clock.device = forecast.device AND error > 0
+              WHERE time <= ?1 + (SELECT ifnull(max(error), 0) FROM source_clock WHERE error > 0)
+                AND time - ifnull(error, 0) <= ?1 ",
+            $rest
+        )
+    };
+}
+
 /// The forecasts of one tenant whose time has come.
 #[derive(Default)]
 struct DueReadings {
@@ -55,8 +72,7 @@ async fn follow_schedule(app: &Arc<App>, base_url: &str) {
     let mut idle = 0..0;
     while !app.stopping.is_cancelled() {
         let now_ms = app.clock.now_ms();
-        save_clock_errors(app, now_ms).await;
-        if !idle.contains(&now_ms) {
+        if save_clock_errors(app).await || !idle.contains(&now_ms) {
             let next_ms = apply_due(app, base_url, now_ms).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "forecasts cannot become current; will retry");
                 Some(now_ms + TICK_MS)
@@ -94,10 +110,11 @@ async fn forget_deleted(app: &App) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn save_clock_errors(app: &App, now_ms: i64) {
+/// Returns whether any have changed.
+async fn save_clock_errors(app: &App) -> bool {
     let changes = app.current_values.clocks.take_changes();
     if changes.is_empty() {
-        return;
+        return false;
     }
     let mut statements = Vec::new();
     for (device, error) in &changes {
@@ -107,23 +124,19 @@ async fn save_clock_errors(app: &App, now_ms: i64) {
             continue;
         };
         let sql = "INSERT OR REPLACE INTO source_clock(device, error, series) SELECT id, ?2, ?3 FROM managed_object WHERE id = ?1";
-        let values = vec![device.clone(), Value::Int(error.ahead_ms), Value::Int(error.series.cast_signed())];
+        let values = vec![device, Value::Int(error.ahead_ms), Value::Int(error.series.cast_signed())];
         statements.push(Statement { sql, values });
-        if error.ahead_ms > 0 {
-            // Until the error was known, its readings looked like forecasts.
-            let values = vec![device, Value::Int(now_ms + error.ahead_ms + MAX_AHEAD_MS)];
-            statements.push(Statement { sql: "DELETE FROM forecast WHERE device = ? AND time <= ?", values });
-        }
     }
     if app.writer.commit_bookkeeping(statements).await.is_err() {
         app.current_values.clocks.restore_changes(changes.iter().map(|(device, _)| *device));
     }
+    true
 }
 
-/// Applies some of the forecasts that are due, and returns the time of the next one.
+/// Applies some of the forecasts that are due, and returns the time of the next one if that is soon.
 async fn apply_due(app: &Arc<App>, base_url: &str, now_ms: i64) -> Result<Option<i64>, ApiError> {
-    const NEXT: &str = "SELECT min(time) FROM forecast";
-    let next_ms: Option<i64> = sqlx::query_scalar(NEXT).fetch_one(&app.store).await?;
+    let next = sqlx::query_scalar(select_due!("min(time - ifnull(error, 0))", "")).bind(now_ms + CHECK_INTERVAL_MS);
+    let next_ms: Option<i64> = next.fetch_one(&app.store).await?;
     if next_ms.is_none_or(|next_ms| next_ms > now_ms) {
         return Ok(next_ms);
     }
@@ -158,9 +171,11 @@ async fn apply(app: &Arc<App>, caller: &Caller, due: DueReadings) -> Result<(), 
 
 /// By tenant. A device that has been deleted has none.
 fn read_due(snapshot: &Snapshot, now_ms: i64) -> Result<BTreeMap<Option<String>, DueReadings>, StoreError> {
-    let sql =
-        "SELECT time, id, device, fires_rules, (SELECT tenant FROM managed_object WHERE id = device) FROM forecast
-               WHERE time <= ? ORDER BY time, id LIMIT ?";
+    let sql = select_due!(
+        "time, ifnull(error, 0), id, forecast.device, fires_rules,
+         (SELECT tenant FROM managed_object WHERE managed_object.id = forecast.device)",
+        "ORDER BY time, id LIMIT ?2"
+    );
     let mut statement = snapshot.prepare_cached(sql)?;
     let mut rows = statement.query([now_ms, MAX_DUE_PER_COMMIT])?;
     let mut by_tenant = BTreeMap::<_, DueReadings>::new();
@@ -168,16 +183,23 @@ fn read_due(snapshot: &Snapshot, now_ms: i64) -> Result<BTreeMap<Option<String>,
     while bytes < MAX_DUE_BYTES
         && let Some(row) = rows.next()?
     {
-        let (time_ms, id, device, fires_rules, tenant): (i64, i64, i64, bool, Option<String>) = row.try_into()?;
+        let (dated_ms, ahead_ms, id, device, fires_rules, tenant): (i64, i64, i64, i64, bool, Option<String>) =
+            row.try_into()?;
+        let time_ms = dated_ms - ahead_ms;
         let due = by_tenant.entry(tenant).or_default();
-        let values = vec![Value::Int(time_ms), Value::Int(id)];
+        let values = vec![Value::Int(dated_ms), Value::Int(id)];
         due.statements.push(Statement { sql: "DELETE FROM forecast WHERE time = ? AND id = ?", values });
         let device = device.cast_unsigned();
-        let position = Position { time_ms, id: id.cast_unsigned() };
+        let position = Position { time_ms: dated_ms, id: id.cast_unsigned() };
         // With one sequence number, rules see the values of one device and time change together.
         let arrival =
             Arrival { received_ms: time_ms, is_late: !fires_rules, timing: Timing::Due, ..Arrival::default() };
         if let Some(state) = find_state(snapshot, id)? {
+            if ahead_ms != 0 {
+                // Otherwise it would follow the later changes in the history, and seem to undo them.
+                let sql = "UPDATE value_change SET dated = time, time = ? WHERE id = ?";
+                due.statements.push(Statement { sql, values: vec![Value::Int(time_ms), Value::Int(id)] });
+            }
             due.reports.push((device, DiscreteReport { time_ms, values: [state].into(), has_objects: false, arrival }));
         } else if let Some(row) = find_measurement(snapshot, device, position)?.filter(|row| !is_historical(&row.kind))
         {

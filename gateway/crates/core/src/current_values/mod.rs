@@ -17,6 +17,7 @@
 mod adoption;
 pub mod checks;
 pub mod forecasts;
+mod impossible_times;
 mod numbers;
 pub(crate) mod quality;
 mod reading;
@@ -32,6 +33,7 @@ pub mod value_names;
 pub use tidegate_store::{ChangedDevices, DeviceWatcher};
 
 pub use self::adoption::adopt;
+pub use self::impossible_times::replace_impossible_times;
 pub use self::numbers::resolve_doubts;
 pub use self::reading::{get, get_for_command};
 pub use self::table::CurrentValues;

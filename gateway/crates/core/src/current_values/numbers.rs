@@ -45,6 +45,8 @@ struct NumberEntry {
     number: Number,
     unit: String,
     time_ms: i64,
+    /// The time that its source has given it.
+    dated_ms: i64,
     measurement: u64,
     /// The column `since`.
     since: u64,
@@ -78,6 +80,7 @@ pub(super) async fn read(
         data: ValueData::Number(entry.number),
         unit: entry.unit,
         time_ms: entry.time_ms,
+        clock_error_ms: entry.dated_ms - entry.time_ms,
         is_retained: false,
         quality: Quality::Good,
     };
@@ -113,19 +116,19 @@ async fn read_saved(
     devices: &[u64],
     scope: NumberScope<'_>,
 ) -> Result<BTreeMap<u64, DeviceNumbers>, ApiError> {
-    let sql = "SELECT device, fragment, name, json, unit, time, measurement, since, doubts FROM current_number
+    let sql = "SELECT device, fragment, name, json, unit, time, dated, measurement, since, doubts FROM current_number
                WHERE device IN (SELECT value FROM json_each(?1))
                  AND (?2 IS NULL OR iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?2)))";
     let names = match scope {
         NumberScope::All => None,
         NumberScope::Named(names) => Some(serde_json::json!(names).to_string()),
     };
-    type SavedRow = (u64, String, String, String, String, i64, i64, i64, i64);
+    type SavedRow = (u64, String, String, String, String, i64, i64, i64, i64, i64);
     let mut rows = sqlx::query_as::<_, SavedRow>(sql).bind(id_list(devices)).bind(names).fetch(&app.store);
     let mut by_device = BTreeMap::<u64, DeviceNumbers>::new();
     let mut bytes = 0;
     while let Some(row) = rows.try_next().await? {
-        let (device, fragment, series, json, unit, time_ms, measurement, since, doubts) = row;
+        let (device, fragment, series, json, unit, time_ms, dated_ms, measurement, since, doubts) = row;
         // The next reading replaces a damaged row.
         let Ok(number) = json.parse() else { continue };
         let numbers = by_device.entry(device).or_default();
@@ -138,6 +141,7 @@ async fn read_saved(
             number,
             unit,
             time_ms,
+            dated_ms,
             measurement,
             since,
             is_doubtful: doubts > 0,
@@ -157,6 +161,7 @@ fn apply(source: &NumberSource, numbers: &mut DeviceNumbers) {
                 number,
                 unit,
                 time_ms,
+                dated_ms: position.time_ms,
                 measurement: position.id,
                 since: position.id,
                 is_doubtful,
@@ -192,7 +197,15 @@ async fn search_doubtful(app: &App, by_device: &mut BTreeMap<u64, DeviceNumbers>
             if let Some(FoundNumber { position, number, unit }) = found {
                 numbers.insert(
                     key,
-                    NumberEntry { number, unit, time_ms, measurement: position.id, is_doubtful: false, ..entry },
+                    NumberEntry {
+                        number,
+                        unit,
+                        time_ms,
+                        dated_ms,
+                        measurement: position.id,
+                        is_doubtful: false,
+                        ..entry
+                    },
                 );
             }
         }

@@ -18,8 +18,29 @@ use crate::error::ApiError;
 pub fn get<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<Vec<CurrentValue>>, ApiError>> {
     Box::pin(async move {
         let all_numbers = numbers::read(app, devices, NumberScope::All).await?;
-        join(app, devices, all_numbers, app.current_values.discrete.read(app, devices).await?).await
+        let all_discrete = app.current_values.discrete.read(app, devices).await?;
+        let mut all_values = join(app, devices, all_numbers, all_discrete).await?;
+        for (&device, values) in devices.iter().zip(&mut all_values) {
+            if app.current_values.clocks.ahead_ms(device) != 0 {
+                add_clock_errors_of_states(app, device, values).await?;
+            }
+        }
+        Ok(all_values)
     })
+}
+
+/// Only the history records whether the time of a state was corrected.
+async fn add_clock_errors_of_states(app: &App, device: u64, values: &mut [CurrentValue]) -> sqlx::Result<()> {
+    let sql = "SELECT name, ifnull((SELECT dated - time FROM value_change WHERE source = ?1 AND name = state.name
+                                    AND time <= state.time ORDER BY time DESC, id DESC LIMIT 1), 0)
+               FROM discrete_value AS state WHERE source = ?1";
+    let errors: Vec<(String, i64)> = sqlx::query_as(sql).bind(device.cast_signed()).fetch_all(&app.store).await?;
+    for value in values.iter_mut().filter(|value| matches!(value.data, ValueData::Discrete(_))) {
+        if let Some((_, error_ms)) = errors.iter().find(|(name, _)| value.name().is_displayed_as(name)) {
+            value.clock_error_ms = *error_ms;
+        }
+    }
+    Ok(())
 }
 
 /// Like [`get`], for the named values that commands need. It includes the states of the commit that has created the

@@ -105,7 +105,7 @@ mod tests {
     use tidegate_base::reading::{DiscreteValue, StoredReadings};
 
     use super::*;
-    use crate::current_values::source_clocks::{ClockError, SourceClocks};
+    use crate::current_values::source_clocks::{ClockError, GatewayClock, SourceClocks};
     use crate::device_data::object::Arrival;
 
     struct Device(SourceClocks);
@@ -132,7 +132,7 @@ mod tests {
                 time_ms: readings[index].1,
                 arrival,
             });
-            self.0.classify(dated, 0);
+            self.0.classify(dated, GatewayClock { jumps_ms: 0, is_trusted: true });
             std::array::from_fn(|index| arrivals[index].current_ms(readings[index].1).expect("it is no forecast"))
         }
     }

@@ -7,13 +7,13 @@
 //! |---|---|
 //! | On time, or late | As it is dated |
 //! | Off by its source's steady error | From its time minus that error |
-//! | Ahead, and its source has been on time, or sends several times at once | From its time on, as a forecast |
-//! | Ahead, and nothing is known of its source | From its arrival, so that control goes on |
+//! | Ahead | From its time on, as a forecast |
+//! | Ahead of a gateway's clock that may be behind, and nothing is known of its source | From its arrival |
 //!
-//! A slow clock shows only with its second reading. So for rules, a reading that its decoder has marked as live is never
+//! A wrong clock shows only with its second reading. So for rules, a reading that its decoder has marked as live is never
 //! more than a few seconds old; see [`time_for_rules`].
 //!
-//! The history keeps the times of measurements as they are dated.
+//! The history keeps the times of measurements as they are dated, except as `impossible_times.rs` says.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -21,8 +21,10 @@ use std::ops::RangeInclusive;
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::reading::{MAX_AHEAD_MS, MAX_BEHIND_MS};
+use tidegate_base::time::timestamps::HOUR_MS;
 
 use super::reading_order::ReadingOrder;
+use crate::App;
 use crate::device_data::object::{Arrival, DatedReading, Timing};
 use crate::devices::pair::DevicePair;
 
@@ -35,7 +37,9 @@ const MAX_JITTER_MS: i64 = 20_000;
 /// A reading that is up to this much further ahead than the known error refines that error.
 const MAX_REFINEMENT_MS: i64 = 1_000;
 /// A daily forecast for the next day has a steady offset too, so further apart, two offsets ahead prove nothing.
-const MAX_FORECAST_SPAN_MS: i64 = 3_600_000;
+const MAX_SPAN_AHEAD_MS: i64 = 12 * HOUR_MS;
+/// The same limit for a source that is likely to send forecasts.
+const MAX_FORECAST_SPAN_MS: i64 = HOUR_MS;
 /// A reading that may have waited longer at another broker says nothing about its source's clock.
 const MAX_DELAY_MS: u32 = 120_000;
 /// At this many devices, those without an error are forgotten. Each takes about 100 bytes.
@@ -45,6 +49,30 @@ const MAX_DEVICES: usize = 50_000;
 /// of a source's readings.
 pub fn time_for_rules(current_ms: i64, arrival: &Arrival) -> i64 {
     if arrival.is_live { current_ms.max(arrival.received_ms - MAX_BEHIND_MS) } else { current_ms }
+}
+
+/// What is known about the gateway's own clock.
+#[derive(Clone, Copy)]
+pub struct GatewayClock {
+    /// The sum of all its jumps.
+    pub jumps_ms: i64,
+    /// False if it is not set, or may be behind.
+    pub is_trusted: bool,
+}
+
+impl GatewayClock {
+    pub(crate) fn of(app: &App) -> Self {
+        Self { jumps_ms: app.topics.to_wall_ms(0), is_trusted: app.clock.is_trusted() }
+    }
+}
+
+/// The times before which a live message cannot be dated.
+#[derive(Clone, Copy)]
+pub(super) struct ImpossibleTimes {
+    /// For a clock whose steady error is known.
+    pub(super) with_known_error_ms: i64,
+    /// For a reading that stands alone.
+    pub(super) otherwise_ms: i64,
 }
 
 /// The steady error of a source's clock.
@@ -59,6 +87,11 @@ pub(crate) struct ClockError {
 impl DatedReading<'_> {
     fn offset_ms(&self) -> i64 {
         self.time_ms - self.arrival.received_ms
+    }
+
+    fn has_time_of_source(&self) -> bool {
+        // Without an arrival, the gateway has made the reading itself.
+        self.arrival.received_ms != 0 && self.arrival.timing != Timing::Replaced
     }
 
     fn has_plausible_time(&self) -> bool {
@@ -91,6 +124,8 @@ struct SourceClock {
     known_series: Option<u64>,
     /// The latest time from which a corrected reading counts.
     corrected_ms: Option<i64>,
+    /// Whether its last readings have arrived faster than they were measured, as those of a backlog do.
+    is_catching_up: bool,
 }
 
 /// The clocks of all devices.
@@ -120,15 +155,13 @@ impl SourceClocks {
         Self(Mutex::new(table))
     }
 
-    /// Sets the timing of readings that arrive together. It is harmless to show the same readings again. `jumps_ms` is the
-    /// sum of all jumps of the gateway's clock.
-    pub fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, jumps_ms: i64) {
+    /// Sets the timing of readings that arrive together. It is harmless to show the same readings again.
+    pub fn classify<'a>(&self, readings: impl Iterator<Item = DatedReading<'a>>, gateway: GatewayClock) {
         let mut table = self.0.lock();
-        table.follow_jumps(jumps_ms);
+        table.follow_jumps(gateway.jumps_ms);
         let mut on_time = Vec::new();
         let mut others = Vec::new();
-        // Without an arrival, the gateway has made the reading itself.
-        for reading in readings.filter(|reading| reading.arrival.received_ms != 0) {
+        for reading in readings.filter(DatedReading::has_time_of_source) {
             if !reading.has_plausible_time() {
                 others.push(reading);
             } else if reading.is_fresh() {
@@ -144,7 +177,7 @@ impl SourceClocks {
             table.update(readings[0].device, |clock| {
                 clock.learn(readings);
                 for reading in readings {
-                    reading.arrival.timing = clock.timing_of(reading);
+                    reading.arrival.timing = clock.timing_of(reading, gateway);
                 }
             });
         }
@@ -156,6 +189,28 @@ impl SourceClocks {
                 table.keep_order(reading);
             }
         }
+    }
+
+    /// If the time of a classified reading is impossible, marks the reading, and returns the time that it must get.
+    pub(super) fn replace_impossible(&self, reading: &mut DatedReading<'_>, limits: ImpossibleTimes) -> Option<i64> {
+        let mut table = self.0.lock();
+        let clock = table.by_device.get(&reading.device);
+        let offset_ms = reading.offset_ms();
+        let ahead_ms = match clock.and_then(|clock| clock.error) {
+            Some(ClockError { ahead_ms, .. })
+                if offset_ms <= ahead_ms + MAX_JITTER_MS
+                    && reading.arrival.received_ms + ahead_ms < limits.with_known_error_ms =>
+            {
+                ahead_ms.max(offset_ms)
+            }
+            _ if !reading.is_fresh() || clock.is_some_and(|clock| clock.is_catching_up) => return None,
+            _ if reading.time_ms < limits.otherwise_ms => offset_ms,
+            _ => return None,
+        };
+        reading.arrival.timing = Timing::Corrected { ahead_ms };
+        table.note_correction(reading);
+        reading.arrival.timing = Timing::Replaced;
+        Some(reading.time_ms - ahead_ms)
     }
 
     /// Gives each of two devices the clock of the other.
@@ -259,6 +314,7 @@ impl SourceClock {
     fn learn(&mut self, readings: &[DatedReading<'_>]) {
         let Some(newest) = readings.last() else { return };
         let offset_ms = newest.offset_ms();
+        self.is_catching_up = readings[0].offset_ms() < offset_ms - MAX_BEHIND_MS || self.continues_backlog(newest);
         if let Some(error) = self.error.as_mut().filter(|error| (offset_ms - error.ahead_ms).abs() <= MAX_BEHIND_MS) {
             // Following the shortest delay keeps the correction constant, and each change of it costs a write.
             if (error.ahead_ms..=error.ahead_ms + MAX_REFINEMENT_MS).contains(&offset_ms) {
@@ -277,6 +333,13 @@ impl SourceClock {
         }
     }
 
+    fn continues_backlog(&self, reading: &DatedReading<'_>) -> bool {
+        let Some(sample) = self.sample else { return false };
+        let span_ms = reading.arrival.received_ms - sample.received_ms;
+        let dated_span_ms = reading.time_ms - (sample.received_ms + sample.offset_ms);
+        dated_span_ms.abs() > span_ms + MAX_BEHIND_MS || (self.is_catching_up && span_ms < MIN_SPAN_MS)
+    }
+
     fn compare(&mut self, reading: &DatedReading<'_>) {
         let DatedReading { series, .. } = *reading;
         let new = Sample { offset_ms: reading.offset_ms(), received_ms: reading.arrival.received_ms, series };
@@ -288,7 +351,8 @@ impl SourceClock {
             }
             // Times in whole seconds differ by one, and a clock drifts.
             let tolerance_ms = (1000 + span_ms / 4).min(MAX_JITTER_MS + span_ms / 1000);
-            let may_be_daily = new.offset_ms > 0 && span_ms > MAX_FORECAST_SPAN_MS && self.expects_forecasts(reading);
+            let max_span_ms = if self.expects_forecasts(reading) { MAX_FORECAST_SPAN_MS } else { MAX_SPAN_AHEAD_MS };
+            let may_be_daily = new.offset_ms > 0 && span_ms > max_span_ms;
             if span_ms < MIN_SPAN_MS && new.offset_ms > 0 && old.offset_ms > 0 {
                 self.known_series = Some(series);
             } else if difference_ms <= tolerance_ms && !may_be_daily {
@@ -305,7 +369,7 @@ impl SourceClock {
         self.known_series.is_some() || self.error.is_some() || reading.arrival.may_be_forecast
     }
 
-    fn timing_of(&self, reading: &DatedReading<'_>) -> Timing {
+    fn timing_of(&self, reading: &DatedReading<'_>, gateway: GatewayClock) -> Timing {
         let offset_ms = reading.offset_ms();
         let is_ahead = offset_ms > MAX_AHEAD_MS;
         let tolerance_ms = if is_ahead { MAX_AHEAD_MS } else { MAX_JITTER_MS };
@@ -317,8 +381,10 @@ impl SourceClock {
         match self.error.filter(has_error) {
             Some(error) => Timing::Corrected { ahead_ms: error.ahead_ms.max(offset_ms) },
             _ if !is_ahead => Timing::AsDated,
-            _ if self.expects_forecasts(reading) && !reading.arrival.is_current => Timing::Forecast,
-            _ => Timing::Corrected { ahead_ms: offset_ms },
+            _ if reading.arrival.is_current || !(gateway.is_trusted || self.expects_forecasts(reading)) => {
+                Timing::Corrected { ahead_ms: offset_ms }
+            }
+            _ => Timing::Forecast,
         }
     }
 }
@@ -331,6 +397,7 @@ mod tests {
 
     const START_MS: i64 = 1_800_000_000_000;
     const HOUR: i64 = 3600;
+    const YEAR: i64 = 365 * 24 * HOUR;
 
     /// What rules make of a reading.
     #[derive(Debug, PartialEq, Clone, Copy)]
@@ -346,11 +413,18 @@ mod tests {
         arrival: Arrival,
         series: u64,
         jumps_s: i64,
+        is_trusted: bool,
     }
 
     impl Source {
         fn new() -> Self {
-            Self { clocks: SourceClocks::default(), arrival: Arrival::default(), series: 1, jumps_s: 0 }
+            Self {
+                clocks: SourceClocks::default(),
+                arrival: Arrival::default(),
+                series: 1,
+                jumps_s: 0,
+                is_trusted: true,
+            }
         }
 
         /// Sends readings with these offsets at once. All numbers are seconds.
@@ -366,13 +440,32 @@ mod tests {
                 time_ms: time_of(offset),
                 arrival,
             });
-            self.clocks.classify(readings, self.jumps_s * 1000);
+            self.clocks.classify(readings, GatewayClock { jumps_ms: self.jumps_s * 1000, is_trusted: self.is_trusted });
             let to_outcome = |(offset, arrival): (&i64, &Arrival)| match arrival.current_ms(time_of(offset)) {
                 None => Later,
                 Some(time_ms) if (received_ms - time_ms).abs() <= MAX_AHEAD_MS => Live,
                 Some(_) => Late,
             };
             offsets.iter().zip(&arrivals).map(to_outcome).collect()
+        }
+
+        /// Sends readings with these offsets at once, as an input does with a retention time of two years. Returns the
+        /// offsets with which they are stored.
+        fn store(&self, at: i64, offsets: &[i64]) -> Vec<i64> {
+            self.send_all(at, offsets);
+            let received_ms = START_MS + at * 1000 + 7;
+            let limits = ImpossibleTimes {
+                with_known_error_ms: received_ms - YEAR * 1000,
+                otherwise_ms: received_ms - 2 * YEAR * 1000,
+            };
+            let stored_offset = |offset: &i64| {
+                let time_ms = START_MS + (at + offset) * 1000;
+                let arrival = &mut Arrival { received_ms, ..self.arrival };
+                let values = StoredReadings::Discrete(&[]);
+                let mut reading = DatedReading { device: 1, series: self.series, values, time_ms, arrival };
+                self.clocks.replace_impossible(&mut reading, limits).unwrap_or(time_ms) / 1000 - START_MS / 1000 - at
+            };
+            offsets.iter().map(stored_offset).collect()
         }
 
         /// Sends pairs of arrival and offset, one after another.
@@ -394,7 +487,7 @@ mod tests {
             assert_eq!(source.clocks.take_changes(), [(1, None)]);
         }
         let source = Source::new();
-        assert_eq!(source.send(&[(0, 2 * HOUR), (1, 2 * HOUR), (3 * HOUR, 2 * HOUR)]), [Live; 3]);
+        assert_eq!(source.send(&[(0, 2 * HOUR), (1, 2 * HOUR), (3 * HOUR, 2 * HOUR)]), [Later, Later, Live]);
         assert_eq!(source.clocks.errors(), [(1, 2 * HOUR * 1000 - 7)]);
     }
 
@@ -436,9 +529,50 @@ mod tests {
         for at in [0, HOUR, 2 * HOUR] {
             assert_eq!(hourly.send_all(at, &[HOUR, 2 * HOUR, 48 * HOUR]), [Later; 3]);
         }
-        let daily = Source { arrival: Arrival { may_be_forecast: true, ..Arrival::default() }, ..Source::new() };
-        assert_eq!(daily.send(&[(0, 10 * HOUR), (24 * HOUR, 10 * HOUR), (48 * HOUR, 10 * HOUR)]), [Later; 3]);
-        assert_eq!(Source::new().send(&[(0, HOUR), (1, 2 * HOUR), (1, 3 * HOUR)]), [Live, Later, Later]);
+        assert_eq!(Source::new().send(&[(0, 20 * HOUR), (24 * HOUR, 20 * HOUR), (48 * HOUR, 20 * HOUR)]), [Later; 3]);
+        let points = Source { arrival: Arrival { may_be_forecast: true, ..Arrival::default() }, ..Source::new() };
+        assert_eq!(points.send(&[(0, 10 * HOUR), (6 * HOUR, 10 * HOUR), (12 * HOUR, 10 * HOUR)]), [Later; 3]);
+        assert_eq!(Source::new().send(&[(0, HOUR), (1, 2 * HOUR), (1, 3 * HOUR)]), [Later; 3]);
+    }
+
+    #[test]
+    fn a_gateways_clock_that_may_be_behind_hides_no_first_reading() {
+        let source = Source { is_trusted: false, ..Source::new() };
+        assert_eq!(source.send(&[(0, 20 * HOUR)]), [Live]);
+        assert_eq!(source.clocks.errors(), [], "one reading proves no error");
+    }
+
+    #[test]
+    fn an_impossible_time_becomes_that_of_the_arrival() {
+        let source = Source::new();
+        for at in [0, 1, 60, 120] {
+            assert_eq!(source.store(at, &[-7 * YEAR]), [0], "{at}");
+        }
+        assert_eq!(source.store(130, &[-7 * YEAR - 600]), [-600], "a backlog of that clock stays late");
+        assert_eq!(source.store(140, &[-3]), [-3], "after the clock was set");
+
+        let stopped = Source::new();
+        for at in [0, 60, 120] {
+            assert_eq!(stopped.store(at, &[-7 * YEAR - at]), [0], "{at}");
+        }
+        // History keeps this time, so it is replaced only once the error is known.
+        let within_retention = Source::new();
+        let offset = -YEAR - HOUR;
+        assert_eq!([0, 60].map(|at| within_retention.store(at, &[offset])[0]), [offset, 0]);
+    }
+
+    #[test]
+    fn a_delay_or_a_backlog_keeps_its_times() {
+        let feed = Source::new();
+        assert_eq!([0, 60, 120].map(|at| feed.store(at, &[-240 * HOUR])[0]), [-240 * HOUR; 3]);
+        let source = Source::new();
+        let old = -7 * YEAR;
+        assert_eq!(source.store(0, &[old, old + 60]), [old, old + 60]);
+        for (at, offset) in [(1, old + 119), (1, old + 119), (20, old + 900)] {
+            assert_eq!(source.store(at, &[offset]), [offset], "{at}");
+        }
+        let retained = Source { arrival: Arrival { is_retained: true, ..Arrival::default() }, ..Source::new() };
+        assert_eq!(retained.store(0, &[old]), [old]);
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub struct CurrentValue {
     pub unit: String,
     /// When it was measured, in ms since the epoch by the gateway's clock.
     pub time_ms: i64,
+    /// By how much the reading's own time was ahead of `time_ms`, which is then an estimate. Usually 0.
+    pub clock_error_ms: i64,
     /// Whether it comes from a retained state, and so may be much older than its time.
     pub is_retained: bool,
     /// Whether it still holds.
@@ -62,7 +64,7 @@ impl CurrentValue {
     /// A good value that the device has reported.
     pub(crate) fn new(name: ValueName<'_>, data: ValueData, unit: String, time_ms: i64) -> Self {
         let (fragment, series) = (name.fragment.to_owned(), name.series.to_owned());
-        Self { fragment, series, data, unit, time_ms, is_retained: false, quality: Quality::Good }
+        Self { fragment, series, data, unit, time_ms, clock_error_ms: 0, is_retained: false, quality: Quality::Good }
     }
 
     /// Uses `name` as both fragment and series.

@@ -12,6 +12,7 @@ use tidegate_store::ObjectRow;
 use super::ingestible::Ingestible;
 use super::object::{Arrival, NewObject, Timing};
 use crate::current_values::schedule::schedule_statement;
+use crate::current_values::source_clocks::GatewayClock;
 use crate::error::ApiError;
 use crate::measurements::measurement::Measurement;
 use crate::processing_mode::ProcessingOptions;
@@ -110,7 +111,7 @@ fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Ve
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
         object.as_dated_reading(object.source)
     });
-    app.current_values.clocks.classify(readings, app.topics.to_wall_ms(0));
+    app.current_values.clocks.classify(readings, GatewayClock::of(app));
     let Some(observer) = app.observer() else { return Vec::new() };
     let measurements = new.iter().filter(|object| object.has_live_numbers());
     let reported = measurements.map(|object| (object.source, ReportedValues::Measurement(object)));

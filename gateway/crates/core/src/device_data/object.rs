@@ -45,7 +45,7 @@ pub struct NewObject {
     pub body: Bytes,
     /// A hash of a measurement's series names. 0 if the object has no series.
     pub series_hash: u64,
-    /// Set for the measurements that commands and rules see.
+    /// Set for the objects that have come in a message.
     pub(crate) arrival: Arrival,
     /// The body's typed form, if the decoder has passed one.
     pub(crate) typed: Option<Arc<TypedMeasurement>>,
@@ -60,6 +60,24 @@ impl NewObject {
     /// The numbers of a measurement.
     pub(crate) fn readings(&self) -> StoredReadings<'_> {
         readings_of(&self.body, self.typed.as_deref())
+    }
+
+    /// Gives the object another time, and keeps its other fields as they are.
+    pub(crate) fn set_time(&mut self, time_ms: i64) {
+        let time = timestamps::format_ms(time_ms);
+        let mut body = Vec::with_capacity(self.body.len());
+        let rewritten = json::for_each_field(&String::from_utf8_lossy(&with_braces(&self.body)), |name, raw| {
+            if name == "time" {
+                json::write_string_field("time", &time, &mut body);
+            } else {
+                json::write_field(&name, raw, &mut body);
+            }
+            Ok(())
+        });
+        rewritten.expect("invariant: the body has been validated");
+        self.body = body.into_boxed_slice().into();
+        self.time = time.into();
+        self.time_ms = time_ms;
     }
 
     /// The measurement as a reading of `device` whose timing is to be set.
@@ -126,6 +144,8 @@ pub enum Timing {
         /// By how much its time is ahead. Negative for a slow clock.
         ahead_ms: i64,
     },
+    /// Its own time was impossible, and it has been given one by the gateway's clock.
+    Replaced,
     /// It is stored now, and becomes current at its time.
     Forecast,
     /// It is a stored forecast whose time has come.
@@ -136,7 +156,7 @@ impl Arrival {
     /// The time by the gateway's clock of a reading that is dated `time_ms`. `None` for a forecast.
     pub fn current_ms(&self, time_ms: i64) -> Option<i64> {
         match self.timing {
-            Timing::AsDated | Timing::Due => Some(time_ms),
+            Timing::AsDated | Timing::Replaced | Timing::Due => Some(time_ms),
             Timing::Corrected { ahead_ms } => Some(time_ms - ahead_ms),
             Timing::Forecast => None,
         }

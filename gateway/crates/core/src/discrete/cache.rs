@@ -8,18 +8,19 @@
 //!    the next batch loads those states again.
 
 use std::collections::BTreeSet;
+use std::hash::BuildHasher as _;
 
 use lru::LruCache;
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{DiscreteValue, NamedDiscreteValues};
+use tidegate_base::reading::{DiscreteValue, NamedDiscreteValues, StoredReadings};
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::Statement;
 
 use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate};
 use super::record_ids::RecordIds;
 use super::{ONLINE, rows};
-use crate::device_data::object::{Arrival, NewObject};
+use crate::device_data::object::{Arrival, DatedReading, NewObject};
 use crate::error::ApiError;
 use crate::parsed_object::ParsedObject;
 
@@ -40,6 +41,13 @@ pub struct DiscreteReport {
 }
 
 impl DiscreteReport {
+    /// The report as a reading of `device` whose timing is to be set.
+    pub(crate) fn as_dated_reading(&mut self, device: u64) -> DatedReading<'_> {
+        let series = foldhash::fast::FixedState::default().hash_one(self.values.first().map(|(name, _)| name));
+        let values = StoredReadings::Discrete(&self.values);
+        DatedReading { device, series, values, time_ms: self.time_ms, arrival: &mut self.arrival }
+    }
+
     /// Whether it says only that the device is offline, and has no values. Such a message comes from a broker, a bridge
     /// or a driver.
     pub fn is_offline_report(&self) -> bool {

@@ -72,8 +72,12 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     if update.arrival.timing == Timing::Due {
         return;
     }
-    values.extend([Value::Int(id.cast_signed()), Value::Text(tenant.as_str().to_owned())]);
-    let sql = "INSERT INTO value_change(source, name, time, json, id, tenant) VALUES (?, ?, ?, ?, ?, ?)";
+    let dated = match update.arrival.timing {
+        Timing::Corrected { ahead_ms } => Value::Int(update.time_ms + ahead_ms),
+        _ => Value::Null,
+    };
+    values.extend([Value::Int(id.cast_signed()), Value::Text(tenant.as_str().to_owned()), dated]);
+    let sql = "INSERT INTO value_change(source, name, time, json, id, tenant, dated) VALUES (?, ?, ?, ?, ?, ?, ?)";
     out.push(Statement { sql, values });
 }
 

@@ -72,7 +72,8 @@ pub async fn has_event(store: &SqlitePool, device: u64, new: &NewObject) -> sqlx
     query.bind(&new.body[..]).fetch_one(store).await
 }
 
-/// The time of the last change of a value up to `time_ms`, if that was a change to `value`.
+/// The time of the last change of a value up to `time_ms`, if that was a change to `value`. A change that its
+/// sender has dated `time_ms` counts, also if history has it at a corrected time.
 pub async fn state_since(
     store: &SqlitePool,
     device: u64,
@@ -80,7 +81,8 @@ pub async fn state_since(
     value: &DiscreteValue,
     time_ms: i64,
 ) -> sqlx::Result<Option<i64>> {
-    let sql = "SELECT time FROM value_change WHERE source = ?1 AND name = ?2 AND json = ?4
+    let sql = "SELECT dated FROM value_change WHERE source = ?1 AND name = ?2 AND json = ?4 AND dated = ?3
+               UNION ALL SELECT time FROM value_change WHERE source = ?1 AND name = ?2 AND json = ?4
                AND time = (SELECT max(time) FROM value_change WHERE source = ?1 AND name = ?2 AND time <= ?3)";
     let json = serde_json::json!(value).to_string();
     sqlx::query_scalar(sql).bind(device.cast_signed()).bind(name).bind(time_ms).bind(json).fetch_optional(store).await

@@ -49,8 +49,14 @@ impl Record {
 pub(super) enum RecordData {
     Measurement(Measurement),
     Event(Box<Event>),
-    /// The name of a value, and what it has become.
-    State(Box<(String, DiscreteValue)>),
+    State(Box<StateChange>),
+}
+
+pub(super) struct StateChange {
+    pub(super) name: String,
+    pub(super) value: DiscreteValue,
+    /// The time in its message. History sorts the changes of a device with a wrong clock by their corrected times.
+    pub(super) dated_ms: i64,
 }
 
 pub(super) struct Page {
@@ -73,7 +79,8 @@ struct RowKind {
 type ParsedRow = Option<(RecordData, usize)>;
 
 const EVENTS: RowKind = RowKind { table: "event", columns: "type, created, updated, body", parse: parse_event };
-const STATES: RowKind = RowKind { table: "value_change", columns: "name, json", parse: parse_state };
+const STATES: RowKind =
+    RowKind { table: "value_change", columns: "name, json, ifnull(dated, time)", parse: parse_state };
 
 fn parse_event(row: &Row<'_>, position: Position, source: u64) -> rusqlite::Result<ParsedRow> {
     let body = Bytes::from(row.get::<_, Vec<u8>>(7)?);
@@ -94,7 +101,9 @@ fn parse_state(row: &Row<'_>, _: Position, _: u64) -> rusqlite::Result<ParsedRow
     let name: String = row.get(4)?;
     let json = row.get_ref(5)?.as_str()?;
     let bytes = name.len() + json.len();
-    Ok(serde_json::from_str(json).ok().map(|value| (RecordData::State(Box::new((name, value))), bytes)))
+    let dated_ms = row.get(6)?;
+    let Ok(value) = serde_json::from_str(json) else { return Ok(None) };
+    Ok(Some((RecordData::State(Box::new(StateChange { name, value, dated_ms })), bytes)))
 }
 
 /// The position after all records that are older than `time_ms`.

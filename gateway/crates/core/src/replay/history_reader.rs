@@ -154,15 +154,16 @@ pub(super) fn to_messages(app: &App, caller: &Caller, records: &[Record]) -> Vec
             match data {
                 RecordData::Event(event) => push(event_message(app, caller, event, record)),
                 RecordData::Measurement(measurement) => push(measurement_message(app, caller, measurement, record)),
-                RecordData::State(state) => states.push((state.0.as_str(), &state.1, record)),
+                RecordData::State(state) => states.push((&**state, record)),
             }
         }
         // In the history of version 0.5.0, two changes of one value can follow each other.
         let mut values = Vec::new();
-        for (index, (name, value, record)) in states.iter().copied().enumerate() {
-            values.push((name, value));
-            if states.get(index + 1).is_none_or(|(next, ..)| values.iter().any(|(name, _)| name == next)) {
-                push(state_message(&caller.principal.tenant, source, time_ms, &std::mem::take(&mut values), record));
+        for (index, (state, record)) in states.iter().copied().enumerate() {
+            values.push((state.name.as_str(), &state.value));
+            if states.get(index + 1).is_none_or(|(next, _)| values.iter().any(|(name, _)| *name == next.name)) {
+                let values = std::mem::take(&mut values);
+                push(state_message(&caller.principal.tenant, source, state.dated_ms, &values, record));
             }
         }
     }
@@ -190,11 +191,13 @@ mod tests {
     use tidegate_base::reading::DiscreteValue;
 
     use super::*;
+    use crate::replay::history_page::StateChange;
 
     /// `records` has pairs of time and source.
     fn length(records: &[(i64, u64)], limits: &BatchLimits) -> usize {
         let to_record = |&(time_ms, source): &(i64, u64)| {
-            let data = RecordData::State(Box::new((String::new(), DiscreteValue::Unavailable)));
+            let change = StateChange { name: String::new(), value: DiscreteValue::Unavailable, dated_ms: time_ms };
+            let data = RecordData::State(Box::new(change));
             Record { position: Position { time_ms, id: 0 }, source, data }
         };
         batch_len(&records.iter().map(to_record).collect::<Vec<_>>(), limits)

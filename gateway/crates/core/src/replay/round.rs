@@ -195,7 +195,7 @@ impl LatestRecords {
         let mut names = DefaultHasher::new();
         match &record.data {
             RecordData::Event(event) => ("event", &event.kind).hash(&mut names),
-            RecordData::State(state) => state.0.hash(&mut names),
+            RecordData::State(state) => state.name.hash(&mut names),
             RecordData::Measurement(measurement) => {
                 measurement.kind.hash(&mut names);
                 // The body was validated when it was stored.

@@ -16,6 +16,10 @@ use tidegate_base::config::allowed_range;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::SourceId;
 use tidegate_base::raw_message::RawMessage;
+use tidegate_core::App;
+use tidegate_core::current_values::replace_impossible_times;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_engine::canary::ActiveCanary;
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use tidegate_engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
@@ -255,9 +259,25 @@ pub struct ActiveInput {
     /// From `spec.source_key`.
     source_key: Option<Arc<SourceKey>>,
     decoder_key: Arc<SourceKey>,
+    trusts_times: bool,
+}
+
+fn trusts_times(decoder: &PluginRef) -> bool {
+    serde_json::from_str::<serde_json::Value>(decoder.settings.as_str()).is_ok_and(|it| it["trustTime"] == true)
 }
 
 impl ActiveInput {
+    /// Replaces the times that a live message cannot have, unless the decoder has the setting `trustTime`. Returns one
+    /// of them.
+    pub(crate) fn replace_impossible_times(
+        &self,
+        app: &App,
+        objects: &mut [(u64, ParsedObject)],
+        reports: &mut [(u64, DiscreteReport)],
+    ) -> Option<i64> {
+        if self.trusts_times { None } else { replace_impossible_times(app, objects, reports) }
+    }
+
     /// How many messages the decoder can be given at once. With keys, each message must see the changes of the previous
     /// one, which are known only once its results are accepted.
     pub(crate) fn messages_per_call(&self) -> usize {
@@ -281,7 +301,8 @@ impl ActiveInput {
         let filter = spec.topic.as_str().into();
         let decoder_key = decoder.source_key();
         let canary = spec.canary.take();
-        let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key };
+        let trusts_times = trusts_times(&spec.decoder);
+        let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key, trusts_times };
         let Some(mut canary) = canary else { return Ok(active) };
         let instance = loader.load_canary(id, &mut canary).await?;
         Ok(active.with_canary(canary, instance))
@@ -355,6 +376,7 @@ impl ActiveInput {
         let decoder = self.canary.as_ref()?.instance.clone();
         let mut promoted = Self { decoder_key: decoder.source_key(), decoder, ..self.without_canary(None) };
         promoted.spec.decoder = self.spec.canary.as_ref()?.named.clone();
+        promoted.trusts_times = trusts_times(&promoted.spec.decoder);
         promoted.spec.previous_decoder = Some(self.spec.decoder.clone());
         Some(promoted)
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::text::shorten;
-use tidegate_base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_core::App;
 use tidegate_core::discrete::cache::UnwrittenValues;
 use tidegate_core::discrete::device_state::MAX_VALUES_PER_DEVICE;
@@ -119,6 +119,16 @@ impl InputNotices {
             );
             self.report("values:volatile", &text, now_ms);
         }
+    }
+
+    /// Reports that a message had the impossible time `dated_ms`.
+    pub(crate) fn report_replaced_time(&self, dated_ms: i64, now_ms: i64) {
+        let text = format!(
+            "a live message has the time {}, so it was stored with the time of its arrival; set the device's clock, or \
+             use `tidegate import` for old readings",
+            format_ms(dated_ms)
+        );
+        self.report("replaced time", &text, now_ms);
     }
 
     /// Reports objects that are stored with a time so old that retention deletes them at once.

@@ -496,6 +496,9 @@ impl InputWorker {
         };
         let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
         let mut reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
+        if let Some(time_ms) = active.replace_impossible_times(app, &mut objects, &mut reports) {
+            queue.notices.report_replaced_time(time_ms, app.clock.now_ms());
+        }
         if active.spec.monitors_source() {
             self.committer.origins.record(queue, self.first_current_seq, &objects, &reports);
         }

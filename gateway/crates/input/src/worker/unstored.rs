@@ -121,6 +121,7 @@ impl UnstoredDecoder {
             sessions.record(&outcomes);
         }
         DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
+        active.replace_impossible_times(app, &mut objects, &mut reports);
         if active.spec.monitors_source() {
             origins.record(queue, 0, &objects, &reports);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::reading::Quality;
+use tidegate_base::reading::{MAX_AHEAD_MS, Quality};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
@@ -116,6 +116,10 @@ pub struct LatestValue {
     pub unit: String,
     /// When it was measured.
     pub time: String,
+    /// Present if `time` is an estimate, because the reading's own time was steadily off by more than a minute. It is
+    /// negative for a slow clock, and for readings that really are that old. The live stream leaves it out.
+    #[serde(rename = "clockErrorSeconds", skip_serializing_if = "Option::is_none")]
+    pub clock_error_seconds: Option<i64>,
     /// Present if the value comes from a retained state, and so may be much older than `time`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
@@ -223,6 +227,7 @@ impl LatestValue {
             value: value.data.clone(),
             unit: value.unit.clone(),
             time: format_ms(value.time_ms),
+            clock_error_seconds: (value.clock_error_ms.abs() > MAX_AHEAD_MS).then_some(value.clock_error_ms / 1000),
             retained: value.is_retained,
             quality: (value.quality != Quality::Good).then(|| value.quality.into()),
         }

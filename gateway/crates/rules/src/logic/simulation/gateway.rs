@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use tidegate_base::reading::StoredReadings;
-use tidegate_core::current_values::source_clocks::SourceClocks;
+use tidegate_core::current_values::source_clocks::{GatewayClock, SourceClocks};
 use tidegate_core::device_data::object::{DatedReading, Timing};
 use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest};
@@ -221,7 +221,8 @@ impl Gateway {
     ) -> Option<i64> {
         let values = StoredReadings::Measurement(br#""v":{"v":{"value":0}}"#);
         let reading = DatedReading { device: source.id(), series: 0, values, time_ms, arrival };
-        self.clocks.classify(std::iter::once(reading), world.clock.jumps_ms);
+        let clock = GatewayClock { jumps_ms: world.clock.jumps_ms, is_trusted: world.clock.is_trusted };
+        self.clocks.classify(std::iter::once(reading), clock);
         arrival.current_ms(time_ms)
     }
 
