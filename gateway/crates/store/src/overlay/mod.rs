@@ -16,6 +16,7 @@
 //! - There is no way back to `Disk`. The process closes the database, calls [`DiskOverlay::write_back`], and starts anew.
 
 mod memory_file;
+mod shared_index;
 #[cfg(test)]
 mod tests;
 mod vfs;
@@ -35,9 +36,11 @@ use tidegate_base::process::flush::run_with_flush_timeout;
 use tokio::sync::watch;
 
 use self::memory_file::MemoryFile;
+use self::shared_index::SharedWalIndex;
 use self::wal_index::MemoryWalIndex;
 use self::write_back::DiskStamp;
-use crate::{FILE_NAME, StoreError, wal_path};
+use crate::disk_space::{START_RESERVE_BYTES, available_bytes};
+use crate::{FILE_NAME, StoreError, wal_path, with_suffix};
 
 /// The limits of the changed blocks. Alarms, the states of rules and cursors rewrite the same few pages, so most of the
 /// memory is for the pages that the write-ahead log had at the fault.
@@ -96,8 +99,11 @@ pub struct DiskOverlay {
     wal: OverlaidFile,
     mode: AtomicU8,
     fault: watch::Sender<Option<DiskFault>>,
-    /// Set if the database was opened in the degraded mode. SQLite then opens no file itself.
-    wal_index: Option<MemoryWalIndex>,
+    /// Whether the database was opened in the degraded mode. SQLite then opens no file itself.
+    is_opened_degraded: bool,
+    shared_index: SharedWalIndex,
+    /// The parts of the index that are not in its file. That is all of it if the database was opened in the degraded mode.
+    memory_index: MemoryWalIndex,
     stamp: OnceLock<DiskStamp>,
     /// The number of writes that SQLite has attempted on the log.
     wal_writes: AtomicU64,
@@ -114,11 +120,13 @@ impl DiskOverlay {
         let path = fs::canonicalize(dir)?.join(FILE_NAME);
         let path = fs::canonicalize(&path).unwrap_or(path);
         let overlay = Arc::new(Self {
+            shared_index: SharedWalIndex::new(with_suffix(&path, "-shm")),
             wal: OverlaidFile::new(wal_path(&path), MAX_WAL_BYTES),
             database: OverlaidFile::new(path, MAX_DATABASE_BYTES),
             mode: AtomicU8::new(Mode::Disk as u8),
             fault: watch::Sender::default(),
-            wal_index: fault.is_some().then(MemoryWalIndex::default),
+            is_opened_degraded: fault.is_some(),
+            memory_index: MemoryWalIndex::default(),
             stamp: OnceLock::new(),
             wal_writes: AtomicU64::new(0),
             commits_are_flushed: AtomicBool::new(false),
@@ -193,6 +201,18 @@ impl DiskOverlay {
         wal.freeze();
         self.fault.send_replace(Some(fault));
         self.mode.store(Mode::Frozen as u8, Ordering::Release);
+    }
+
+    /// Enters the degraded mode if the disk has refused a write to the index of the log.
+    fn degrade_if_index_is_detached(&self) {
+        if self.shared_index.is_detached() && !self.is_degraded() {
+            let is_full = available_bytes(self.directory()).is_ok_and(|bytes| bytes < START_RESERVE_BYTES);
+            self.degrade(if is_full { DiskFault::Full } else { DiskFault::Unwritable });
+        }
+    }
+
+    fn directory(&self) -> &Path {
+        self.database.path.parent().expect("invariant: the path is absolute")
     }
 
     /// Lets writes go to memory. No commit may be in progress. Returns whether the files were frozen until now.

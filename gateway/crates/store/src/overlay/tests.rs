@@ -72,6 +72,45 @@ async fn commits_in_memory_reach_the_disk_only_with_the_write_back() {
     }
 }
 
+// A full btrfs does this.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_refused_write_to_the_mapped_index_enters_the_degraded_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(dir.path(), &StoreConfig::default()).await.unwrap();
+    set(&mut store, "before", false).await.unwrap();
+    // It stays open, because closing it would release SQLite's locks.
+    let index = fs::File::open(dir.path().join("tidegate.db-shm")).unwrap();
+    let read_header = || {
+        let mut header = [0; 136];
+        std::os::unix::fs::FileExt::read_exact_at(&index, &mut header, 0).unwrap();
+        (header, index.metadata().unwrap().len())
+    };
+    let on_disk = read_header();
+
+    store.overlay.shared_index.simulate_refused_write();
+    assert_eq!(keys(&store).await, ["before"]);
+    assert_eq!(store.overlay.fault(), Some(DiskFault::Unwritable));
+    // A second thread has faulted at the same time, and gets its signal after a commit.
+    set(&mut store, "during", true).await.unwrap();
+    store.overlay.shared_index.simulate_refused_write();
+    assert_eq!(keys(&store).await, ["before", "during"]);
+    // This needs a second region of the index.
+    for sql in ["INSERT INTO msg(id, topic, slot, ts, body) VALUES (1, 1, 0, 0, zeroblob(17 << 20))", "DELETE FROM msg"]
+    {
+        let statements = vec![Statement { sql, values: Vec::new() }];
+        let effect = WriteEffect::Bookkeeping;
+        let transaction = Transaction { effect, may_stay_in_memory: true, statements, ..Transaction::default() };
+        store.writer.commit(&transaction).await.unwrap();
+    }
+
+    let overlay = use_in_memory(store, dir.path()).await;
+    assert_eq!(read_header(), on_disk);
+    overlay.write_back().unwrap();
+    drop(overlay);
+    assert_eq!(keys_after_reopening(dir.path()).await, ["before", "during"]);
+}
+
 #[tokio::test]
 async fn a_checkpoint_flushes_the_log_unless_the_commits_have() {
     for (durability, must_flush) in [(Durability::Commit, false), (Durability::Second, true)] {

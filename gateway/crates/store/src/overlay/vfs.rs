@@ -67,6 +67,7 @@ struct FileHandle {
     /// The memory of the system VFS's file. It is empty if the database was opened in the degraded mode.
     system_file: Vec<u64>,
     index_locks: HeldLocks,
+    uses_shared_index: bool,
     /// Set by each change through this handle. It is also set at first, because a killed process may not have flushed.
     needs_flush: bool,
 }
@@ -140,11 +141,11 @@ unsafe extern "C" fn open(
             kind,
             system_file: Vec::new(),
             index_locks: HeldLocks::default(),
+            uses_shared_index: false,
             needs_flush: true,
         });
         // The log has no locks, so a frozen one needs nothing of the system, and may no longer be writable.
-        let is_in_memory =
-            handle.overlay.wal_index.is_some() || (kind == FileKind::Wal && handle.overlay.is_degraded());
+        let is_in_memory = handle.overlay.is_opened_degraded || (kind == FileKind::Wal && handle.overlay.is_degraded());
         if !is_in_memory {
             handle.system_file = vec![0; ((*system).szOsFile as usize).div_ceil(size_of::<u64>())];
             let result = open_system(system, name, handle.system_file.as_mut_ptr().cast(), flags, granted_flags);
@@ -327,20 +328,39 @@ unsafe extern "C" fn map_index(
 ) -> c_int {
     // SAFETY: see the module's header.
     let handle = unsafe { handle_of(file) };
-    let Some(index) = &handle.overlay.wal_index else {
-        return call_system!(handle, xShmMap(region, bytes, may_create, address), ffi::SQLITE_IOERR_SHMMAP);
-    };
+    let overlay = &handle.overlay;
+    if !overlay.is_opened_degraded {
+        if !std::mem::replace(&mut handle.uses_shared_index, true) {
+            overlay.shared_index.add_connection();
+        }
+        let is_degraded = overlay.is_degraded();
+        let may_grow_file = if is_degraded { 0 } else { may_create };
+        let result = call_system!(handle, xShmMap(region, bytes, may_grow_file, address), ffi::SQLITE_IOERR_SHMMAP);
+        if result != SQLITE_OK {
+            return result;
+        }
+        // SAFETY: the system's VFS has set it.
+        let mapped = unsafe { address.read() };
+        if !mapped.is_null() {
+            overlay.shared_index.protect(mapped as usize, bytes as usize, region as usize * bytes as usize);
+        }
+        if !mapped.is_null() || !is_degraded {
+            return SQLITE_OK;
+        }
+    }
     // SAFETY: see the module's header. The handle keeps the region alive.
-    unsafe { address.write(index.region(region as usize, bytes as usize, may_create != 0).cast()) };
+    unsafe { address.write(overlay.memory_index.region(region as usize, bytes as usize, may_create != 0).cast()) };
     SQLITE_OK
 }
 
 unsafe extern "C" fn lock_index(file: *mut sqlite3_file, first: c_int, count: c_int, flags: c_int) -> c_int {
     // SAFETY: see the module's header.
     let handle = unsafe { handle_of(file) };
-    let Some(index) = &handle.overlay.wal_index else {
+    if !handle.overlay.is_opened_degraded {
+        handle.overlay.degrade_if_index_is_detached();
         return call_system!(handle, xShmLock(first, count, flags), ffi::SQLITE_IOERR_SHMLOCK);
-    };
+    }
+    let index = &handle.overlay.memory_index;
     let mask = (((1u32 << count) - 1) << first) as u8;
     if flags & ffi::SQLITE_SHM_UNLOCK != 0 {
         index.unlock(&mut handle.index_locks, mask);
@@ -357,8 +377,9 @@ unsafe extern "C" fn index_barrier(_: *mut sqlite3_file) {
 unsafe extern "C" fn unmap_index(file: *mut sqlite3_file, deletes_file: c_int) -> c_int {
     // SAFETY: see the module's header.
     let handle = unsafe { handle_of(file) };
-    if let Some(index) = &handle.overlay.wal_index {
-        index.unlock(&mut handle.index_locks, u8::MAX);
-    }
-    call_system!(handle, xShmUnmap(deletes_file), SQLITE_OK)
+    let overlay = handle.overlay.clone();
+    overlay.memory_index.unlock(&mut handle.index_locks, u8::MAX);
+    let uses_shared_index = std::mem::take(&mut handle.uses_shared_index);
+    let mut unmap = || call_system!(handle, xShmUnmap(deletes_file), SQLITE_OK);
+    if uses_shared_index { overlay.shared_index.remove_connection(unmap) } else { unmap() }
 }

@@ -1,5 +1,5 @@
 //! The index of the write-ahead log, with its locks, for a database that is opened without writing to its disk. SQLite
-//! normally keeps both in the file `tidegate.db-shm`.
+//! normally keeps both in the file `tidegate.db-shm`. If the disk fails later, this has only the regions that the file lacks.
 
 use std::sync::atomic::AtomicU64;
 

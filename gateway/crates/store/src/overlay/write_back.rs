@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
-use std::path::Path;
 use std::time::SystemTime;
 
 use tidegate_base::process::data_dir::flush_file;
@@ -86,10 +85,6 @@ impl DiskOverlay {
         self.stamp.get_or_init(|| self.read_stamp());
         // The index describes frames that are only in memory.
         let _ = fs::remove_file(with_suffix(&self.database.path, "-shm"));
-    }
-
-    fn directory(&self) -> &Path {
-        self.database.path.parent().expect("invariant: the path is absolute")
     }
 
     fn changed_bytes(&self) -> u64 {
