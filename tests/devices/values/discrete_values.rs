@@ -113,23 +113,12 @@ async fn crash_around_the_commit_stores_each_change_once() {
 }
 
 #[tokio::test]
-async fn text_that_is_new_in_every_message_is_written_once_an_hour() {
-    let mut site = Site::with_settings("z/+", &json!({"device": "{1}", "time": "/ts"})).await;
-    let report = |number: u32| {
-        let mode = if number.is_multiple_of(2) { "heat" } else { "cool" };
-        json!({"ts": time(number), "t": 1, "running": format!("for {number} min"), "mode": mode})
-    };
-    site.send("z/boiler", (0..50).map(report)).await;
-    assert_eq!(site.values("boiler").await["running"], "for 49 min");
-    assert_eq!(site.changes("boiler", "running&pageSize=1").await, ["for 32 min"]);
-    assert_eq!(site.changes("boiler", "mode&pageSize=100").await.len(), 50);
-    assert_notice(&site.gateway, "test", "values:volatile", "`running`").await;
-
-    let later = |text| json!({"ts": "2026-03-01T14:00:00Z", "t": 1, "running": text});
-    site.send("z/boiler", ["due", "skipped", "settled", "settled"].map(later)).await;
-    assert_eq!(site.changes("boiler", "running&pageSize=3").await, ["settled", "due", "for 32 min"]);
-    site.send("z/scanner", (0..40).map(|number| json!({"code": format!("item {number}")}))).await;
-    assert_eq!(site.changes("scanner", "code&pageSize=100").await.len(), 40);
+async fn text_that_is_new_in_every_message_is_stored_each_time() {
+    let mut site = Site::with_settings("z/+", &json!({"device": "{1}"})).await;
+    site.send("z/reader", (0..50).map(|number| json!({"rssi": -60, "badge": format!("guest {number}")}))).await;
+    site.gateway.restart().await;
+    assert_eq!(site.values("reader").await["badge"], "guest 49");
+    assert_eq!(site.changes("reader", "badge&pageSize=100").await.len(), 50);
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use super::device_data::ingest::{add_to_request, react_unstored};
 use super::device_data::object::{NewObject, Timing};
 use super::devices::managed_object::ManagedObject;
 use super::devices::storage;
-use super::discrete::cache::{DiscreteReport, UnwrittenValues};
+use super::discrete::cache::DiscreteReport;
 use super::discrete::messages::StateMessages;
 use super::error::ApiError;
 use super::events::event::Event;
@@ -53,8 +53,8 @@ pub struct StoredBatch<'a> {
     pub object_count: usize,
     /// The numbers that have a range, for the caller to count.
     pub checked: Vec<CheckedReading>,
-    /// The changes of discrete values that were not written.
-    pub unwritten: UnwrittenValues<'a>,
+    /// A new discrete value that was left out, because its device has too many.
+    pub refused_value: Option<&'a str>,
 }
 
 /// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
@@ -100,11 +100,11 @@ pub fn store_objects<'a: 'f, 'f>(
             Some(reaction) => reaction,
             None => react(app, tenant, observed, &mut request).await?,
         };
-        let unwritten = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
+        let refused_value = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
         if has_retained {
             app.current_values.note_change(tenant, None);
         }
-        Ok(StoredBatch { object_count, checked, unwritten })
+        Ok(StoredBatch { object_count, checked, refused_value })
     })
 }
 
@@ -248,7 +248,7 @@ pub(crate) async fn commit<'a>(
     reports: &'a [(u64, DiscreteReport)],
     reaction: Reaction,
     now_ms: i64,
-) -> Result<UnwrittenValues<'a>, ApiError> {
+) -> Result<Option<&'a str>, ApiError> {
     let tenant = &caller.principal.tenant;
     let reaction_start = objects.len();
     objects.extend(reaction.objects);
@@ -285,12 +285,14 @@ pub(crate) async fn commit<'a>(
         first_reports.confirm();
     }
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
-    let unwritten = discrete.finish().among(reports);
+    let mut names = reports.iter().flat_map(|(_, report)| report.values.iter()).map(|(name, _)| name.as_str());
+    // It may also be a value of the reaction.
+    let refused_value = discrete.finish().and_then(|refused| names.find(|name| *name == refused));
     app.current_values.feed().offer(&all_reports.iter().filter_map(|(source, report)| {
         let time_ms = report.arrival.current_ms(report.time_ms)?;
         Some((tenant, FeedEntry { source: *source, time_ms, values: FeedValues::Discrete(report.values.clone()) }))
     }));
-    Ok(unwritten)
+    Ok(refused_value)
 }
 
 /// Adds objects and states to the transaction, and returns the devices that they update. Each object has its id and

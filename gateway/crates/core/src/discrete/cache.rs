@@ -61,32 +61,6 @@ impl DiscreteReport {
     }
 }
 
-/// For each reason, the name of a value whose change a batch has not written.
-#[derive(Default)]
-pub struct UnwrittenValues<'a> {
-    /// It changes in nearly every message, so it was only updated in memory.
-    pub volatile: Option<&'a str>,
-    /// It is new, and its device already has too many values.
-    pub refused: Option<&'a str>,
-}
-
-impl<'a> UnwrittenValues<'a> {
-    /// Keeps only the names that occur in `reports`.
-    pub(crate) fn among<'b>(&self, reports: &'b [(u64, DiscreteReport)]) -> UnwrittenValues<'b> {
-        let names = || reports.iter().flat_map(|(_, report)| report.values.iter()).map(|(name, _)| name.as_str());
-        let find = |wanted: &str| names().find(|name| *name == wanted);
-        UnwrittenValues { volatile: self.volatile.and_then(find), refused: self.refused.and_then(find) }
-    }
-
-    fn record(&mut self, name: &'a str, kind: &UpdateKind) {
-        match kind {
-            UpdateKind::Volatile => self.volatile = Some(name),
-            UpdateKind::Refused => self.refused = Some(name),
-            _ => {}
-        }
-    }
-}
-
 pub(crate) struct DiscreteCache(Mutex<CachedStates>);
 
 struct CachedStates {
@@ -175,22 +149,21 @@ impl DiscreteCache {
             written: Vec::new(),
             changes: Vec::new(),
             staged: DiscreteStates::new(),
-            unwritten: UnwrittenValues::default(),
+            refused: None,
         };
         let mut states = self.0.lock();
-        for &(device, DiscreteReport { time_ms, ref values, has_objects, arrival }) in reports {
+        for &(device, DiscreteReport { time_ms, ref values, arrival, .. }) in reports {
             let time_ms = arrival.current_ms(time_ms).unwrap_or(time_ms);
             let cached = states.by_device.get_mut(&device);
             let mut usable = cached.filter(|cached| !cached.is_being_written && !batch.devices.contains(&device));
             for (name, value) in values.iter() {
-                let update = ValueUpdate { device, name, value, time_ms, has_objects, arrival };
+                let update = ValueUpdate { device, name, value, time_ms, arrival };
                 if let Some(cached) = &mut usable {
                     let kind = cached.state.classify(update, now_ms);
                     if !kind.is_written() {
                         cached.state.apply(update, &kind, now_ms);
-                        batch.unwritten.record(name, &kind);
-                        if kind.is_change() {
-                            batch.changes.push((update, None));
+                        if kind == UpdateKind::Refused {
+                            batch.refused = Some(name);
                         }
                         continue;
                     }
@@ -229,11 +202,10 @@ pub(crate) struct DiscreteBatch<'a> {
     pending: Vec<ValueUpdate<'a>>,
     /// Those of `pending` that `stage` has chosen.
     written: Vec<(ValueUpdate<'a>, UpdateKind)>,
-    /// The updates that have changed a value, each with the id of its row in the history if it gets one. Complete after
-    /// `write`.
-    pub(crate) changes: Vec<(ValueUpdate<'a>, Option<u64>)>,
+    /// The updates that have changed a value, each with the id of its row in the history. `write` fills it.
+    pub(crate) changes: Vec<(ValueUpdate<'a>, u64)>,
     staged: DiscreteStates,
-    unwritten: UnwrittenValues<'a>,
+    refused: Option<&'a str>,
 }
 
 impl<'a> DiscreteBatch<'a> {
@@ -255,11 +227,10 @@ impl<'a> DiscreteBatch<'a> {
             let state = self.staged.entry(update.device).or_default();
             let kind = state.classify(update, now_ms);
             state.apply(update, &kind, now_ms);
-            self.unwritten.record(update.name, &kind);
             if kind.is_written() {
                 self.written.push((update, kind));
-            } else if kind.is_change() {
-                self.changes.push((update, None));
+            } else if kind == UpdateKind::Refused {
+                self.refused = Some(update.name);
             }
         }
         Ok(RecordIds::assign(objects, self.written.iter().map(|(update, _)| *update)))
@@ -269,18 +240,19 @@ impl<'a> DiscreteBatch<'a> {
     pub(crate) fn write(&mut self, tenant: &Tenant, first_id: u64, ids: &RecordIds) -> Vec<Statement> {
         let mut statements = Vec::new();
         for ((update, kind), offset) in self.written.drain(..).zip(&ids.states) {
-            self.changes.push((update, Some(first_id + offset)));
+            self.changes.push((update, first_id + offset));
             rows::write(tenant, first_id + offset, update, kind, &mut statements);
         }
         statements
     }
 
-    /// Call this after the statements have been committed.
-    pub(crate) fn finish(self) -> UnwrittenValues<'a> {
+    /// Call this after the statements have been committed. Returns the name of a value that was left out, because its
+    /// device has too many.
+    pub(crate) fn finish(self) -> Option<&'a str> {
         let mut states = self.cache.0.lock();
         for (device, state) in self.staged {
             states.insert(device, state);
         }
-        self.unwritten
+        self.refused
     }
 }

@@ -1,11 +1,9 @@
 //! Decides which reports of one device's discrete values must be written. It does no I/O.
 //!
-//! A text that is new in every message, such as a clock or an uptime, would double what a message writes. The built-in
-//! decoders skip those that they recognize. Any other is detected here as *volatile*, and written once an hour. This
-//! does not apply to a message without other results, such as a barcode scan, because the text is its only data.
+//! Every change is written, also of a text that is new in each message: only its decoder can tell a clock from the
+//! number of a badge. The built-in decoders skip the clocks and uptimes that they recognize.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::hash::BuildHasher as _;
+use std::collections::BTreeMap;
 
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::time::timestamps::DAY_MS;
@@ -17,9 +15,6 @@ use crate::device_data::object::{Arrival, NewObject, Timing};
 pub const MAX_VALUES_PER_DEVICE: usize = 100;
 /// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
 const ABANDONED_AFTER_MS: i64 = 7 * DAY_MS;
-/// A text is volatile once it has changed this many times in a row, and never to the same text.
-const VOLATILE_AFTER_CHANGES: usize = 32;
-const VOLATILE_WRITE_INTERVAL_MS: u64 = 3_600_000;
 /// Estimated memory of a device and of a value, without their text.
 const DEVICE_BYTES: usize = 150;
 const VALUE_BYTES: usize = 200;
@@ -32,8 +27,6 @@ pub(crate) struct ValueUpdate<'a> {
     pub(super) value: &'a DiscreteValue,
     /// By the gateway's clock.
     pub(super) time_ms: i64,
-    /// Whether its message also gave measurements or other objects.
-    pub(super) has_objects: bool,
     pub(super) arrival: Arrival,
 }
 
@@ -42,8 +35,6 @@ pub(crate) struct ValueUpdate<'a> {
 pub(super) enum UpdateKind {
     /// It has the current value.
     Repeat,
-    /// It changes only the value in memory.
-    Volatile,
     /// The device has too many values to take a new one.
     Refused,
     /// It is older than the current value, and only enters the history.
@@ -60,13 +51,8 @@ pub(super) enum UpdateKind {
 }
 
 impl UpdateKind {
-    /// Whether the value differs from the one before it.
-    pub(super) fn is_change(&self) -> bool {
-        !matches!(self, Self::Repeat | Self::Refused)
-    }
-
     pub(super) fn is_written(&self) -> bool {
-        !matches!(self, Self::Repeat | Self::Volatile | Self::Refused)
+        !matches!(self, Self::Repeat | Self::Refused)
     }
 }
 
@@ -78,18 +64,13 @@ pub(crate) struct ValueState {
     pub(crate) time_ms: i64,
     /// The time in the stored row.
     written_ms: i64,
-    /// False if the stored row has an earlier text.
-    is_written: bool,
     /// The time of the newest number with the same name, as when a cover's state is `OPEN` (1) and then `STOP`.
     number_ms: i64,
-    /// Hashes of the latest changes, since the last report of a value that was already among them.
-    unrepeated: VecDeque<u32>,
 }
 
 impl ValueState {
     pub(super) fn written(name: String, value: DiscreteValue, time_ms: i64) -> Self {
-        let unrepeated = VecDeque::new();
-        Self { name, value, time_ms, written_ms: time_ms, is_written: true, number_ms: i64::MIN, unrepeated }
+        Self { name, value, time_ms, written_ms: time_ms, number_ms: i64::MIN }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -113,33 +94,10 @@ impl ValueState {
             // An on/off value can come with its own number, which does not supersede it.
             let is_own_number = matches!(self.value, DiscreteValue::OnOff(_)) && self.number_ms == update.time_ms;
             let follows_number = self.written_ms < self.number_ms && self.number_ms <= update.time_ms && !is_own_number;
-            return if self.is_written && !follows_number { UpdateKind::Repeat } else { UpdateKind::Change };
+            return if follows_number { UpdateKind::Change } else { UpdateKind::Repeat };
         }
-        let is_volatile = update.has_objects
-            && self.unrepeated.len() == VOLATILE_AFTER_CHANGES
-            && !self.unrepeated.contains(&hash(update.value));
-        let is_due = update.time_ms.abs_diff(self.written_ms) >= VOLATILE_WRITE_INTERVAL_MS;
-        if is_volatile && !is_due { UpdateKind::Volatile } else { UpdateKind::Change }
+        UpdateKind::Change
     }
-
-    fn set_value(&mut self, value: &DiscreteValue) {
-        if self.value == *value {
-            self.unrepeated.clear();
-            return;
-        }
-        let hash = hash(value);
-        if self.unrepeated.contains(&hash) {
-            self.unrepeated.clear();
-        } else if self.unrepeated.len() == VOLATILE_AFTER_CHANGES {
-            self.unrepeated.pop_front();
-        }
-        self.unrepeated.push_back(hash);
-        self.value = value.clone();
-    }
-}
-
-fn hash(value: &DiscreteValue) -> u32 {
-    foldhash::quality::FixedState::default().hash_one(value) as u32
 }
 
 /// The discrete values of one device.
@@ -182,9 +140,7 @@ impl DiscreteState {
             };
         }
         match self.classify_value(update, now_ms) {
-            UpdateKind::Repeat | UpdateKind::Volatile | UpdateKind::Change
-                if self.outages.is_ended_by(name, time_ms, now_ms) =>
-            {
+            UpdateKind::Repeat | UpdateKind::Change if self.outages.is_ended_by(name, time_ms, now_ms) => {
                 UpdateKind::Recovery
             }
             kind => kind,
@@ -228,10 +184,9 @@ impl DiscreteState {
         if state.is_newer_than(update, now_ms) {
             return;
         }
-        state.set_value(update.value);
         state.time_ms = update.time_ms;
-        state.is_written = *kind != UpdateKind::Volatile;
         if kind.is_written() {
+            state.value = update.value.clone();
             state.written_ms = update.time_ms;
         }
     }
@@ -271,7 +226,7 @@ mod tests {
     use crate::discrete::outages::MAX_OUTAGES;
 
     fn report(state: &mut DiscreteState, name: &str, value: &DiscreteValue, time_ms: i64) -> UpdateKind {
-        let update = ValueUpdate { device: 1, name, value, time_ms, has_objects: true, arrival: Arrival::default() };
+        let update = ValueUpdate { device: 1, name, value, time_ms, arrival: Arrival::default() };
         let kind = state.classify(update, 100);
         state.apply(update, &kind, 100);
         kind
@@ -326,7 +281,6 @@ mod tests {
                 name: "state",
                 value: &stop,
                 time_ms: time_ms + 1,
-                has_objects: true,
                 arrival: Arrival::default(),
             };
             assert_eq!(state.classify(update, 100), UpdateKind::Change, "at {time_ms}");

@@ -51,7 +51,7 @@ impl<'a> StateMessages<'a> {
     pub(crate) fn select(
         first_reports: &mut FirstReports,
         reports: &[&'a (u64, DiscreteReport)],
-        changes: &[(ValueUpdate<'_>, Option<u64>)],
+        changes: &[(ValueUpdate<'_>, u64)],
     ) -> Self {
         // In a burst, a change and its repetitions have the same time. Only the value's address tells them apart.
         let key = |device: u64, time_ms: i64, value: &DiscreteValue| (device, time_ms, ptr::from_ref(value).addr());
@@ -63,33 +63,24 @@ impl<'a> StateMessages<'a> {
         for (device, report) in reports.iter().copied().filter(|(_, report)| report.arrival.timing != Timing::Due) {
             let time_ms = report.arrival.current_ms(report.time_ms).unwrap_or(report.time_ms);
             let is_occurrence = !report.has_objects && !report.arrival.is_retained;
-            let mut volatile = Vec::new();
             for (name, value) in report.values.iter() {
                 let is_first = first_reports.insert(*device, name);
-                let change = row_ids.remove(&key(*device, time_ms, value));
-                let record = change.flatten().map(|id| RecordRef { id, time_ms });
-                if change == Some(None) {
-                    volatile.push((name.as_str(), value));
-                } else if is_first || record.is_some() || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
-                    messages.push(*device, report, (name, value), record, false);
+                let record = row_ids.remove(&key(*device, time_ms, value)).map(|id| RecordRef { id, time_ms });
+                if is_first || record.is_some() || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
+                    messages.push(*device, report, (name, value), record);
                 }
-            }
-            for value in volatile {
-                messages.push(*device, report, value, None, true);
             }
         }
         messages
     }
 
-    /// A decoder can make several reports of one raw message. They share a state message. But history lacks the changes
-    /// of volatile texts, so a refill could not replace a message that has those beside recorded ones.
+    /// A decoder can make several reports of one raw message. They share a state message.
     fn push(
         &mut self,
         device: u64,
         report: &DiscreteReport,
         (name, value): (&'a str, &'a DiscreteValue),
         record: Option<RecordRef>,
-        is_volatile: bool,
     ) {
         let sequence = state_sequence(report.arrival);
         let time_ms = report.time_ms;
@@ -97,7 +88,6 @@ impl<'a> StateMessages<'a> {
         let queue = self.0.entry(device).or_default();
         if let Some(last) = queue.back_mut()
             && (last.sequence, last.time_ms) == (sequence, time_ms)
-            && !(is_volatile && last.record.is_some())
             && last.bytes + bytes <= MAX_VALUE_BYTES
             && last.values.iter().all(|(other, _)| *other != name)
         {

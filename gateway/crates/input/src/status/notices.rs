@@ -10,9 +10,9 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_core::App;
-use tidegate_core::discrete::cache::UnwrittenValues;
 use tidegate_core::discrete::device_state::MAX_VALUES_PER_DEVICE;
 use tidegate_core::mixed_batch::ParsedObject;
+use tidegate_core::retention_period::RETENTION_KEY;
 use tidegate_plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 use super::shared_series::SharedSeries;
@@ -101,23 +101,16 @@ impl InputNotices {
     }
 
     /// Reports on/off and text values that a commit has not stored.
-    pub(crate) fn record_unwritten(&self, unwritten: &UnwrittenValues<'_>, missing_device: Option<&str>, now_ms: i64) {
+    pub(crate) fn record_unwritten(&self, refused_value: Option<&str>, missing_device: Option<&str>, now_ms: i64) {
         if let Some(reason) = missing_device {
             self.report("values:device", &format!("on/off or text values are left out: {reason}"), now_ms);
         }
-        if let Some(name) = unwritten.refused {
+        if let Some(name) = refused_value {
             let text = format!(
                 "`{name}` is left out, because its device already has {MAX_VALUES_PER_DEVICE} on/off and text values; \
                  exclude those that you do not need"
             );
             self.report("values:limit", &text, now_ms);
-        }
-        if let Some(name) = unwritten.volatile {
-            let text = format!(
-                "`{name}` has a new text in every message, so the value is stored only once an hour; exclude it, or \
-                 make it an event to keep every text"
-            );
-            self.report("values:volatile", &text, now_ms);
         }
     }
 
@@ -133,11 +126,12 @@ impl InputNotices {
 
     /// Reports objects that are stored with a time so old that retention deletes them at once.
     pub(crate) fn check_retention(&self, objects: &[(u64, ParsedObject)], app: &App, now_ms: i64) {
-        let measurements_days = app.retention.get().days;
+        let common_time = (RETENTION_KEY, app.retention.get().days);
+        let event_time = app.config.retention.events_days.map_or(common_time, |days| ("retention.events_days", days));
         let expired = objects.iter().find_map(|(_, object)| {
-            let (object, setting, days) = match object {
-                ParsedObject::Measurement(object) => (object, "retention.measurements_days", measurements_days),
-                ParsedObject::Event(object) => (object, "retention.events_days", app.config.retention.events_days),
+            let (object, (setting, days)) = match object {
+                ParsedObject::Measurement(object) => (object, common_time),
+                ParsedObject::Event(object) => (object, event_time),
                 ParsedObject::Alarm(_) | ParsedObject::Update(_) => return None,
             };
             let age_days = now_ms.saturating_sub(object.time_ms) / DAY_MS;

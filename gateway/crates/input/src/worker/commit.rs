@@ -130,7 +130,7 @@ impl BatchCommitter {
         };
         fault_points::async_point("input-committed").await;
         self.reported_devices.mark_recorded(new_devices);
-        queue.notices.record_unwritten(&stored.unwritten, missing_device.as_deref(), now_ms);
+        queue.notices.record_unwritten(stored.refused_value, missing_device.as_deref(), now_ms);
         queue.notices.record_decoded(&outcomes, now_ms);
         queue.budget.value_writers.record(&queue.tenant, &queue.name, &outcomes, now_ms);
         out_of_range::record(app, &queue.tenant, &queue.notices, &stored.checked, now_ms);
