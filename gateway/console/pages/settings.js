@@ -33,7 +33,7 @@ async function historyCard({ signal, reload }) {
     const { deletes } = await request("PUT", RETENTION, { json, query: { dryRun: true } });
     if (deletes) {
       const consequence = `All history from before ${dateTime(deletes.before)} is deleted for good: ` +
-        `about ${count(deletes.readings, "reading")}.`;
+        `about ${count(deletes.readings, "reading")}${deletes.events ? `, and ${deletes.events} events or alarms` : ""}.`;
       if (!(await confirmAction("Delete older history?", consequence, "Delete"))) return;
     }
     await request("PUT", RETENTION, { json });
@@ -48,7 +48,7 @@ async function historyCard({ signal, reload }) {
       ["Database size", databaseUsedBytes !== null && bytes(databaseUsedBytes)],
     ]),
     form({ submitText: "Save", submit },
-      field("Days to keep", days, `For all devices. Leave it empty for ${fallback}.`)));
+      field("Days to keep", days, `For the readings, events and cleared alarms of all devices. Leave it empty for ${fallback}.`)));
 }
 
 /** @param {Page} page */

@@ -112,6 +112,48 @@ async fn the_default_is_two_years_and_an_operator_changes_it_without_a_restart()
 }
 
 #[tokio::test]
+async fn events_and_cleared_alarms_follow_the_time_and_give_way_with_the_readings() {
+    let gateway = Gateway::builder().default_retention().config(&format!("store.max_bytes = {STORE_BYTES}"));
+    let gateway = gateway.start().await;
+    let device = gateway.device("door").await;
+    let dated = |days: i64, status: &str| {
+        let mut object = event(&device, status, "Open");
+        object["time"] = json!(time_text(days_ago(days)));
+        object["severity"] = json!("MAJOR");
+        object["status"] = json!(status);
+        object
+    };
+    let wait_for_counts = async |events: i64, alarms: i64| {
+        eventually("the old objects are deleted", async || {
+            let stored_events = select_number(&gateway, "SELECT count(*) FROM event WHERE type = 'CLEARED'").await;
+            let stored_alarms = select_number(&gateway, "SELECT count(*) FROM alarm WHERE type NOT GLOB 'tidegate*'");
+            ([stored_events, stored_alarms.await] == [events, alarms]).then_some(())
+        })
+        .await;
+    };
+    gateway.put(RETENTION, &json!({"measurementsDays": 1825})).await.expect(200);
+    for days in [1900, 1000, 100, 30] {
+        gateway.post("/event/events", &dated(days, "CLEARED")).await.expect(201);
+        gateway.post("/alarm/alarms", &dated(days, "CLEARED")).await.expect(201);
+    }
+    gateway.post("/alarm/alarms", &dated(1900, "ACTIVE")).await.expect(201);
+    gateway.put(RETENTION, &json!({"measurementsDays": 1825})).await.expect(200);
+    wait_for_counts(3, 4).await;
+
+    let (succeeded, _, error) = gateway.run(&["retention", "reset"], "");
+    assert!(!succeeded && error.contains("0 readings, and 2 events or alarms); add --yes"), "{error}");
+    assert!(gateway.run(&["retention", "reset", "--yes"], "").0);
+    wait_for_counts(2, 3).await;
+
+    let mut filler = event(&device, "filler", &"x".repeat(40_000));
+    filler["time"] = json!(time_text(days_ago(1)));
+    while gateway.metric("tidegate_store_used_bytes").await < 0.8 * f64::from(STORE_BYTES) {
+        gateway.post("/event/events", &filler).await.expect(201);
+    }
+    wait_for_counts(1, 2).await;
+}
+
+#[tokio::test]
 async fn a_site_file_sets_the_time_but_deletes_history_only_when_pruning() {
     let gateway = start("").await;
     let device = gateway.device("inside").await;

@@ -1,6 +1,7 @@
 //! Upgrading the databases of earlier releases.
 
 mod queues;
+mod retention;
 mod rules;
 mod time_zone;
 

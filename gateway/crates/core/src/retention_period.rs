@@ -1,4 +1,5 @@
-//! How long measurements and the changes of on/off and text values are kept.
+//! How long history is kept: measurements and the changes of on/off and text values, and also events and cleared alarms
+//! unless the configuration gives them a time of their own.
 //!
 //! A time that an operator has set overrides the configuration, which overrides the default. Only the default gives way
 //! when space runs low. `tidegate_admin::jobs::retention` does the deleting.
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
-use tidegate_base::config::allowed_range;
+use tidegate_base::config::{RetentionConfig, allowed_range};
 use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::{WriteError, Writer};
@@ -24,6 +25,31 @@ pub const RETENTION_KEY: &str = "retention.measurements_days";
 pub const DEFAULT_DAYS: u64 = 730;
 /// The part of the default that is kept even if space runs low.
 pub const GUARANTEED_DAYS: u64 = 60;
+/// The default for events and alarms up to version 0.5. An upgrade must not delete them to meet a shorter time.
+const PRE_UPGRADE_DAYS: u64 = 60;
+
+/// The objects that can have a retention time of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetainedKind {
+    /// With their attachments.
+    Events,
+    /// Open alarms never expire.
+    ClearedAlarms,
+}
+
+impl RetainedKind {
+    /// Every kind.
+    pub const ALL: [Self; 2] = [Self::Events, Self::ClearedAlarms];
+}
+
+/// The history that is deleted early when space runs low.
+#[derive(Clone, Debug, Default)]
+pub struct YieldingHistory {
+    /// Its timestamps. There are none unless the default time applies.
+    pub ranges: Vec<Range<i64>>,
+    /// What it has besides measurements and value changes.
+    pub kinds: Vec<RetainedKind>,
+}
 
 /// Where a retention time comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -84,18 +110,22 @@ pub fn days_to_ms(days: u64) -> i64 {
 
 /// The retention time of a running gateway.
 pub struct RetentionSetting {
-    configured_days: Option<u64>,
+    config: RetentionConfig,
+    /// The time of the newest event or alarm that version 0.5 or earlier has stored.
+    upgrade_ms: Option<i64>,
     operator_days: Mutex<Option<u64>>,
     changed: Notify,
 }
 
 impl RetentionSetting {
     /// Reads the operator's time from the database, and warns if it overrides a different configured one.
-    pub async fn load(store: &SqlitePool, configured_days: Option<u64>) -> Result<Self, StoreError> {
+    pub async fn load(store: &SqlitePool, config: &RetentionConfig) -> Result<Self, StoreError> {
+        let query = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'retention_upgrade_time'");
+        let upgrade_ms = query.fetch_optional(store).await?;
         let query = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'retention_days'");
         let stored: Option<i64> = query.fetch_optional(store).await?;
         let operator_days = stored.map(i64::cast_unsigned).filter(|days| allowed_range(RETENTION_KEY).contains(days));
-        if let Some((days, configured)) = operator_days.zip(configured_days)
+        if let Some((days, configured)) = operator_days.zip(config.measurements_days)
             && days != configured
         {
             tracing::warn!(
@@ -103,7 +133,12 @@ impl RetentionSetting {
                  'tidegate retention reset' returns to the configuration"
             );
         }
-        Ok(Self { configured_days, operator_days: Mutex::new(operator_days), changed: Notify::new() })
+        Ok(Self {
+            config: config.clone(),
+            upgrade_ms,
+            operator_days: Mutex::new(operator_days),
+            changed: Notify::new(),
+        })
     }
 
     /// The active time: the operator's, else the configured one, else the default.
@@ -118,11 +153,50 @@ impl RetentionSetting {
 
     /// The period that applies if an operator sets `operator_days`.
     pub fn period_with(&self, operator_days: Option<u64>) -> RetentionPeriod {
-        match (operator_days, self.configured_days) {
+        match (operator_days, self.config.measurements_days) {
             (Some(days), _) => RetentionPeriod { days, origin: RetentionOrigin::Operator },
             (None, Some(days)) => RetentionPeriod { days, origin: RetentionOrigin::Configuration },
             (None, None) => RetentionPeriod { days: DEFAULT_DAYS, origin: RetentionOrigin::Default },
         }
+    }
+
+    /// The time that the configuration gives these objects instead of the common one.
+    pub fn own_days(&self, kind: RetainedKind) -> Option<u64> {
+        match kind {
+            RetainedKind::Events => self.config.events_days,
+            RetainedKind::ClearedAlarms => self.config.alarms_days,
+        }
+    }
+
+    /// The kinds that have no time of their own.
+    pub fn kinds_with_common_time(&self) -> Vec<RetainedKind> {
+        RetainedKind::ALL.into_iter().filter(|kind| self.own_days(*kind).is_none()).collect()
+    }
+
+    /// The timestamps of the objects that have expired if the common time is `period`.
+    pub fn expired_objects(&self, kind: RetainedKind, period: RetentionPeriod, clock: &Clock) -> Vec<Range<i64>> {
+        if let Some(days) = self.own_days(kind) {
+            return clock.expired_ranges(days_to_ms(days));
+        }
+        let mut ranges = period.expired_ranges(clock);
+        let Some(upgrade_ms) = self.upgrade_ms.filter(|_| period.days < PRE_UPGRADE_DAYS) else { return ranges };
+        let first_new_ms = upgrade_ms.saturating_add(1);
+        for range in &mut ranges {
+            range.start = range.start.max(first_new_ms);
+        }
+        let before_upgrade = clock.expired_ranges(days_to_ms(PRE_UPGRADE_DAYS));
+        ranges.extend(before_upgrade.into_iter().map(|range| range.start..range.end.min(first_new_ms)));
+        ranges.retain(|range| !range.is_empty());
+        ranges
+    }
+
+    /// What gives way now when space runs low.
+    pub fn yielding_history(&self, clock: &Clock) -> YieldingHistory {
+        if !self.get().yields_space() {
+            return YieldingHistory::default();
+        }
+        let ranges = clock.expired_ranges(days_to_ms(GUARANTEED_DAYS));
+        YieldingHistory { ranges, kinds: self.kinds_with_common_time() }
     }
 
     /// Stores and activates an operator's time, or removes it. Calls must not overlap, and must run to completion.

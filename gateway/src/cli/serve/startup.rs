@@ -207,7 +207,7 @@ pub(super) async fn start_components(
         "clock",
         clock.clone().run_checkpoints(data_dir.to_owned(), tidegate_store::wal_path_in(data_dir), stopping.clone()),
     ));
-    let retention = Arc::new(RetentionSetting::load(&readers, config.retention.measurements_days).await?);
+    let retention = Arc::new(RetentionSetting::load(&readers, &config.retention).await?);
     tokio::spawn(supervised(
         "plugin quarantine",
         quarantine_storage::persist_changes(plugins.clone(), writer.clone(), stopping.clone()),

@@ -100,7 +100,8 @@ impl Eviction {
             // These queues give way to history, so their space counts as free. They can grow or shrink while the store
             // is measured, so the larger of two readings counts.
             let yielding_bytes = yielding_before.max(self.app.topics.yielding_disk_bytes());
-            let size = DatabaseSize { free: size.free + yielding_bytes.min(size.used()), ..size };
+            let freed_bytes = yielding_bytes + self.deleted_attachment_bytes().await?;
+            let size = DatabaseSize { free: size.free + freed_bytes.min(size.used()), ..size };
             let kept_bytes = kept_copy_bytes(&self.app.store);
             let now_ms = self.app.clock.monotonic_ms();
             let limit = self.old_history.update_limit(size, kept_bytes, &self.app.config.store, now_ms);
@@ -149,10 +150,7 @@ impl Eviction {
         let size = DatabaseSize::measure(&self.app.store).await?;
         let queued_bytes = queued_before.max(self.queued_bytes());
         let capacity = size.capacity(&self.app.config.store);
-        // Deleted attachments are removed in the background; their space must not be freed a second time.
-        let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
-        let pending_bytes: i64 = query.fetch_one(&self.app.store).await?;
-        let counted_bytes = size.used().saturating_sub(pending_bytes.unsigned_abs() + queued_bytes);
+        let counted_bytes = size.used().saturating_sub(self.deleted_attachment_bytes().await? + queued_bytes);
         let Some(watermark) = self.choose_watermark(size, counted_bytes).await? else { return Ok(false) };
         let watermark_bytes = watermark.bytes(size, &self.app.config.store);
         let Some(excess) = counted_bytes.checked_sub(watermark_bytes) else { return Ok(false) };
@@ -199,6 +197,12 @@ impl Eviction {
         }
         self.watermark = Some((watermark, Instant::now()));
         Ok(watermark)
+    }
+
+    /// Deleted attachments are removed in the background; their space must not be freed a second time.
+    async fn deleted_attachment_bytes(&self) -> sqlx::Result<u64> {
+        let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
+        query.fetch_one(&self.app.store).await
     }
 
     /// The disk space of all queued messages.

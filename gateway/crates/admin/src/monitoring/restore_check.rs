@@ -85,9 +85,9 @@ impl RestoreCheck {
             // The store only seems to be low on space. Unlike the default, a configured time is not cut short.
             config.retention.measurements_days.get_or_insert(DEFAULT_DAYS);
         }
+        config.retention.events_days = recorded("retention.events_days").or(config.retention.events_days);
+        config.retention.alarms_days = recorded("retention.alarms_days").or(config.retention.alarms_days);
         let limits = [
-            ("retention.events_days", &mut config.retention.events_days),
-            ("retention.alarms_days", &mut config.retention.alarms_days),
             ("retention.operations_days", &mut config.retention.operations_days),
             ("retention.audit_days", &mut config.retention.audit_days),
             ("retention.audit_bytes", &mut config.retention.audit_bytes),

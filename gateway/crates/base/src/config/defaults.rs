@@ -194,8 +194,8 @@ impl Default for RetentionConfig {
     fn default() -> Self {
         Self {
             measurements_days: None,
-            events_days: 60,
-            alarms_days: 60,
+            events_days: None,
+            alarms_days: None,
             operations_days: 60,
             audit_days: 730,
             audit_bytes: 8 * MIB as u64,

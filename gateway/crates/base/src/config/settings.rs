@@ -533,10 +533,10 @@ pub struct RetentionConfig {
     /// notifications are sent. If it is unset, they are [kept for two years](history.md#retention), or for at least 60
     /// days if space runs low. A time that an operator sets in the running gateway overrides it.
     pub measurements_days: Option<u64>,
-    /// Events whose `time` is older than this are deleted.
-    pub events_days: u64,
-    /// Retention time for alarms with the status CLEARED. Open alarms are kept.
-    pub alarms_days: u64,
+    /// Events whose `time` is older than this are deleted. If it is unset, they are kept as long as measurements.
+    pub events_days: Option<u64>,
+    /// The same for alarms with the status CLEARED. Open alarms are kept.
+    pub alarms_days: Option<u64>,
     /// Retention time for operations, counted from their creation time.
     pub operations_days: u64,
     /// Retention time for the entries of the [audit log](audit.md#retention).

@@ -25,7 +25,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
 use crate::api::support::request_body::read_object;
-use crate::jobs::retention::history_size::{history_tenants, measure};
+use crate::jobs::retention::history_size::{measure, measure_objects, retention_tenants};
 use crate::monitoring::store_forecast::{HistoryOutlook, StoreUsage};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -48,8 +48,8 @@ const READ_ONLY_FIELDS: &[&str] = &[
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(extend("x-suggest" = true))]
 pub(crate) struct RetentionSpec {
-    /// The days for which measurements and the changes of on/off and text values are kept. Without it, the
-    /// configuration or the default applies.
+    /// The days for which readings are kept, and also events and cleared alarms unless they have a time of their own.
+    /// Without it, the configuration or the default applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = max_days()))]
     pub(crate) measurements_days: Option<u64>,
@@ -187,14 +187,22 @@ pub(crate) async fn apply(app: &AdminState, caller: &Caller, spec: RetentionSpec
 pub struct ExpiringHistory {
     /// An estimate of the number of measurements and value changes.
     readings: u64,
+    /// The number of events and cleared alarms.
+    #[serde(default)]
+    events: u64,
     #[schemars(extend("format" = "date-time"))]
     before: String,
 }
 
 impl fmt::Display for ExpiringHistory {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { readings, before } = self;
-        write!(formatter, "the history before {before} (about {})", pluralize(readings, "reading"))
+        let Self { readings, events, before } = self;
+        write!(formatter, "the history before {before} (about {}", pluralize(readings, "reading"))?;
+        match events {
+            0 => write!(formatter, ")"),
+            1 => write!(formatter, ", and 1 event or alarm)"),
+            _ => write!(formatter, ", and {events} events or alarms)"),
+        }
     }
 }
 
@@ -205,16 +213,22 @@ pub(crate) async fn preview(app: &AdminState, spec: RetentionSpec) -> Result<Opt
     let ranges = period.expired_ranges(&app.clock);
     let Some(last) = ranges.last().filter(|_| is_shorter) else { return Ok(None) };
     let before = timestamps::format_ms(last.end);
+    let with_ranges = |kind| (kind, app.retention.expired_objects(kind, period, &app.clock));
+    let objects: Vec<_> = app.retention.kinds_with_common_time().into_iter().map(with_ranges).collect();
     let count = app.long_reads.read(move |snapshot| {
         let mut readings = 0;
-        for tenant in history_tenants(snapshot)? {
+        let mut events = 0;
+        for tenant in retention_tenants(snapshot)? {
             snapshot.check_time()?;
             readings += measure(snapshot, &tenant, &ranges)?.count;
+            for (kind, ranges) in &objects {
+                events += measure_objects(snapshot, &tenant, *kind, ranges)?.count;
+            }
         }
-        Ok(readings)
+        Ok((readings, events))
     });
-    let readings = count.await?;
-    Ok((readings > 0).then_some(ExpiringHistory { readings, before }))
+    let (readings, events) = count.await?;
+    Ok((readings + events > 0).then_some(ExpiringHistory { readings, events, before }))
 }
 
 pub(crate) fn render(app: &AdminState, outlook: HistoryOutlook) -> Retention {

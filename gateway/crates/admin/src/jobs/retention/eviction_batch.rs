@@ -2,14 +2,13 @@
 //!
 //! A chunk is as old as its newest measurement, and is only deleted whole. Rewriting it would free next to nothing.
 
-use std::ops::Range;
-
 use rusqlite::{Connection, ToSql, params};
 use tidegate_base::telemetry::counters;
 use tidegate_core::App;
 use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::history::lock::HistoryLock;
 use tidegate_core::history::removal::RemovalScope;
+use tidegate_core::retention_period::{RetainedKind, YieldingHistory};
 use tidegate_engine::writer::{BackgroundJobError, Change};
 use tidegate_store::{Statement, StoreError, Value};
 
@@ -27,7 +26,18 @@ enum EvictedTable {
     Measurement,
     Chunk,
     Event,
+    Alarm,
     ValueChange,
+}
+
+impl EvictedTable {
+    fn is_part_of(self, history: &YieldingHistory) -> bool {
+        match self {
+            Self::Event => history.kinds.contains(&RetainedKind::Events),
+            Self::Alarm => history.kinds.contains(&RetainedKind::ClearedAlarms),
+            Self::Measurement | Self::Chunk | Self::ValueChange => true,
+        }
+    }
 }
 
 /// For each table, a query for the fields of its `?1` oldest [`EvictedItem`]s.
@@ -104,11 +114,27 @@ const BY_TIME: ItemQueries = &[
         "SELECT id, time, length(name) + length(json), 1 FROM value_change
          WHERE tenant = ?2 AND time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1",
     ),
+    (
+        EvictedTable::Event,
+        "SELECT id, time, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0), 1 FROM event
+         WHERE tenant = ?2 AND time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1",
+    ),
+    (
+        EvictedTable::Alarm,
+        "SELECT id, time, length(body), 1 FROM alarm
+         WHERE tenant = ?2 AND time >= ?3 AND time < ?4 AND status = 'CLEARED' ORDER BY time LIMIT ?1",
+    ),
 ];
 
 /// These also take a list of devices and a time range. Unsealed measurements are left for sealing to shrink. The sizes
 /// include `?5` of overhead, because the caller does not measure again between batches.
 const BY_DEVICE: ItemQueries = &[
+    (
+        EvictedTable::Alarm,
+        "SELECT id, time, length(body) + ?5, 1 FROM alarm
+         WHERE source IN (SELECT value FROM json_each(?2)) AND time >= ?3 AND time < ?4 AND status = 'CLEARED'
+         ORDER BY time LIMIT ?1",
+    ),
     (
         EvictedTable::Event,
         "SELECT id, time, length(body) + ?5, 1 FROM event
@@ -165,15 +191,21 @@ struct EvictedItem {
     is_foreign: bool,
 }
 
-/// Merges the results of `queries`, oldest first.
+/// What `delete-oldest` gives up.
+pub(super) fn all_history() -> YieldingHistory {
+    YieldingHistory { ranges: std::iter::once(i64::MIN..i64::MAX).collect(), kinds: vec![RetainedKind::Events] }
+}
+
+/// Merges the results of the `queries` for the tables of `history`, oldest first.
 fn read_oldest(
     database: &Connection,
     queries: ItemQueries,
+    history: &YieldingHistory,
     values: &[&dyn ToSql],
 ) -> Result<Vec<EvictedItem>, StoreError> {
     const OWNER_COLUMN: usize = 4;
     let mut items = Vec::new();
-    for &(table, sql) in queries {
+    for &(table, sql) in queries.iter().filter(|(table, _)| table.is_part_of(history)) {
         let mut query = database.prepare_cached(sql)?;
         let has_owner_column = query.column_count() > OWNER_COLUMN;
         let mut rows = query.query(values)?;
@@ -209,7 +241,8 @@ impl EvictionBatch {
         from_id: i64,
         bytes: u64,
     ) -> Result<(Self, Option<i64>), StoreError> {
-        let mut items = read_oldest(database, BY_ARRIVAL, params![MAX_ITEMS, from_id, owner.tenant, owner.is_bulk])?;
+        let values = params![MAX_ITEMS, from_id, owner.tenant, owner.is_bulk];
+        let mut items = read_oldest(database, BY_ARRIVAL, &all_history(), values)?;
         let last_read_id = items.get(MAX_ITEMS as usize - 1).map(|item| item.order);
         items.retain(|item| !item.is_foreign);
         let batch = Self::limited_to(items, bytes);
@@ -217,19 +250,19 @@ impl EvictionBatch {
         Ok((batch, next_id))
     }
 
-    /// Just enough of a tenant's oldest measurements and value changes within `ranges` to free `bytes`. Its bulk series
-    /// go first.
+    /// Just enough of a tenant's oldest `history` to free `bytes`. Its bulk series go first.
     pub(super) fn by_time(
         database: &Connection,
         tenant: &str,
-        ranges: &[Range<i64>],
+        history: &YieldingHistory,
         bytes: u64,
     ) -> Result<Self, StoreError> {
         for queries in [BULK_BY_TIME, BY_TIME] {
-            for range in ranges {
-                let batch = Self::select(database, queries, params![MAX_ITEMS, tenant, range.start, range.end], bytes)?;
-                if !batch.is_empty() {
-                    return Ok(batch);
+            for range in &history.ranges {
+                let items =
+                    read_oldest(database, queries, history, params![MAX_ITEMS, tenant, range.start, range.end])?;
+                if !items.is_empty() {
+                    return Ok(Self::limited_to(items, bytes));
                 }
             }
         }
@@ -240,46 +273,34 @@ impl EvictionBatch {
     pub(super) fn exists_within(
         database: &Connection,
         tenant: &str,
-        ranges: &[Range<i64>],
+        history: &YieldingHistory,
     ) -> Result<bool, StoreError> {
-        for range in ranges {
-            if !read_oldest(database, BY_TIME, params![1, tenant, range.start, range.end])?.is_empty() {
+        for range in &history.ranges {
+            if !read_oldest(database, BY_TIME, history, params![1, tenant, range.start, range.end])?.is_empty() {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Just enough of the oldest history of some devices to free `bytes`. With `old_ranges`, it takes only what the
-    /// default retention gives up: measurements and value changes within those times, and no events.
+    /// Just enough of the oldest history of some devices to free `bytes`, from the first of `histories` that has any.
     pub(super) fn by_device(
         database: &Connection,
         devices: &[u64],
-        old_ranges: Option<&[Range<i64>]>,
+        histories: &[YieldingHistory],
         bytes: u64,
     ) -> Result<Self, StoreError> {
-        let select = |queries, Range { start, end }: &Range<i64>| {
-            let values = params![MAX_ITEMS, id_list(devices), start, end, ITEM_OVERHEAD_BYTES.cast_signed()];
-            Self::select(database, queries, values, bytes)
-        };
-        let Some(old_ranges) = old_ranges else { return select(BY_DEVICE, &(i64::MIN..i64::MAX)) };
-        let without_events = &BY_DEVICE[1..];
-        for range in old_ranges {
-            let batch = select(without_events, range)?;
-            if !batch.is_empty() {
-                return Ok(batch);
+        let overhead = ITEM_OVERHEAD_BYTES.cast_signed();
+        for history in histories {
+            for range in &history.ranges {
+                let values = params![MAX_ITEMS, id_list(devices), range.start, range.end, overhead];
+                let items = read_oldest(database, BY_DEVICE, history, values)?;
+                if !items.is_empty() {
+                    return Ok(Self::limited_to(items, bytes));
+                }
             }
         }
         Ok(Self::default())
-    }
-
-    fn select(
-        database: &Connection,
-        queries: ItemQueries,
-        values: &[&dyn ToSql],
-        bytes: u64,
-    ) -> Result<Self, StoreError> {
-        Ok(Self::limited_to(read_oldest(database, queries, values)?, bytes))
     }
 
     fn limited_to(mut items: Vec<EvictedItem>, bytes: u64) -> Self {
@@ -309,6 +330,11 @@ impl EvictionBatch {
         for (table, sql) in [
             (EvictedTable::Measurement, "DELETE FROM measurement WHERE id IN (SELECT value FROM json_each(?))"),
             (EvictedTable::Event, "DELETE FROM event WHERE id IN (SELECT value FROM json_each(?))"),
+            // A client may have opened it again.
+            (
+                EvictedTable::Alarm,
+                "DELETE FROM alarm WHERE status = 'CLEARED' AND id IN (SELECT value FROM json_each(?))",
+            ),
             (EvictedTable::ValueChange, "DELETE FROM value_change WHERE id IN (SELECT value FROM json_each(?))"),
         ] {
             statements.push(Statement { sql, values: vec![Value::Text(id_list(&self.ids(table)))] });

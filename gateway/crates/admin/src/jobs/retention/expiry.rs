@@ -12,13 +12,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
-use tidegate_base::config;
 use tidegate_core::App;
 use tidegate_core::current_values::resolve_doubts;
 use tidegate_core::device_data::table_mapping::id_list;
 use tidegate_core::history::lock::{History, HistoryLock};
 use tidegate_core::history::removal::RemovalScope;
-use tidegate_core::retention_period::{RetentionSetting, days_to_ms};
+use tidegate_core::retention_period::{RetainedKind, RetentionSetting, days_to_ms};
 use tidegate_engine::writer::{BackgroundJobError, Change, Writer};
 use tidegate_store::{Statement, Value};
 
@@ -102,13 +101,11 @@ macro_rules! table {
 const MEASUREMENTS: RetentionTable =
     table!("measurement", "measurement_place", "measurement_of_tenant", HISTORY_TENANTS, "");
 const VALUE_CHANGES: RetentionTable = table!("value_change", "");
-/// The tables whose retention time only the configuration sets.
-const OBJECT_TABLES: [RetentionTable; 3] = [
-    table!("event", ""),
-    // As on Cumulocity, only cleared alarms expire.
-    table!("alarm", " AND status = 'CLEARED'"),
-    table!("operation", ""),
-];
+const EVENTS: RetentionTable = table!("event", "");
+/// As on Cumulocity, only cleared alarms expire.
+const ALARMS: RetentionTable = table!("alarm", " AND status = 'CLEARED'");
+const OPERATIONS: RetentionTable = table!("operation", "");
+const ALL_TABLES: [&RetentionTable; 5] = [&MEASUREMENTS, &VALUE_CHANGES, &EVENTS, &ALARMS, &OPERATIONS];
 
 /// The background task that deletes expired and orphaned objects.
 pub struct RetentionTask {
@@ -117,7 +114,7 @@ pub struct RetentionTask {
     clock: Clock,
     history: History,
     setting: Arc<RetentionSetting>,
-    config: config::RetentionConfig,
+    operations_days: u64,
 }
 
 impl RetentionTask {
@@ -129,7 +126,7 @@ impl RetentionTask {
             clock: app.clock.clone(),
             history: app.history.clone(),
             setting: app.retention.clone(),
-            config: app.config.retention.clone(),
+            operations_days: app.config.retention.operations_days,
         }
     }
 
@@ -167,15 +164,24 @@ impl RetentionTask {
                 self.expire_chunks(&tenant, range).await?;
             }
         }
-        let days = [self.config.events_days, self.config.alarms_days, self.config.operations_days];
-        for (table, days) in OBJECT_TABLES.iter().zip(days) {
-            for tenant in self.list_tenants(table).await? {
-                while self.expire_batch(table, &tenant, self.clock.expired_ranges(days_to_ms(days))).await? {
-                    tokio::time::sleep(DELETE_INTERVAL).await;
-                }
+        for (table, kind) in [(&EVENTS, RetainedKind::Events), (&ALARMS, RetainedKind::ClearedAlarms)] {
+            self.expire_objects(table, || self.setting.expired_objects(kind, self.setting.get(), &self.clock)).await?;
+        }
+        self.expire_objects(&OPERATIONS, || self.clock.expired_ranges(days_to_ms(self.operations_days))).await?;
+        self.delete_orphans().await
+    }
+
+    async fn expire_objects(
+        &self,
+        table: &RetentionTable,
+        expired_ranges: impl Fn() -> Vec<Range<i64>>,
+    ) -> Result<(), BackgroundJobError> {
+        for tenant in self.list_tenants(table).await? {
+            while self.expire_batch(table, &tenant, expired_ranges()).await? {
+                tokio::time::sleep(DELETE_INTERVAL).await;
             }
         }
-        self.delete_orphans().await
+        Ok(())
     }
 
     async fn list_tenants(&self, table: &RetentionTable) -> sqlx::Result<Vec<String>> {
@@ -211,7 +217,7 @@ impl RetentionTask {
     }
 
     async fn delete_data_of(&self, source: i64) -> Result<(), BackgroundJobError> {
-        for table in [&MEASUREMENTS, &VALUE_CHANGES].into_iter().chain(&OBJECT_TABLES) {
+        for table in ALL_TABLES {
             while self.delete_batch(&table.orphaned, vec![Value::Int(source)]).await? {
                 tokio::time::sleep(DELETE_INTERVAL).await;
             }
@@ -339,6 +345,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use bytes::Bytes;
+    use tidegate_base::config::RetentionConfig;
     use tidegate_base::time::timestamps::DAY_MS;
     use tidegate_core::history::sealing::seal_for_test;
     use tidegate_engine::writer::WriterFixture;
@@ -359,11 +366,14 @@ mod tests {
                 Store::open(dir.path(), &tidegate_base::config::StoreConfig::default()).await.unwrap();
             let clock = Clock::manual(now_ms);
             let WriterFixture { writer, .. } = WriterFixture::start(writer, &readers, &clock).await.unwrap();
-            let config =
-                config::RetentionConfig { events_days: 2, alarms_days: 1, operations_days: 1, ..Default::default() };
+            // Alarms follow the measurements.
+            let config = RetentionConfig { measurements_days: Some(1), events_days: Some(2), ..Default::default() };
             let history = History::new(long_reads, writer.clone());
-            let setting = Arc::new(RetentionSetting::load(&readers, Some(1)).await.unwrap());
-            Self { _dir: dir, retention: RetentionTask { store: readers, writer, clock, history, setting, config } }
+            let setting = Arc::new(RetentionSetting::load(&readers, &config).await.unwrap());
+            Self {
+                _dir: dir,
+                retention: RetentionTask { store: readers, writer, clock, history, setting, operations_days: 1 },
+            }
         }
 
         async fn write(&self, change: Change) {
@@ -569,15 +579,14 @@ mod tests {
         fixture.sql("INSERT INTO alarm VALUES (1, 'a', 7, 't', 0, 0, 1, 0, 0, 'ACTIVE', 'MAJOR', x'')").await;
         fixture.sql("INSERT INTO alarm VALUES (2, 'a', 7, 't', 0, 0, 1, 0, 0, 'CLEARED', 'MAJOR', x'')").await;
         let values = vec![Value::Text("a".to_owned()), Value::Int(0), Value::Int(DAY_MS)];
-        fixture.retention.delete_ids(&OBJECT_TABLES[1].expired, values, &[1, 2]).await.unwrap();
+        fixture.retention.delete_ids(&ALARMS.expired, values, &[1, 2]).await.unwrap();
         assert_eq!(fixture.query_numbers("SELECT id FROM alarm").await, [1]);
     }
 
     #[tokio::test]
     async fn deletions_use_the_primary_key() {
         let fixture = Fixture::new(0).await;
-        let tables = [&MEASUREMENTS, &VALUE_CHANGES].into_iter().chain(&OBJECT_TABLES);
-        for deletion in tables.flat_map(|table| [&table.expired, &table.orphaned]) {
+        for deletion in ALL_TABLES.into_iter().flat_map(|table| [&table.expired, &table.orphaned]) {
             let plan = sqlx::query_as(sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", deletion.delete)));
             let (.., first_step): (i64, i64, i64, String) = plan.fetch_one(&fixture.retention.store).await.unwrap();
             assert_eq!(first_step, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", deletion.table));

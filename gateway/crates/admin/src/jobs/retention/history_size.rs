@@ -1,9 +1,11 @@
 //! Estimates the size of the history from indexes, without reading its rows or chunks.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rusqlite::{Connection, params};
 use tidegate_base::time::timestamps::DAY_MS;
+use tidegate_core::retention_period::RetainedKind;
 use tidegate_store::{StoreError, estimate_table_bytes};
 
 /// The small columns of a chunk, and its entries in five indexes.
@@ -43,15 +45,22 @@ pub(crate) fn history_tenants(database: &Connection) -> Result<Vec<String>, Stor
     Ok(tenants.collect::<Result<_, _>>()?)
 }
 
+/// Like [`history_tenants`], with those that have only events or alarms.
+pub(crate) fn retention_tenants(database: &Connection) -> Result<BTreeSet<String>, StoreError> {
+    let mut query = database.prepare_cached(concat!(tenants!("event"), " UNION ", tenants!("alarm")))?;
+    let mut tenants: BTreeSet<String> = query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    tenants.extend(history_tenants(database)?);
+    Ok(tenants)
+}
+
 /// The size of a part of the history.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct HistorySize {
-    /// Measurements and value changes.
     pub(crate) count: u64,
     pub(crate) bytes: u64,
 }
 
-/// Measures a tenant's history within `ranges`.
+/// Measures a tenant's measurements and value changes within `ranges`.
 pub(crate) fn measure(database: &Connection, tenant: &str, ranges: &[Range<i64>]) -> Result<HistorySize, StoreError> {
     let mut total = HistorySize::default();
     for range in ranges {
@@ -60,6 +69,35 @@ pub(crate) fn measure(database: &Connection, tenant: &str, ranges: &[Range<i64>]
         let rows = measure_rows(database, tenant, range)?;
         total.count += chunks.count + changes.count + rows.count;
         total.bytes += chunks.bytes + changes.bytes + rows.bytes;
+    }
+    Ok(total)
+}
+
+/// Measures a tenant's events or cleared alarms within `ranges`. The size of one is taken from a sample.
+pub(crate) fn measure_objects(
+    database: &Connection,
+    tenant: &str,
+    kind: RetainedKind,
+    ranges: &[Range<i64>],
+) -> Result<HistorySize, StoreError> {
+    let sql = match kind {
+        RetainedKind::Events => {
+            "WITH entry AS NOT MATERIALIZED (SELECT id FROM event WHERE tenant = ?1 AND time >= ?2 AND time < ?3)
+             SELECT (SELECT count(*) FROM entry), ifnull(sum(length(body) + ifnull(binary.length, 0)) / count(*), 0)
+             FROM event LEFT JOIN binary ON owner = event.id WHERE event.id IN (SELECT id FROM entry LIMIT 100)"
+        }
+        RetainedKind::ClearedAlarms => {
+            "SELECT count(*), ifnull(sum(length(body)) / count(*), 0) FROM alarm
+             WHERE tenant = ?1 AND time >= ?2 AND time < ?3 AND status = 'CLEARED'"
+        }
+    };
+    let mut total = HistorySize::default();
+    for range in ranges {
+        let values = params![tenant, range.start, range.end];
+        let (count, row_bytes): (i64, i64) = database.prepare_cached(sql)?.query_row(values, |row| row.try_into())?;
+        let count = count.unsigned_abs();
+        total.count += count;
+        total.bytes += estimate_table_bytes(count, count * row_bytes.unsigned_abs());
     }
     Ok(total)
 }

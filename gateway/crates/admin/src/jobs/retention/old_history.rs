@@ -4,17 +4,15 @@
 //! subscriptions. It is deleted early enough that no limit is reached because of it. The tenant that has the most of it
 //! loses its oldest first, and that of its series from InfluxDB's API before that of its equipment.
 
-use std::ops::Range;
-
 use rusqlite::Connection;
 use tidegate_base::config::StoreConfig;
 use tidegate_core::App;
-use tidegate_core::retention_period::{GUARANTEED_DAYS, days_to_ms};
+use tidegate_core::retention_period::YieldingHistory;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::{DatabaseSize, StoreError};
 
 use super::eviction_batch::EvictionBatch;
-use super::history_size::{history_tenants, measure};
+use super::history_size::{measure, measure_objects, retention_tenants};
 
 /// Backlogs may take three quarters of what other data leaves. Below this percentage of the capacity, they have not
 /// reached that limit, and the status does not warn.
@@ -68,11 +66,11 @@ impl OldHistory {
     /// Deletes up to about `bytes` in one commit. Returns whether it deleted anything. A full disk accepts no data
     /// until `min_bytes` are freed, so nothing is deleted if there is less old history than that.
     pub(crate) async fn evict(&mut self, app: &App, bytes: u64, min_bytes: u64) -> Result<bool, BackgroundJobError> {
-        let ranges = app.clock.expired_ranges(days_to_ms(GUARANTEED_DAYS));
+        let history = app.retention.yielding_history(&app.clock);
         if self.sizes.is_empty() || app.clock.monotonic_ms() - self.measured_ms >= SIZES_REUSE_MS {
-            let ranges = ranges.clone();
+            let history = history.clone();
             self.sizes =
-                app.long_reads.read_step(move |snapshot| measure_tenants(snapshot, &ranges, min_bytes > 0)).await?;
+                app.long_reads.read_step(move |snapshot| measure_tenants(snapshot, &history, min_bytes > 0)).await?;
             self.measured_ms = app.clock.monotonic_ms();
         }
         if self.sizes.iter().map(|(size, _)| size).sum::<u64>() < min_bytes {
@@ -81,10 +79,11 @@ impl OldHistory {
         self.sizes.sort();
         while let Some((size, tenant)) = self.sizes.pop() {
             let lock = app.history.lock().await;
-            let (name, ranges) = (tenant.clone(), ranges.clone());
+            let name = tenant.clone();
+            let history = history.clone();
             let batch = app
                 .long_reads
-                .read_step(move |snapshot| EvictionBatch::by_time(snapshot, &name, &ranges, bytes))
+                .read_step(move |snapshot| EvictionBatch::by_time(snapshot, &name, &history, bytes))
                 .await?;
             // An operator may have set a time meanwhile.
             if !batch.is_empty() && app.retention.get().yields_space() {
@@ -99,19 +98,22 @@ impl OldHistory {
 
 fn measure_tenants(
     database: &Connection,
-    ranges: &[Range<i64>],
+    history: &YieldingHistory,
     needs_total: bool,
 ) -> Result<Vec<(u64, String)>, StoreError> {
     let mut sizes = Vec::new();
-    for tenant in history_tenants(database)? {
-        if EvictionBatch::exists_within(database, &tenant, ranges)? {
+    for tenant in retention_tenants(database)? {
+        if EvictionBatch::exists_within(database, &tenant, history)? {
             sizes.push((0, tenant));
         }
     }
     // Otherwise the sizes only serve to compare tenants.
     if needs_total || sizes.len() > 1 {
         for (bytes, tenant) in &mut sizes {
-            *bytes = measure(database, tenant, ranges)?.bytes;
+            *bytes = measure(database, tenant, &history.ranges)?.bytes;
+            for kind in &history.kinds {
+                *bytes += measure_objects(database, tenant, *kind, &history.ranges)?.bytes;
+            }
         }
     }
     Ok(sizes)

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::config::FullStorePolicy;
-use tidegate_core::retention_period::{GUARANTEED_DAYS, days_to_ms};
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_fleet::sites::{Site, Sites};
 
-use super::eviction_batch::EvictionBatch;
+use super::eviction_batch::{EvictionBatch, all_history};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,16 +35,15 @@ async fn trim(sites: &Sites, site: &Site) -> Result<(), BackgroundJobError> {
     let app = &sites.app;
     let mut excess = sites.check_disk(site).await?;
     while excess > 0 {
-        let old_ranges = match app.config.retention.when_full {
-            FullStorePolicy::DeleteOldest => None,
-            _ if app.retention.get().yields_space() => Some(app.clock.expired_ranges(days_to_ms(GUARANTEED_DAYS))),
-            _ => break,
-        };
+        let mut histories = vec![app.retention.yielding_history(&app.clock)];
+        if app.config.retention.when_full == FullStorePolicy::DeleteOldest {
+            histories.push(all_history());
+        }
         let devices = sites.devices_of(site);
         let lock = app.history.lock().await;
         let batch = app
             .long_reads
-            .read_step(move |snapshot| EvictionBatch::by_device(snapshot, &devices, old_ranges.as_deref(), excess))
+            .read_step(move |snapshot| EvictionBatch::by_device(snapshot, &devices, &histories, excess))
             .await?;
         if batch.is_empty() {
             break;

@@ -3,7 +3,7 @@
 use tidegate_base::config::FullStorePolicy;
 use tidegate_core::App;
 use tidegate_core::device_data::table_mapping::id_list;
-use tidegate_core::retention_period::{GUARANTEED_DAYS, days_to_ms};
+use tidegate_core::retention_period::{GUARANTEED_DAYS, RetainedKind, days_to_ms};
 use tidegate_store::estimate_table_bytes;
 
 /// Above this part of its share, a site's oldest history may be deleted.
@@ -36,8 +36,10 @@ const HISTORY_SQL: &str = "
       FROM value_change WHERE source = ?1 AND time < ?3
     UNION ALL SELECT ?2, count(*), sum(2 * octet_length(name) + octet_length(json))
       FROM value_change WHERE source = ?1 AND time >= ?3
-    UNION ALL SELECT ?2, count(*), sum(length(type) + length(body)) FROM event WHERE source = ?1
-    UNION ALL SELECT false, count(*), sum(2 * length(type) + length(body)) FROM alarm WHERE source = ?1";
+    UNION ALL SELECT true, count(*), sum(length(type) + length(body)) FROM event WHERE source = ?1 AND time < ?4
+    UNION ALL SELECT ?2, count(*), sum(length(type) + length(body)) FROM event WHERE source = ?1 AND time >= ?4
+    UNION ALL SELECT time < ?5 AND status = 'CLEARED', count(*), sum(2 * length(type) + length(body))
+      FROM alarm WHERE source = ?1 GROUP BY 1";
 
 /// The disk space of rows with their index entries.
 pub(super) fn estimate_bytes(rows: u64, bytes: u64) -> u64 {
@@ -70,6 +72,8 @@ impl DiskUsage {
         let old_before_ms =
             if yields_space { app.clock.expiry_cutoff_ms(days_to_ms(GUARANTEED_DAYS)) } else { i64::MIN };
         let query = sqlx::query_as(HISTORY_SQL).bind(device).bind(deletes_all).bind(old_before_ms);
+        let cutoff_of = |kind| if app.retention.own_days(kind).is_none() { old_before_ms } else { i64::MIN };
+        let query = query.bind(cutoff_of(RetainedKind::Events)).bind(cutoff_of(RetainedKind::ClearedAlarms));
         let parts: Vec<(bool, u64, Option<u64>)> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
         for (is_deletable, rows, bytes) in parts {
             let bytes = estimate_bytes(rows, bytes.unwrap_or(0));
