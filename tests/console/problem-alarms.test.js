@@ -7,7 +7,7 @@ import { ALLOW_LOOPBACK, actionsOn, checkPage, openConsole, startEndpoint, start
 
 const SETTINGS = "/tidegate/v1/site/settings";
 
-test("the phone form turns problem alarms on and off", async (t) => {
+test("the phone form turns problem alarms off and on", async (t) => {
   const [gateway, phone] = await Promise.all([startGateway(t, ALLOW_LOOPBACK), startEndpoint(t)]);
   await gateway.api("PUT", SETTINGS, { timeZone: "Asia/Tokyo" });
   const page = await openConsole(t, gateway);
@@ -17,17 +17,17 @@ test("the phone form turns problem alarms on and off", async (t) => {
   await visit(page, "#/outputs/new?kind=ntfy");
   const fields = { Name: "phone", Address: `${phone.url}/{token}`, "ntfy topic": "cellar" };
   for (const [name, text] of Object.entries(fields)) await label(name).fill(text);
-  assert.equal(await box.isChecked(), false);
-  await box.check();
+  assert.equal(await box.isChecked(), true);
+  await box.uncheck();
   await checkPage(page, "output-phone");
   await click("Create output");
   await seePage("phone");
-  assert.deepEqual(await gateway.api("GET", SETTINGS), { timeZone: "Asia/Tokyo", problemAlarms: true });
+  assert.deepEqual(await gateway.api("GET", SETTINGS), { timeZone: "Asia/Tokyo", problemAlarms: false });
 
   await follow("Edit");
-  assert.equal(await box.isChecked(), true);
-  await box.uncheck();
+  assert.equal(await box.isChecked(), false);
+  await box.check();
   await click("Save");
   await seePage("phone");
-  assert.deepEqual(await gateway.api("GET", SETTINGS), { timeZone: "Asia/Tokyo", problemAlarms: false });
+  assert.deepEqual(await gateway.api("GET", SETTINGS), { timeZone: "Asia/Tokyo", problemAlarms: true });
 });

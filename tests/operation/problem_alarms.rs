@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 
 use crate::devices::inputs::{connect, create_input, json_input, publish, register_device};
 use crate::harness::{Gateway, MockEndpoint, MockReply, Mqtt5Login, PASSWORD, alarm, eventually};
+use crate::operation::sites::MockSite;
 use crate::rules::{StoppedClock, put_rule, wait_for_json};
+use crate::storage::crash::switches::FaultSwitches;
 
 const SETTINGS: &str = "/tidegate/v1/site/settings";
 const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1";
@@ -49,6 +51,7 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
     create_input(&gateway, "sensors", &json_input("sensors/+")).await;
     register_device(&gateway, "Freezer", "freezer").await;
+    assert_eq!(run(&gateway, &["problem-alarms"]), "on\n");
     let values = json!({"humidity": {"label": "Humidity", "maxAge": "20s"}});
     let site = json!({"devices": {"cellar": {"values": values}, "door": {"values": {"open": {"maxAge": "1h"}}}}});
     gateway.put("/tidegate/v1/site", &site).await.expect(200);
@@ -63,7 +66,7 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     let line = "1 value without a current reading: temperature of Freezer is unavailable";
     eventually("the notice", async || run(&gateway, &["status"]).contains(line).then_some(())).await;
 
-    // The lamps fail before the checks begin, because a check between two of them would split their message.
+    // The clock stands still, so no check comes between two lamps and splits their message.
     for lamp in 0..10 {
         publish(&mut client, &format!("sensors/lamp{lamp}"), r#"{"power":1,"online":false}"#).await;
     }
@@ -72,8 +75,6 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     eventually("the last lamp", async || shows_last_lamp().then_some(())).await;
     let lamps = "Tidegate: 10 devices offline: lamp0, lamp1, lamp2 and 7 more";
 
-    assert_eq!(run(&gateway, &["problem-alarms"]), "off\n");
-    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
     let messages = [
         "ACTIVE: Freezer: No value for temperature",
         &format!("ACTIVE: {lamps}"),
@@ -84,12 +85,20 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     clock.advance(3_600_000);
     expect_messages(&mut clock, &mut phone, &["ACTIVE: door: No recent reading of open"]).await;
 
+    // Clearing does not end the problem.
+    let freezer = gateway.get("/tidegate/v1/devices/freezer").await.json()["objectId"].take();
+    let path = format!("/alarm/alarms?source={}", freezer.as_str().unwrap());
+    gateway.put(&path, &json!({"status": "CLEARED"})).await.expect(200);
+    let messages = ["ACTIVE: Freezer: No value for temperature", "CLEARED: Freezer: No value for temperature"];
+    expect_messages(&mut clock, &mut phone, &messages).await;
+
     // A restart repeats nothing, and its alarms still clear.
     gateway.restart().await;
     publish(&mut connect(&gateway, "hub").await, "sensors/freezer", r#"{"temperature":-17}"#).await;
     expect_messages(&mut clock, &mut phone, &["CLEARED: Freezer: No value for temperature"]).await;
 
     // A site that does not mention the setting keeps it.
+    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
     gateway.put("/tidegate/v1/site", &json!({"site": {"timeZone": "Asia/Tokyo"}})).await.expect(200);
     assert!(run(&gateway, &["export"]).contains("problemAlarms = true"));
     gateway.put("/tidegate/v1/site", &json!({"site": {"problemAlarms": false}})).await.expect(200);
@@ -110,7 +119,6 @@ async fn last_will_of_a_hub_takes_its_devices_offline_with_one_alarm() {
     gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
     let decoder = json!({"plugin": "json", "settings": {"family": "zigbee2mqtt"}});
     create_input(&gateway, "zigbee", &json!({"topic": "zigbee2mqtt/#", "decoder": decoder})).await;
-    run(&gateway, &["problem-alarms", "on"]);
     let wait_for = async |gateway: &Gateway, device: &str, fields: Value| {
         wait_for_json(gateway, &format!("/tidegate/v1/devices/{device}"), "", &fields).await;
     };
@@ -171,10 +179,9 @@ async fn failing_output_is_reported_to_its_own_tenant_without_details() {
         gateway.post("/inventory/managedObjects", &json!({"name": "pump"})).user(user, PASSWORD).await.expect(201);
     }
     gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).user(&tenant, PASSWORD).await.expect(201);
-    let enabled = json!({"problemAlarms": true});
-    gateway.put(SETTINGS, &enabled).user(&tenant, PASSWORD).await.expect(200);
-    gateway.put(SETTINGS, &enabled).await.expect(200);
-    assert_eq!(gateway.put(SETTINGS, &json!({})).await.expect(200).json(), enabled);
+    gateway.put(SETTINGS, &json!({"problemAlarms": false})).user(&silent_tenant, PASSWORD).await.expect(200);
+    let settings = gateway.put(SETTINGS, &json!({})).user(&silent_tenant, PASSWORD).await.expect(200).json();
+    assert_eq!(settings["problemAlarms"], false);
 
     // A central gateway must leave the alarms alone that its sites have forwarded.
     let mut forwarded = alarm(&gateway.device("remote").await, "tidegate_Problem", "MAJOR");
@@ -212,9 +219,50 @@ async fn rule_whose_command_fails_sends_one_alert() {
         put_rule(&gateway, name, &json!({"values": {"t": "heater/t"}, "when": when, "then": then})).await.expect(201);
     }
     publish(&mut heater, "up/heater", r#"{"t":40}"#).await;
-    expect_messages(&mut clock, &mut phone, &["rule-command:limit"]).await;
+    // Alarms are raised in alphabetical order, so a second one for `limit` would come before that for `typo`.
+    expect_messages(&mut clock, &mut phone, &["rule-command:limit", "tidegate_Problem_rule typo"]).await;
+}
 
-    // Alarms are raised in alphabetical order, so a second one for `limit` would come first.
-    gateway.put(SETTINGS, &json!({"problemAlarms": true})).await.expect(200);
-    expect_messages(&mut clock, &mut phone, &["tidegate_Problem_rule typo"]).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn cleared_alarms_for_a_range_and_for_a_silent_device_return() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    let mut alerts = output("phone", &phone);
+    alerts["push"]["body"] = "{status}: {name}".into();
+    gateway.post("/tidegate/v1/consumers", &alerts).await.expect(201);
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    let site = json!({"devices": {"probe": {"values": {"t": {"min": -50, "max": 80}}}}});
+    gateway.put("/tidegate/v1/site", &site).await.expect(200);
+    let mut client = connect(&gateway, "hub").await;
+    for payload in [r#"{"t":4}"#, r#"{"t":-127}"#] {
+        clock.advance(1000);
+        publish(&mut client, "sensors/probe", payload).await;
+    }
+    let pump = json!({"name": "pump", "c8y_RequiredAvailability": {"responseInterval": 1}});
+    gateway.post("/inventory/managedObjects", &pump).await.expect(201);
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: probe", "ACTIVE: pump"]).await;
+
+    gateway.put("/alarm/alarms?resolved=false", &json!({"status": "CLEARED"})).await.expect(200);
+    expect_messages(&mut clock, &mut phone, &["ACTIVE: probe", "ACTIVE: pump", "CLEARED: probe", "CLEARED: pump"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn full_centre_reports_itself_and_a_dead_site() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let switches = FaultSwitches::new();
+    let centre = switches.attach(clock.gateway()).config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    centre.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
+    let north = MockSite::enrol(&centre, "north").await;
+    north.report(&centre, &json!({})).await.expect(204);
+
+    switches.set_disk_fault("full");
+    centre.post("/inventory/managedObjects", &json!({})).await.expect(507);
+    let messages = [
+        "ACTIVE: Tidegate: The gateway's storage has failed, so it stores no data",
+        "ACTIVE: Tidegate: The site north does not respond",
+    ];
+    expect_messages(&mut clock, &mut phone, &messages).await;
 }

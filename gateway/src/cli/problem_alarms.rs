@@ -45,7 +45,7 @@ pub(super) async fn show_or_set(client: &GatewayClient, args: &ProblemAlarmsSett
         fields.insert(FIELD.to_owned(), (setting == AlarmSetting::On).into());
         settings = client.put(SITE_SETTINGS_PATH, &settings).await?;
     }
-    let is_on = settings[FIELD] == true;
+    let is_on = settings[FIELD] != false;
     if json {
         return print(&[json!({FIELD: is_on})]);
     }

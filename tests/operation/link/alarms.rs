@@ -106,6 +106,32 @@ async fn an_acknowledgement_travels_and_a_new_emergency_does_not_inherit_it() {
 }
 
 #[tokio::test]
+async fn an_alarm_that_is_cleared_at_the_centre_returns_while_its_condition_holds() {
+    const TEXT: &str = "north is too hot";
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    site.report(json!({"Heat": 95})).await;
+    let wait_until_open = async |expected: bool| {
+        let is_open = async || open_alarms(&centre).await.iter().any(|alarm| alarm["text"] == TEXT).to_string();
+        wait_for_equal(expected.to_string(), is_open).await;
+    };
+    wait_until_open(true).await;
+    // The site clears its own alarm, and its rule raises a new one.
+    set_status(&centre, TEXT, "CLEARED").await;
+    wait_until_open(true).await;
+
+    // This site keeps its alarm. After the first round, it has nothing new to send.
+    site.connect(&centre, "set_values = false").await;
+    for _ in 0..2 {
+        set_status(&centre, TEXT, "CLEARED").await;
+        wait_until_open(true).await;
+    }
+    site.report(json!({"Heat": 20})).await;
+    wait_until_open(false).await;
+}
+
+#[tokio::test]
 async fn alarms_pass_the_limit_of_devices_and_a_backlog_that_is_held_up() {
     let centre = Gateway::start().await;
     let mut site = Site::install(&centre, "north", Gateway::builder()).await;

@@ -74,7 +74,6 @@ async fn devices_of_a_silent_site_have_no_alarms() {
 async fn a_device_that_its_site_has_lost_has_an_alarm() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
     let centre = clock.gateway().start().await;
-    centre.put("/tidegate/v1/site/settings", &json!({"problemAlarms": true})).await.expect(200);
     let north = MockSite::enrol(&centre, "north").await;
     north.send(&centre, &json!({"devices": [{"address": "pump", "descriptions": {}}]})).await.expect(200);
     // The site has never described the meter, so the list of its devices says nothing about it.
@@ -90,6 +89,46 @@ async fn a_device_that_its_site_has_lost_has_an_alarm() {
     .await;
     let sources = Vec::from_iter(alarms.iter().map(|alarm| &alarm["source"]["id"]));
     assert_eq!(sources, [&device(&centre, "north:device:pump").await["objectId"]]);
+}
+
+#[tokio::test]
+async fn the_centre_reports_only_the_problems_that_their_site_does_not() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let centre = clock.gateway().start().await;
+    let reporting = MockSite::enrol(&centre, "north").await;
+    let quiet = MockSite::enrol(&centre, "south").await;
+    for site in [&reporting, &quiet] {
+        site.reading(&centre, "pump", "flow").await.expect(204);
+        site.data(&centre, "pump", "states", &[json!({"time": "2027-03-01T12:00:00Z", "values": {"online": false}})])
+            .await
+            .expect(204);
+    }
+    let raise_at = async |site: &MockSite, centre: &Gateway, status: &str| {
+        let alarm = json!({"type": "tidegate_Problem", "text": "At the site", "severity": "MAJOR", "status": status});
+        site.data(centre, "pump", "alarms", &[alarm]).await.expect(204);
+    };
+    let open_texts = async |centre: &Gateway| {
+        let alarms = centre.get("/alarm/alarms?resolved=false").await.json();
+        let mut texts =
+            Vec::from_iter(alarms["alarms"].as_array().unwrap().iter().map(|alarm| alarm["text"].to_string()));
+        texts.sort();
+        texts.join(" ")
+    };
+    raise_at(&reporting, &centre, "ACTIVE").await;
+    let texts = eventually("the centre's alarm", async || {
+        for site in [&reporting, &quiet] {
+            site.heartbeat(&centre).await.expect(204);
+        }
+        clock.advance(60_000);
+        tokio::time::sleep(STEP_INTERVAL).await;
+        Some(open_texts(&centre).await).filter(|texts| texts.contains("Offline"))
+    })
+    .await;
+    assert_eq!(texts, r#""At the site" "Offline""#);
+
+    // A late alarm of the site takes the place of the centre's.
+    raise_at(&quiet, &centre, "ACTIVE").await;
+    assert_eq!(open_texts(&centre).await, r#""At the site" "At the site""#);
 }
 
 #[tokio::test]

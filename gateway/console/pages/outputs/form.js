@@ -27,7 +27,7 @@ const PARENT = ["Outputs", "#/outputs"];
  */
 async function problemAlarmsEditor(kindName, signal) {
   if (!KINDS[kindName].isForPhone || !canChange(RULES)) return undefined;
-  const { problemAlarms = false } = await loadSiteSettings(signal);
+  const { problemAlarms = true } = await loadSiteSettings(signal);
   return {
     element: h("div", null,
       checkbox("problemAlarms", "Also send problems and offline devices", problemAlarms),

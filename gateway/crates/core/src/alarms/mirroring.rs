@@ -213,6 +213,26 @@ impl SiteAlarm {
         Ok(rows.into_iter().map(to_alarm).collect())
     }
 
+    /// Replaces a copy that a user has cleared by a new one, for a site that keeps its alarm open.
+    pub async fn raise_again(&self, app: &Arc<App>, caller: &Caller) -> Result<(), ApiError> {
+        let _lock = app.object_locks.lock(self.device).await;
+        let sql = "SELECT * FROM alarm WHERE id = (SELECT alarm FROM site_alarm WHERE device = ? AND type = ?)";
+        let row = sqlx::query(sql).bind(self.device.cast_signed()).bind(&self.kind).fetch_optional(&app.store).await?;
+        let Some(cleared) = row.as_ref().map(Alarm::from_row).transpose()? else { return Ok(()) };
+        if alarm::find_open(&app.store, self.device, &self.kind).await?.is_some() {
+            return Ok(());
+        }
+        let mut transaction = AlarmTransaction::internal(app, caller);
+        let Some(active) = cleared.with_status(ACTIVE, transaction.now_ms)? else { return Ok(()) };
+        let id = app.ids.allocate(1, &app.writer).await?;
+        transaction.stage(None, Alarm { id, created_ms: transaction.now_ms, ..active })?;
+        let sql = "UPDATE site_alarm SET alarm = ? WHERE device = ? AND type = ?";
+        let values =
+            vec![Value::Int(id.cast_signed()), Value::Int(self.device.cast_signed()), Value::Text(self.kind.clone())];
+        transaction.request.change.statements.push(Statement { sql, values });
+        transaction.submit().await
+    }
+
     /// The status that a user has given the copy, if the site's alarm does not have it yet.
     pub fn pending_status(&self) -> Option<&str> {
         self.central_status.as_deref().filter(|status| *status != ACTIVE && *status != self.site_status)

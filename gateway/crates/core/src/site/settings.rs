@@ -39,7 +39,7 @@ pub struct SiteSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub longitude: Option<f64>,
     /// Whether offline devices, unavailable or stale values and the problems of `tidegate status` raise alarms. At
-    /// first `false`. Without this field, the setting stays as it is.
+    /// first `true`. Without this field, the setting stays as it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem_alarms: Option<bool>,
 }

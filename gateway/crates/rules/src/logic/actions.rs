@@ -7,10 +7,7 @@ use super::reconciler::{Admission, DesiredValue, Lifetime};
 use super::state::{DelayedAction, OpenAlarm, count_timers};
 use super::step::InstanceStep;
 use super::values::{Row, tidy};
-use crate::spec::{Action, ActionKind, Branch, FALLBACK_DEVICE, Name, Operand, Rule, TextTemplate, WILDCARD, is_off};
-
-/// When an alarm that a user has cleared returns. Without a delay, a client that clears every alarm would spin.
-const ALARM_RETURN_MS: i64 = 5_000;
+use crate::spec::{Action, ActionKind, Branch, Name, Operand, Rule, TextTemplate, WILDCARD, is_off};
 
 /// Describes the failure of an expression, which users do not know as a plugin.
 pub(super) fn describe_fault(fault: &PluginFault) -> String {
@@ -277,48 +274,6 @@ impl InstanceStep<'_> {
             state.is_acknowledged = state.repeated_ms.is_some();
             state.repeated_ms = state.repeated_ms.filter(|_| has_repetition);
             state.delayed.retain(|delayed| !matches!(delayed.effect, Effect::Alarm { .. }));
-        }
-    }
-
-    /// Plans the alarms of the current state again, with the severity that they have reached. They do not wait for a
-    /// reading, because a silent sensor, or one that reports only changes, sends none.
-    pub(super) fn raise_cleared_alarms_again(&mut self, addresses: &[Name]) {
-        // The fallback device has the alarms of all devices that do not exist.
-        let is_fallback = addresses.iter().any(|address| &**address == FALLBACK_DEVICE);
-        let is_cleared = |open: &OpenAlarm| is_fallback || addresses.contains(&open.device);
-        // At a central gateway, the alarm may come from a site's rule of the same name.
-        if !self.instance.state.alarms.iter().any(is_cleared) {
-            return;
-        }
-        if !self.rule.trigger.has_state() {
-            // A rule without a state raises the alarm again when it next fires.
-            return self.acknowledge();
-        }
-        let branch = self.instance.branch();
-        let planned = self.plan_branch(branch, |action| matches!(action.kind, ActionKind::Alarm { .. }));
-        let return_ms = self.now_ms + ALARM_RETURN_MS;
-        let state = &mut self.instance.state;
-        for open in state.alarms.iter().filter(|open| open.branch == branch && is_cleared(open)) {
-            // An earlier return or an escalation raises it anyway, and must not be overwritten.
-            let comes_first = |waiting: &DelayedAction| {
-                matches!(&waiting.effect, Effect::Alarm { device, .. } if *device == open.device)
-                    && waiting.due_ms() <= return_ms
-            };
-            if state.delayed.iter().any(comes_first) {
-                continue;
-            }
-            let of_device = || planned.iter().filter(|action| action.effect.device() == Some(&*open.device));
-            let has_severity = |action: &&DelayedAction| match &action.effect {
-                Effect::Alarm { severity, .. } => *severity == open.severity,
-                _ => false,
-            };
-            let Some(action) = of_device().find(has_severity).or_else(|| of_device().next()) else { continue };
-            state.delayed.push(DelayedAction { after_ms: ALARM_RETURN_MS, ..action.clone() });
-        }
-        state.delayed.sort_by_key(DelayedAction::due_ms);
-        // Nobody has acknowledged the new alarm.
-        if std::mem::take(&mut state.is_acknowledged) {
-            state.repeated_ms.get_or_insert(self.now_ms);
         }
     }
 

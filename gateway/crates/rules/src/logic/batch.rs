@@ -245,12 +245,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
                     self.evaluate(&key, Stimulus::Timer).await;
                 }
             }
-            Event::AlarmCleared { rule, instance, addresses } => {
-                let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
-                self.engine.step(&key, &[], |step| {
-                    step.raise_cleared_alarms_again(addresses);
-                });
-            }
+            Event::AlarmCleared(alarm) => self.engine.plan_alarm_return(alarm),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {

@@ -250,6 +250,14 @@ pub(super) fn alarm_type(prefix: &str, rule: &str, instance: &str) -> String {
 
 /// The rule and the instance whose `alarm` action raises alarms of this type.
 pub(crate) fn alarm_owner(kind: &str) -> Option<(&str, &str)> {
-    let owner = kind.strip_prefix(RULE_TYPE)?;
-    Some(owner.split_once(':').unwrap_or((owner, "")))
+    kind.strip_prefix(RULE_TYPE).map(split_owner)
+}
+
+/// The rule and the instance whose failed commands raise alarms of this type.
+pub(super) fn command_alarm_owner(kind: &str) -> Option<(&str, &str)> {
+    kind.strip_prefix(COMMAND_TYPE).map(split_owner)
+}
+
+fn split_owner(owner: &str) -> (&str, &str) {
+    owner.split_once(':').unwrap_or((owner, ""))
 }

@@ -44,18 +44,21 @@ pub(crate) enum Event {
     TargetsClosing(BTreeSet<ValueRef>),
     /// The change that has closed targets was refused.
     TargetsReopened,
-    /// A user has cleared or deleted the rule's alarm.
-    AlarmCleared {
-        rule: Name,
-        instance: Name,
-        /// All addresses of the alarm's device.
-        addresses: Vec<Name>,
-    },
+    AlarmCleared(ClearedAlarm),
     /// A user has acknowledged the rule's alarm.
     Acknowledged {
         rule: Name,
         instance: Name,
     },
+}
+
+/// An alarm of a rule that a user has cleared or deleted.
+#[derive(Clone, Debug)]
+pub(crate) struct ClearedAlarm {
+    /// Its type.
+    pub(crate) kind: String,
+    /// All addresses of its device.
+    pub(crate) addresses: Vec<Name>,
 }
 
 #[derive(Clone, Debug)]

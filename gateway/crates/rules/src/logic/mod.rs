@@ -14,6 +14,7 @@
 
 mod actions;
 mod batch;
+mod cleared_alarms;
 mod engine;
 mod evaluator;
 mod failing_store;
@@ -44,8 +45,8 @@ pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
 pub(crate) use self::index::InstanceKey;
 pub(crate) use self::input::{
-    CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness, MAX_CURRENT_DELAY_MS, Report,
-    TargetTraits, TimedEvent,
+    ClearedAlarm, CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness,
+    MAX_CURRENT_DELAY_MS, Report, TargetTraits, TimedEvent,
 };
 pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::{Doubt, HardwareSwap};

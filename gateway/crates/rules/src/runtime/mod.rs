@@ -31,6 +31,7 @@ mod firing_times;
 mod firings;
 mod live;
 mod manual_run;
+mod missing_alarms;
 mod names;
 mod observer;
 mod registry;

@@ -18,7 +18,7 @@ use tidegate_plugin::DeviceValue;
 use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
-use crate::logic::{Event, MAX_CURRENT_DELAY_MS, alarm_owner};
+use crate::logic::{ClearedAlarm, Event, MAX_CURRENT_DELAY_MS, alarm_owner};
 use crate::spec::Name;
 
 impl Rules {
@@ -174,12 +174,10 @@ impl ValueObserver for Rules {
     }
 
     fn on_alarm_cleared(&self, tenant: &Tenant, device: u64, kind: &str) {
-        if let Some((rule, instance)) = alarm_owner(kind)
-            && let Some(rules) = self.of_tenant(tenant)
-        {
+        if let Some(rules) = self.of_tenant(tenant).filter(|_| ClearedAlarm::is_of_rule(kind)) {
             let mut addresses: Vec<Name> = vec![format!("id:{device}").into()];
             self.context.app.inventory.for_each_external_id(device, |address| addresses.push(address.into()));
-            let event = Event::AlarmCleared { rule: rule.into(), instance: instance.into(), addresses };
+            let event = Event::AlarmCleared(ClearedAlarm { kind: kind.to_owned(), addresses });
             rules.notify(Notification::Event(event));
         }
     }

@@ -234,11 +234,9 @@ impl Rules {
         self.committed(tenant).settings.clone()
     }
 
-    /// The tenants whose site settings turn problems into alarms.
-    pub fn tenants_with_problem_alarms(&self) -> Vec<Tenant> {
-        let mut tenants = self.all_tenants();
-        tenants.retain(|rules| rules.committed().settings.problem_alarms == Some(true));
-        tenants.iter().map(|rules| rules.tenant().clone()).collect()
+    /// Whether the tenant's problems become alarms, as they do by default.
+    pub fn has_problem_alarms(&self, tenant: &Tenant) -> bool {
+        self.of_tenant(tenant).is_none_or(|rules| rules.committed().settings.problem_alarms != Some(false))
     }
 
     /// The validated form of the tenant's site settings.

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::actions::StagedActions;
 use super::context::RuleContext;
 use super::live::LiveRules;
+use super::missing_alarms::find_missing;
 use super::rule_set::RuleSet;
 use super::store_outage::{StoreOutage, UnsavedWork};
 use super::uncommitted::{ControlledValues, UncommittedReports};
@@ -197,6 +198,11 @@ impl TenantRules {
             live.review_start(self.context.app.previous_run);
         }
         live.add_reports(uncommitted).await?;
+        match find_missing(&self.context.app, self.tenant(), live.engine.open_alarms()).await {
+            Ok(events) => live.events.extend(events),
+            // Control must go on while the table of alarms is damaged.
+            Err(error) => tracing::warn!(?error, "failed to check whether the alarms of the rules are still open"),
+        }
         // A sensor may not repeat the reading that the failing store has refused.
         let failed_reports = mem::take(&mut *self.commits.failed_reports.lock());
         if self.context.app.writer.is_rejecting() {

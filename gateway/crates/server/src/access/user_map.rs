@@ -157,6 +157,10 @@ impl UserMap {
         self.by_name.contains_key(tenant)
     }
 
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &Tenant> {
+        self.by_name.keys()
+    }
+
     /// The number of tenants that have users.
     #[must_use]
     pub(crate) fn tenant_count(&self) -> usize {

@@ -1,13 +1,13 @@
-//! Turns offline devices, unavailable or stale values, and the problems of the status into alarms, in the tenants whose
-//! site has `problemAlarms`. A central gateway reports its silent and refused sites even without that setting.
+//! Turns offline devices, unavailable or stale values, and the problems of the status into alarms, unless a tenant's
+//! site has turned `problemAlarms` off. A central gateway reports its silent and refused sites even then.
 //!
 //! ```text
-//! observation ─▶ debounce ─▶ planner ─▶ storage
+//! observation ─▶ site precedence ─▶ debounce ─▶ planner ─▶ storage
 //! ```
 //!
 //! A check only reads, so nothing is written while the problems stay the same. Full topics, rules that cannot set a
 //! value, and devices that miss their required interval have alarms that do not depend on the setting, and get no
-//! second one.
+//! second one. Each check reads which alarms are still open, so one that a user has cleared returns.
 
 mod debounce;
 mod observation;
@@ -15,10 +15,11 @@ mod planner;
 #[cfg(test)]
 mod planner_tests;
 mod problem;
+mod site_precedence;
 mod storage;
 mod texts;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use tidegate_store::refresh_damaged_chunks;
 
 use self::observation::{observe, observe_sites};
 use self::planner::{AlarmChange, AlarmPlanner, OpenAlarms};
+use self::site_precedence::{SitePrecedence, load_site_reports};
 use crate::AdminState;
 use crate::monitoring::status::SharedChecks;
 use crate::monitoring::store_forecast::StoreUsage;
@@ -80,6 +82,7 @@ struct ProblemJob {
 /// The state of a tenant that has the setting, or alarms that remain to be cleared.
 struct TenantMonitor {
     planner: AlarmPlanner,
+    site_precedence: SitePrecedence,
     next_check_ms: i64,
     /// The store's usage, and when it was read.
     usage: Option<(StoreUsage, i64)>,
@@ -89,16 +92,23 @@ struct TenantMonitor {
 
 impl TenantMonitor {
     fn new(open: OpenAlarms, now_ms: i64) -> Self {
-        Self { planner: AlarmPlanner::new(open, now_ms), next_check_ms: now_ms, usage: None, is_failing: false }
+        Self {
+            planner: AlarmPlanner::new(open, now_ms),
+            site_precedence: SitePrecedence::default(),
+            next_check_ms: now_ms,
+            usage: None,
+            is_failing: false,
+        }
     }
 }
 
 impl ProblemJob {
     async fn poll(&self, tenants: &mut HashMap<Tenant, TenantMonitor>) {
         let clock = &self.app.clock;
-        let mut enabled = self.app.rules.tenants_with_problem_alarms();
+        let mut enabled: HashSet<Tenant> = self.app.auth.tenants().into_iter().collect();
+        enabled.retain(|tenant| self.app.rules.has_problem_alarms(tenant));
         if !self.app.sites.is_empty() {
-            enabled.push(DEFAULT_TENANT.into());
+            enabled.insert(DEFAULT_TENANT.into());
         }
         for tenant in &enabled {
             let new_monitor = || TenantMonitor::new(OpenAlarms::default(), clock.monotonic_ms());
@@ -130,14 +140,19 @@ impl ProblemJob {
     async fn check(&self, tenant: &Tenant, monitor: &mut TenantMonitor, now_ms: i64) -> Result<(), ApiError> {
         // The operators are users of the default tenant.
         let is_default = tenant.as_str() == DEFAULT_TENANT;
-        let has_setting = self.app.rules.tenants_with_problem_alarms().contains(tenant);
+        let has_setting = self.app.rules.has_problem_alarms(tenant);
         let shared = if is_default && has_setting { Some(self.shared_checks(monitor, now_ms).await) } else { None };
         let started = std::time::Instant::now();
-        let observation = if has_setting {
+        if monitor.planner.next_clearing().is_some() {
+            monitor.planner.retain_open(&storage::still_open(&self.app, tenant).await?);
+        }
+        let mut observation = if has_setting {
             observe(&self.app, tenant, shared, monitor.planner.open_alarms()).await?
         } else {
             observe_sites(&self.app, tenant)
         };
+        let site_reports = load_site_reports(&self.app, tenant, &observation.problems).await?;
+        monitor.site_precedence.filter(&mut observation.problems, site_reports, monitor.planner.open_alarms(), now_ms);
         let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
         let interval_ms = elapsed_ms.saturating_mul(CHECK_INTERVAL_FACTOR);
         monitor.next_check_ms = now_ms + interval_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS);

@@ -70,6 +70,12 @@ impl AlarmPlanner {
         &self.open
     }
 
+    /// Forgets the alarms that are not among the `stored` ones. Their problems then count as unreported.
+    pub(super) fn retain_open(&mut self, stored: &OpenAlarms) {
+        self.open.causes.retain(|subject, _| stored.causes.contains_key(subject));
+        self.open.summary.take_if(|_| stored.summary.is_none());
+    }
+
     /// Records the result of a check. `blocked_outputs` are the outputs of alarms, if none of them can deliver.
     pub(super) fn observe(
         &mut self,

@@ -188,3 +188,16 @@ fn failing_phone_neither_feeds_itself_nor_collects_a_flood() {
     // Only the alarms that are still open remain to be cleared.
     assert!(site.hold(24 * HOUR, &probe).len() <= 4);
 }
+
+#[test]
+fn cleared_alarm_returns_while_its_problem_lasts() {
+    let mut site = new_site();
+    let probe = freezer("temperature");
+    let all = [offline(0..10), probe.clone()].concat();
+    let raised = site.hold(MINUTE, &all);
+    assert_eq!(raised.len(), 2);
+    site.planner.retain_open(&OpenAlarms::default());
+    assert_eq!(site.hold(15, &all), raised);
+    site.planner.retain_open(&OpenAlarms::default());
+    assert_eq!(site.hold(HOUR, &[]), []);
+}

@@ -27,9 +27,9 @@ use crate::AdminState;
 use crate::jobs::gateway_object;
 use crate::monitoring::status::{device_name, labelled_rule};
 
-const DEVICE_TYPE: &str = "tidegate_Problem";
+pub(super) const DEVICE_TYPE: &str = "tidegate_Problem";
 const PART_TYPE_PREFIX: &str = "tidegate_Problem_";
-const SUMMARY_TYPE: &str = "tidegate_Problems";
+pub(super) const SUMMARY_TYPE: &str = "tidegate_Problems";
 
 /// The index has only open alarms. A central gateway also has the alarms that its sites have forwarded, which it must
 /// not clear. Those were created later than they occurred.
@@ -38,23 +38,46 @@ const OPEN_ALARMS_SQL: &str = "SELECT tenant, source, type,
     FROM alarm INDEXED BY alarm_open_type
     WHERE status <> 'CLEARED' AND type GLOB 'tidegate_Problem*' AND first = created";
 
+/// A copy of a site's alarm takes the place of ours on the same device, and then belongs to the site.
+const STILL_OPEN_SQL: &str = "SELECT source, type FROM alarm INDEXED BY alarm_open_type
+    WHERE status <> 'CLEARED' AND type GLOB 'tidegate_Problem*' AND tenant = ?
+      AND NOT EXISTS (SELECT 1 FROM site_alarm WHERE device = source AND site_alarm.type = alarm.type AND site_alarm.alarm = id)";
+
 pub(super) async fn load_open_alarms(app: &App) -> sqlx::Result<HashMap<Tenant, OpenAlarms>> {
     let rows: Vec<(String, u64, String, Option<String>)> =
         sqlx::query_as(OPEN_ALARMS_SQL).fetch_all(&app.store).await?;
     let mut tenants = HashMap::<Tenant, OpenAlarms>::new();
     for (tenant, source, kind, causes) in rows {
-        let open = tenants.entry(tenant.as_str().into()).or_default();
         // A client can edit the fragment. An alarm without causes is updated or cleared.
         let causes = causes.and_then(|causes| serde_json::from_str(&causes).ok()).unwrap_or_default();
-        if kind == SUMMARY_TYPE {
-            open.summary = Some(BTreeSet::new());
-        } else if kind == DEVICE_TYPE {
-            open.causes.insert(AlarmSubject::Device(source), causes);
-        } else if let Some(part) = kind.strip_prefix(PART_TYPE_PREFIX).and_then(Subject::from_key) {
-            open.causes.insert(AlarmSubject::Part(part), causes);
-        }
+        add_alarm(tenants.entry(tenant.as_str().into()).or_default(), source, &kind, causes);
     }
     Ok(tenants)
+}
+
+/// The open alarms of a tenant, without their causes.
+pub(super) async fn still_open(app: &App, tenant: &Tenant) -> sqlx::Result<OpenAlarms> {
+    let rows: Vec<(u64, String)> = sqlx::query_as(STILL_OPEN_SQL).bind(tenant.as_str()).fetch_all(&app.store).await?;
+    let mut open = OpenAlarms::default();
+    for (source, kind) in rows {
+        add_alarm(&mut open, source, &kind, BTreeSet::new());
+    }
+    Ok(open)
+}
+
+fn add_alarm(open: &mut OpenAlarms, source: u64, kind: &str, causes: BTreeSet<Cause>) {
+    if kind == SUMMARY_TYPE {
+        open.summary = Some(BTreeSet::new());
+    } else if kind == DEVICE_TYPE {
+        open.causes.insert(AlarmSubject::Device(source), causes);
+    } else if let Some(part) = part_of_type(kind) {
+        open.causes.insert(AlarmSubject::Part(part), causes);
+    }
+}
+
+/// The part that an alarm of this type is about.
+pub(super) fn part_of_type(kind: &str) -> Option<Subject> {
+    kind.strip_prefix(PART_TYPE_PREFIX).and_then(Subject::from_key)
 }
 
 /// Commits a change in the caller's tenant.

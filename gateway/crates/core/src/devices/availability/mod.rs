@@ -277,6 +277,12 @@ impl AvailabilityMonitor {
         outdated.map(|(id, device)| (device.tenant.clone(), *id)).collect()
     }
 
+    /// Returns the devices for which an unavailability alarm has been raised, and not ended.
+    #[must_use]
+    pub(crate) fn devices_with_alarms(&self) -> Vec<u64> {
+        self.read().iter().filter(|(_, device)| device.has_alarm()).map(|(id, _)| *id).collect()
+    }
+
     /// Returns the stored and the current state of a device, if the stored one is out of date.
     #[must_use]
     pub(crate) fn pending_change(

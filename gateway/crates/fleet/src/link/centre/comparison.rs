@@ -104,8 +104,14 @@ impl Centre {
         let mut ended = Vec::new();
         for alarm in SiteAlarm::load(&app.store, site.id).await? {
             if open.contains(&alarm.key) {
-                let status = alarm.pending_status().filter(|_| accepts_commands);
-                acknowledged.extend(status.map(|status| (alarm.key, status == CLEARED)));
+                match alarm.pending_status() {
+                    Some(status) if accepts_commands => acknowledged.push((alarm.key, status == CLEARED)),
+                    // The site leaves an alarm out of `items` if it has not changed since the last comparison.
+                    Some(CLEARED) if app.inventory.exists(&site.tenant, alarm.device) => {
+                        StoreAdmission::despite_faults().enter(alarm.raise_again(app, &self.sites.caller)).await?;
+                    }
+                    _ => {}
+                }
                 continue;
             }
             let now_ms = app.clock.now_ms();

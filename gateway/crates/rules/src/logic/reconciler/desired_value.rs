@@ -152,6 +152,8 @@ pub(super) struct Progress {
     /// `None` makes a refresh or a renewal due.
     pub(super) sent_ms: Option<i64>,
     pub(super) resend_ms: Option<i64>,
+    /// When the alarm that a user has cleared is raised again.
+    pub(super) alarm_return_ms: Option<i64>,
     pub(super) is_refreshing: bool,
     /// Until then, a contrary report means that the device has lost the value.
     pub(super) verify_until_ms: Option<i64>,
@@ -308,6 +310,7 @@ impl DesiredValue {
         }
         if self.owner == previous.owner {
             self.is_failing = previous.is_failing;
+            self.progress.alarm_return_ms = previous.progress.alarm_return_ms;
             self.progress.reason.clone_from(&previous.progress.reason);
         }
     }
@@ -601,9 +604,11 @@ impl DesiredValue {
     /// Keeps all durations running as if the clock had not jumped. The request stays before the times of day that a
     /// jump skips, and before the delayed actions that a jump takes back with it, so that it supersedes neither.
     pub(super) fn shift(&mut self, jump_ms: i64, now_ms: i64) {
-        let Progress { differs_ms, sent_ms, resend_ms, verify_until_ms, heard_ms, corrected_ms, .. } =
-            &mut self.progress;
-        let optional = [differs_ms, sent_ms, resend_ms, verify_until_ms, heard_ms].into_iter().flatten();
+        let Progress {
+            differs_ms, sent_ms, resend_ms, alarm_return_ms, verify_until_ms, heard_ms, corrected_ms, ..
+        } = &mut self.progress;
+        let optional =
+            [differs_ms, sent_ms, resend_ms, alarm_return_ms, verify_until_ms, heard_ms].into_iter().flatten();
         let lease_end_ms = self.former_lease.as_mut().map(|lease| &mut lease.end_ms);
         for time_ms in optional.chain([corrected_ms]).chain(lease_end_ms) {
             *time_ms += jump_ms;

@@ -10,6 +10,7 @@
 //! - A person's change stands, unless the rule has `enforce` or, for a change at the device, `refresh`. A declared
 //!   safe state is also sent again when it newly becomes urgent.
 //! - The alarm `rule-command:RULE` is open on a device exactly while one of that rule's values on it is failing.
+//!   If a user clears it, it returns.
 
 mod desired_value;
 mod released_format;
@@ -150,18 +151,22 @@ impl Reconciler {
         let Target::Value(value) = target else { return };
         let current = self.table.get(target).filter(|current| current.is_failing);
         if let Some(current) = current.filter(|_| previous.is_none()) {
-            let alarm = failure_alarm(current, value);
-            let owner = current.owner.clone();
-            self.interventions.push(Intervention {
-                owner,
-                cause: Cause::CommandFailed,
-                branch: current.branch,
-                effect: alarm,
-            });
+            self.interventions.push(failure_alarm(current, value));
         }
         if let Some(DesiredValue { owner, branch, .. }) = previous {
             self.clear_alarm_if_unused(owner, branch, value, cause);
         }
+    }
+
+    /// Raises the alarm again at `return_ms`, if one of the owner's values on the device is still failing then.
+    pub(super) fn plan_alarm_return(&mut self, owner: &InstanceKey, is_device: impl Fn(&str) -> bool, return_ms: i64) {
+        let has_alarm = |desired: &DesiredValue| {
+            desired.is_failing
+                && matches!(desired.command.target(), Some(Target::Value(value)) if is_device(&value.device))
+        };
+        self.update_owned(owner, has_alarm, |desired| {
+            desired.progress.alarm_return_ms.get_or_insert(return_ms);
+        });
     }
 
     fn clear_alarm_if_unused(&mut self, owner: InstanceKey, branch: Branch, value: &ValueRef, cause: Cause) {
@@ -292,6 +297,12 @@ impl Reconciler {
             if desired.is_old_orphan(now_ms) && matches!(target, Target::Topic(_)) {
                 return desired.end();
             }
+            if desired.progress.alarm_return_ms.take_if(|return_ms| *return_ms <= now_ms).is_some() {
+                if let (Target::Value(value), true) = (&target, desired.is_failing) {
+                    intervention = Some(failure_alarm(desired, value));
+                }
+                return;
+            }
             let (cause, effect) = match desired.on_timer(is_stored, now_ms) {
                 Some(Repetition::Retry(effect)) => (Cause::Retry, effect),
                 Some(Repetition::Refresh(effect)) => (Cause::Refresh, effect),
@@ -404,14 +415,16 @@ fn is_changed_safe_value(desired: &DesiredValue) -> bool {
     desired.is_safe() && desired.is_changed_by_person()
 }
 
-fn failure_alarm(desired: &DesiredValue, value: &ValueRef) -> Effect {
+fn failure_alarm(desired: &DesiredValue, value: &ValueRef) -> Intervention {
     let InstanceKey { rule, instance } = &desired.owner;
     let to = desired.command.value().expect("invariant: a command has a value");
-    let reason = desired.progress.reason.as_deref().unwrap_or_default();
-    Effect::Alarm {
+    // A restart forgets the reason.
+    let reason = desired.progress.reason.as_deref().unwrap_or("the device has not confirmed it");
+    let effect = Effect::Alarm {
         device: value.device.clone(),
         kind: alarm_type(COMMAND_TYPE, rule, instance),
         severity: Severity::Major,
         text: format!("The rule {rule} could not set {value} to {to}: {reason}"),
-    }
+    };
+    Intervention { owner: desired.owner.clone(), cause: Cause::CommandFailed, branch: desired.branch, effect }
 }

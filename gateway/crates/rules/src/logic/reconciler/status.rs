@@ -74,11 +74,15 @@ impl Reconciler {
         changed.find(|(_, desired)| desired.differs_since_ms().is_some_and(is_old)).map(|(target, _)| target)
     }
 
+    /// The targets that could not be set, each with its owner.
+    pub(in crate::logic) fn failing_values(&self) -> impl Iterator<Item = (&Target, &InstanceKey)> {
+        let values = self.table.owners().flat_map(|owner| self.table.of_owner(owner));
+        values.filter(|(_, desired)| desired.is_failing).map(|(target, desired)| (target, &desired.owner))
+    }
+
     /// Whether one of the rule's values has the alarm for a failed command.
     pub(in crate::logic) fn has_command_alarm(&self, rule: &str) -> bool {
-        let mut values =
-            self.table.owners().filter(|owner| &*owner.rule == rule).flat_map(|owner| self.table.of_owner(owner));
-        values.any(|(target, desired)| desired.is_failing && matches!(target, Target::Value(_)))
+        self.failing_values().any(|(target, owner)| &*owner.rule == rule && matches!(target, Target::Value(_)))
     }
 
     /// The problems of the instances for which `has_ended` is true, each with the name of its rule.

@@ -1,4 +1,4 @@
-//! The timers of a desired value: retries, refreshes and renewals, and the end of its alarm.
+//! The timers of a desired value: retries, refreshes and renewals, and the return and end of its alarm.
 
 use super::desired_value::{DesiredValue, Phase, STABLE_MS, backoff_ms};
 use crate::logic::firing::Effect;
@@ -29,6 +29,7 @@ impl DesiredValue {
             (self.progress.resend_ms, "retry"),
             (self.refresh_ms(), "refresh"),
             (self.recovery_ms(), "retry"),
+            (self.progress.alarm_return_ms, "delay"),
             (self.unsafe_expiry_ms(), "retry"),
         ];
         timers.into_iter().filter_map(|(time_ms, reason)| Some((time_ms?, reason))).min()

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod bad_nights;
+mod cleared_alarms;
 mod faults;
 mod manual_runs;
 mod patterns;

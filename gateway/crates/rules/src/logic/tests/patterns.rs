@@ -178,34 +178,6 @@ fn an_alarm_escalates_until_it_is_acknowledged_and_the_cooldown_spares_the_clear
 }
 
 #[test]
-fn a_cleared_alarm_returns_while_its_condition_holds() {
-    let cleared_at = |device: &str| Event::AlarmCleared {
-        rule: "freezer".into(),
-        instance: "".into(),
-        addresses: vec![device.into()],
-    };
-    let cleared = || cleared_at("freezer");
-    let mut site = Site::from_guide(&["freezer"]);
-    site.read("freezer/temperature", &[(0, -5), (1, -3)]);
-    site.send(1, cleared());
-    site.send(1, cleared());
-    site.send(2, cleared_at("north:device:freezer"));
-    site.expect(2, &["0 MAJOR Freezer at -5 °C", "1 MAJOR Freezer at -3 °C"]);
-    site.expect(30, &["20 MAJOR Freezer at -3 °C", "30 CRITICAL Freezer still warm"]);
-
-    // It keeps its severity, outlasts a restart, and is not acknowledged.
-    site.send(31, Event::Acknowledged { rule: "freezer".into(), instance: "".into() });
-    site.send(32, cleared());
-    site.restart(33);
-    site.expect(52, &["33 CRITICAL Freezer still warm", "52 CRITICAL Freezer at -3 °C"]);
-
-    site.send(53, cleared());
-    site.read("freezer/temperature", &[(53, -20)]);
-    site.send(54, cleared());
-    site.expect(DAY, &["53 clear rule:freezer"]);
-}
-
-#[test]
 fn a_cooldown_skips_arrivals() {
     let mut site = Site::with("values.x = 'a/x'; on = 'x'; cooldown = '5m'; then = [{ event = '{x}' }]");
     site.read("a/x", &[(0, "a"), (4, "b"), (5, "c")]);

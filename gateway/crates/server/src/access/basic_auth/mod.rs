@@ -293,6 +293,12 @@ impl Authenticator {
         self.0.state().users.has_tenant(tenant)
     }
 
+    /// All tenants, in no particular order.
+    #[must_use]
+    pub fn tenants(&self) -> Vec<Tenant> {
+        self.0.state().users.tenants().cloned().collect()
+    }
+
     /// Whether there is a tenant besides `edge`.
     #[must_use]
     pub fn has_several_tenants(&self) -> bool {
