@@ -135,7 +135,7 @@ async fn meter_is_announced_set_and_withdrawn_at_the_own_broker() {
         "device": {"name": "Main meter", "suggested_area": "Cellar"}, "origin": {"name": "Tidegate"},
     });
     let (energy_topic, energy) = home.entity("meter/energy", &counter).await;
-    assert_eq!(energy["availability"].as_array().unwrap().len(), 3);
+    assert_eq!(energy["availability"].as_array().unwrap().len(), 2);
     for entry in energy["availability"].as_array().unwrap() {
         home.expect(entry["topic"].as_str().unwrap(), "online").await;
     }
@@ -145,6 +145,7 @@ async fn meter_is_announced_set_and_withdrawn_at_the_own_broker() {
     assert!(home.entity("spare/limit", &json!({"command_topic": null})).await.0.contains("/sensor/"));
     let (topic, limit) = home.entity("meter/limit", &json!({"max": 600.0})).await;
     assert!(topic.starts_with("homeassistant/number/box/"), "{topic}");
+    assert_eq!(limit["availability"][1]["topic"], "tidegate/box/meter/online");
 
     // Only the last command is allowed by name, live, within the range, and for a listed device.
     let command_topic = limit["command_topic"].as_str().unwrap();

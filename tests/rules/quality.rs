@@ -95,8 +95,79 @@ async fn ranges_leave_out_single_readings_and_silence_makes_only_expiring_values
     assert_eq!(current(&site, "t").await, (json!(999), json!("stale")));
     assert_eq!(current(&site, "h").await, (json!(41), Value::Null));
     site.report("room", json!({"online": false})).await;
+    site.expect_after(3 * MINUTE_MS, &[]).await;
     assert_eq!(current(&site, "h").await, (json!(41), json!("stale")));
     assert_eq!(current(&site, "online").await, (json!(false), Value::Null));
+}
+
+#[tokio::test]
+async fn offline_sensor_stops_the_heater_unless_it_flaps_or_sleeps() {
+    let mut site = PlugSite::start(NOON, &["heater"]).await;
+    site.add_rule("safe", &with_fields(thermostat(set_plug, "heater"), &json!({"safe": "else"}))).await;
+    site.report("room", json!({"t": 18, "online": true})).await;
+    site.expect(&["heater ON"]).await;
+    site.report("room", json!({"online": false})).await;
+    site.expect_after(MINUTE_MS, &[]).await;
+    assert_eq!(current(&site, "t").await.1, Value::Null);
+    site.expect_after(9 * MINUTE_MS, &["heater OFF"]).await;
+    let (is_ok, status, _) = site.gateway.run(&["status"], "");
+    assert!(!is_ok && status.contains("room/t is stale"), "{status}");
+    site.report("room", json!({"online": true})).await;
+    site.expect(&["heater ON"]).await;
+
+    // After a second short visit, the device is known to sleep.
+    site.report("room", json!({"online": false})).await;
+    site.expect_after(10 * MINUTE_MS, &["heater OFF"]).await;
+    site.report("room", json!({"t": 18, "online": true})).await;
+    site.report("room", json!({"online": false})).await;
+    site.expect_after(45 * MINUTE_MS, &["heater ON"]).await;
+    assert_eq!(current(&site, "t").await.1, Value::Null);
+    site.expect_after(10 * MINUTE_MS, &["heater OFF"]).await;
+}
+
+#[tokio::test]
+async fn regular_sensor_that_dies_is_stale_for_every_reader() {
+    let mut site = PlugSite::start(NOON, &["heater"]).await;
+    let rule = with_fields(thermostat(set_plug, "heater"), &json!({"safe": "else"}));
+    site.add_rule("safe", &rule).await;
+    let values = json!({"t": "room/t", "n": "other/n"});
+    site.add_rule("sum", &json!({"values": values, "then": [{"store": "computed/sum", "compute": "t + n"}]})).await;
+    for minute in 0..60 {
+        // `level` reports only changes, and `POWER` can be set.
+        site.report("room", json!({"t": 4, "level": minute, "POWER": 1})).await;
+        site.clock.advance(MINUTE_MS - 1);
+    }
+    site.report("other", json!({"n": 1})).await;
+    site.expect(&["heater ON"]).await;
+    site.expect_after(28 * MINUTE_MS, &[]).await;
+    assert_eq!(current(&site, "t").await.1, Value::Null);
+    site.expect_after(152 * MINUTE_MS, &["heater OFF"]).await;
+    site.cut_power().await;
+    site.boot().await;
+    site.report("other", json!({"n": 2})).await;
+    site.expect(&[]).await;
+    assert_eq!(current(&site, "t").await, (json!(4), json!("stale")));
+    assert_eq!([current(&site, "level").await.1, current(&site, "POWER").await.1], [Value::Null, Value::Null]);
+    assert_eq!(get(&site, "/tidegate/v1/devices/computed").await["values"]["sum"]["value"], 5);
+    let problem = rule_status(&site.gateway, "sum").await["problem"].take();
+    assert!(problem.as_str().unwrap().starts_with("room/t is stale"), "{problem}");
+
+    // The last reading is from 12:59, and holds until 13:29.
+    for (from, hours) in [("12", 2), ("13", 1), ("14", 0)] {
+        let period = format!("from=2027-07-01T{from}:00:00Z&to=2027-07-01T16:00:00Z");
+        let path = format!("/tidegate/v1/history?value=room/t&{period}&step=1h&aggregate=average");
+        let history = get(&site, &path).await;
+        assert_eq!(history["rows"].as_array().unwrap().len(), hours, "{history}");
+    }
+    let record = run(&site.gateway, &["history", "room/t", "--month", "2027-07", "--above", "3"]).unwrap();
+    assert!(record.contains("1 h 29 min") && record.contains("14 h 32 min"), "{record}");
+    let request = json!({"rule": rule, "from": NOON, "to": "2027-07-01T16:00:00Z"});
+    let trial = site.gateway.post("/tidegate/v1/rule-trials", &request).await.expect(200).json();
+    let last = trial["firings"].as_array().unwrap().last().unwrap();
+    assert!(last["cause"] == "unknown" && last["time"].as_str().unwrap().starts_with("2027-07-01T13:29"), "{trial}");
+
+    site.expect_at_temperature(4, &["heater ON"]).await;
+    assert_eq!(current(&site, "t").await.1, Value::Null);
 }
 
 #[tokio::test]

@@ -364,6 +364,35 @@ async fn ordinary_chunks_are_not_decoded() {
 }
 
 #[tokio::test]
+async fn a_dead_sensor_leaves_a_gap_in_rows_and_chunks() {
+    let gateway = Gateway::start().await;
+    let room = create_device(&gateway, "room").await;
+    let mut readings = Vec::new();
+    // Each run of readings holds for 90 minutes. `level` reports only changes, and holds until its next run.
+    for (start, number) in [("2026-02-01T00:00Z", 2.0), ("2026-03-01T00:00Z", 4.0), ("2026-03-04T00:00Z", 10.0)] {
+        for minute in 0..=60 {
+            let time_ms = ms(start) + minute * MINUTE_MS;
+            readings.push(reading(&room, "t", time_ms, number));
+            readings.push(reading(&room, "level", time_ms, (time_ms / MINUTE_MS) as f64));
+        }
+    }
+    post_all(&gateway, &readings).await;
+    for _ in ["unsealed", "sealed"] {
+        for (query, expected) in [
+            ("step=1mo&from=2026-02&to=2026-05", &[2.0, 7.0][..]),
+            ("step=1d&from=2026-02&to=2026-05", &[2.0, 4.0, 10.0]),
+            ("step=1h&from=2026-03-01T01:10:00Z&to=2026-03-03", &[4.0]),
+        ] {
+            let cells = column(&table(&gateway, &format!("value=room/t&aggregate=average&{query}")).await);
+            assert_eq!(serde_json::from_value::<Vec<f64>>(cells).unwrap(), expected, "{query}");
+        }
+        let level = table(&gateway, "value=room/level&aggregate=average&step=1mo&from=2026-02&to=2026-05").await;
+        assert_eq!(level["rows"].as_array().unwrap().len(), 3);
+        compact(&gateway).await;
+    }
+}
+
+#[tokio::test]
 async fn more_gaps_than_one_page_knows_are_all_left_out() {
     const OUTAGES: i64 = 300;
     let gateway = Gateway::start().await;

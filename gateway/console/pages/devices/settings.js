@@ -41,7 +41,7 @@ function valueFields(index, stored, current) {
       field("Minimum", input(`${index}.min`, stored.min, NUMBER), "Lower readings are left out."),
       field("Maximum", input(`${index}.max`, stored.max, NUMBER), "Higher readings are left out."),
       field("Stale after", text("maxAge", current.maxAgeSeconds && `${current.maxAgeSeconds}s`),
-        "The time without a reading, such as 90s or 2h.")),
+        "The time without a reading, such as 90s or 2h. If empty, the gateway learns it for a regular sensor.")),
     // The API, the command line and the site file set this; the form must not drop it.
     stored.fromInflux && field("From InfluxDB", text("fromInflux")),
     checkbox(`${index}.hidden`, "Hide on Home", stored.hidden));

@@ -46,7 +46,7 @@ const OPTIONS = {
   cooldown: { label: "Act at most every" },
   repeat: { label: "Repeat every", only: WITH_STATE, hint: "Until it clears. Acknowledging never stops a set." },
   manualOverride: { label: "Suspend after manual change for", only: AUTOMATIC },
-  maxAge: { label: "Values expire after", example: "Never" },
+  maxAge: { label: "Values expire after", example: "When stale" },
   onUnknown: { label: "If a value has expired", only: ["when"], hint: "By default, a declared safe state applies.",
     type: [["", "Default"], ["keep", "Keep the state"], ["else", "Clear the rule"], ["then", "Activate the rule"]] },
 };

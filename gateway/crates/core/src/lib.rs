@@ -137,6 +137,16 @@ impl App {
         self.value_observer.get()?.upgrade()
     }
 
+    /// The names of the device's values that commands can set. Silence says nothing about such a setpoint.
+    pub async fn settable_names(
+        &self,
+        tenant: &tidegate_base::message::Tenant,
+        device: u64,
+    ) -> Result<Vec<String>, error::ApiError> {
+        let Some(observer) = self.observer() else { return Ok(Vec::new()) };
+        observer.settable_names(tenant, device).await
+    }
+
     /// Activates a subscription. The engine gets its route before any message can match it.
     pub(crate) fn activate_subscription(&self, subscription: Subscription, route: SubscriptionRoute) {
         let tenant = route.topic.tenant.clone();

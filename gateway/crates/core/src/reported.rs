@@ -210,6 +210,9 @@ pub trait ValueObserver: Send + Sync {
         deletion: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>>;
 
+    /// The names of the device's values that commands can set.
+    fn settable_names<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Vec<String>, ApiError>>;
+
     /// Whether any running rule of the tenant sends commands to devices.
     fn sets_values(&self, tenant: &Tenant) -> bool;
 

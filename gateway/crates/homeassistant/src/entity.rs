@@ -138,7 +138,10 @@ impl Entity<'_> {
     fn announcement(&self, topics: &Topics, options: Value) -> Value {
         let DeviceStatus { address, name: device_name, description: about, .. } = self.device;
         let description = self.description();
-        let availability = [topics.status(), topics.state(address, ONLINE), topics.availability(address, self.name)];
+        // A reading follows its quality alone, so it outlasts a short outage or a sleep. A control needs its device.
+        let device_online = self.settable.map(|_| topics.state(address, ONLINE));
+        let availability = [Some(topics.status()), device_online, Some(topics.availability(address, self.name))];
+        let availability: Vec<_> = availability.into_iter().flatten().map(|topic| json!({"topic": topic})).collect();
         let device = json!({
             "identifiers": [topics.unique_id(address, "")],
             "name": device_name.as_ref().unwrap_or(address),
@@ -151,7 +154,7 @@ impl Entity<'_> {
             "unique_id": topics.unique_id(address, self.name),
             "state_topic": topics.state(address, self.name),
             "command_topic": self.settable.map(|_| topics.command(address, self.name)),
-            "availability": availability.map(|topic| json!({"topic": topic})),
+            "availability": availability,
             "availability_mode": "all",
             "entity_category": description.is_some_and(|it| it.is_diagnostic).then_some("diagnostic"),
             "device": without_nulls(device),

@@ -174,6 +174,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
         unavailability::monitor_availability(app.core.clone(), base_url.clone()),
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
+    app.tasks.spawn(supervised("silent values", tidegate_core::current_values::silence::run(app.core.clone())));
     app.tasks.spawn(supervised("forecasts", forecasts::run(app.core.clone(), base_url.clone())));
     app.tasks.spawn(supervised("sites", app.sites.clone().monitor()));
     tokio::spawn(supervised("disk shares of sites", site_shares::run(app.sites.clone())));

@@ -1,12 +1,12 @@
 //! Finds the values of a tenant that no longer hold or have never arrived, for the status and for alarms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::Quality;
 
-use super::quality;
+use super::quality::{self, Staleness};
 use super::reading::get;
 use crate::App;
 use crate::devices::address::candidates;
@@ -16,7 +16,7 @@ use crate::error::ApiError;
 /// Few enough for the limit on the values of one read.
 const DEVICES_PER_READ: usize = 16;
 
-/// A value that has had a good reading, and is now unavailable or beyond its maximum age.
+/// A value that has had a good reading, and is now unavailable or stale.
 #[derive(Clone, Debug)]
 pub struct DegradedValue {
     /// The id of its device.
@@ -39,15 +39,16 @@ pub fn degraded_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
             }
         }
         let mut devices: Vec<u64> = devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect();
-        let offline = status::offline_among(app, &devices).await?;
+        let offline = offline_and_awake(app, &devices).await?;
         devices.retain(|id| !offline.contains(id));
         let mut degraded = Vec::new();
         for devices in devices.chunks(DEVICES_PER_READ) {
             let all_values = get(app, devices).await?;
             let mut all_descriptions = descriptions::load(app, tenant, devices).await?;
+            let staleness = Staleness::load(app, devices, &[]).await?;
             for (&device, mut values) in devices.iter().zip(all_values) {
                 let description = all_descriptions.remove(&device).unwrap_or_default();
-                quality::mark_stale(&mut values, &description, false, &app.clock);
+                staleness.mark(device, &mut values, &description, &app.clock);
                 for value in values.iter().filter(|value| value.quality != Quality::Good) {
                     let name = value.name().to_string();
                     if !description.values.get(&name).is_some_and(|described| described.is_hidden) {
@@ -58,6 +59,44 @@ pub fn degraded_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
         }
         Ok(degraded)
     })
+}
+
+/// Those of the devices that are offline, but not because they sleep.
+pub async fn offline_and_awake(app: &App, devices: &[u64]) -> sqlx::Result<BTreeSet<u64>> {
+    let mut offline = status::offline_among(app, devices).await?;
+    let staleness = Staleness::load(app, &[], &Vec::from_iter(offline.iter().copied())).await?;
+    offline.retain(|device| !staleness.is_asleep(*device, &app.clock));
+    Ok(offline)
+}
+
+/// A value that is stale, whether or not it is unavailable too.
+pub struct StaleValue {
+    /// The id of its device.
+    pub device: u64,
+    /// The name of the value.
+    pub name: String,
+    /// Its reading counts until this time, in ms since the epoch.
+    pub since_ms: i64,
+}
+
+/// The stale values of a few distinct devices. The caller must check access to them.
+pub async fn stale_values(app: &App, tenant: &Tenant, devices: &[u64]) -> Result<Vec<StaleValue>, ApiError> {
+    let offline = Vec::from_iter(status::offline_among(app, devices).await?);
+    let staleness = Staleness::load(app, devices, &offline).await?;
+    let mut all_descriptions = descriptions::load(app, tenant, devices).await?;
+    let mut stale = Vec::new();
+    for &device in devices {
+        let description = all_descriptions.remove(&device).unwrap_or_default();
+        if !staleness.may_apply(device, &description) {
+            continue;
+        }
+        for value in get(app, &[device]).await?.into_iter().flatten() {
+            if let Some(since_ms) = staleness.stale_since_ms(device, &value, &description, &app.clock) {
+                stale.push(StaleValue { device, name: value.name().to_string(), since_ms });
+            }
+        }
+    }
+    Ok(stale)
 }
 
 /// A value that has a `maxAge` in the settings of its device, and has had no reading for that long.

@@ -12,19 +12,22 @@
 //! before the table existed (`numbers.rs`).
 //!
 //! `source_clocks.rs` has the one rule for what a reading's time means, and `reading_order.rs` keeps corrected readings
-//! in order with the others.
+//! in order with the others. `quality.rs` decides whether a value still holds.
 
 mod adoption;
+pub mod cadence;
 pub mod checks;
 pub mod forecasts;
 mod impossible_times;
 mod numbers;
-pub(crate) mod quality;
+pub mod presence;
+pub mod quality;
 mod reading;
 mod reading_order;
 pub(crate) mod retained;
 pub(crate) mod schedule;
 mod search;
+pub mod silence;
 pub mod source_clocks;
 mod table;
 mod value;

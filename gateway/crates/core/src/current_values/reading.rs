@@ -14,7 +14,7 @@ use crate::discrete::device_state::{DiscreteState, DiscreteStates, ValueState};
 use crate::error::ApiError;
 
 /// Returns all values of distinct devices, in the same order. The caller must check access to them. Unavailable values
-/// are marked. Stale ones are not, because rules have their own maximum age; see [`crate::devices::status`].
+/// are marked. Stale ones are marked by [`super::quality::Staleness`], which needs their descriptions.
 pub fn get<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<Vec<CurrentValue>>, ApiError>> {
     Box::pin(async move {
         let all_numbers = numbers::read(app, devices, NumberScope::All).await?;

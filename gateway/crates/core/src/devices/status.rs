@@ -13,7 +13,7 @@ use super::availability::AvailabilityStatus;
 use super::descriptions::{self, DeviceDescription};
 use super::listing::DeviceEntry;
 use crate::App;
-use crate::current_values::quality::{TimeOrder, mark_stale};
+use crate::current_values::quality::{Staleness, TimeOrder};
 use crate::current_values::value_names::reported_online;
 use crate::current_values::{self, CurrentValue, ValueData};
 use crate::discrete::ONLINE;
@@ -63,6 +63,9 @@ pub fn load<'a>(
         let all_online = reported_online(app, &ids).await?;
         let mut all_values = current_values::get(app, &readable).await?.into_iter();
         let mut all_descriptions = descriptions::load(app, &principal.tenant, &ids).await?;
+        let is_offline = |id: &u64| is_online(app, *id, all_online.get(id).copied()) == Some(false);
+        let offline: Vec<u64> = readable.iter().copied().filter(is_offline).collect();
+        let staleness = Staleness::load(app, &readable, &offline).await?;
         let order = TimeOrder::new(&app.clock);
         let mut devices = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -74,7 +77,7 @@ pub fn load<'a>(
             let mut out_of_range = BTreeMap::new();
             if let Some(found) = &mut values {
                 descriptions::apply_units(app, &principal.tenant, id, found);
-                mark_stale(found, &description, online == Some(false), &app.clock);
+                staleness.mark(id, found, &description, &app.clock);
                 out_of_range = app.range_counts.of_device(id);
             }
             // The monitor uses the gateway's clock, so it is more reliable than the times in the data.

@@ -1,7 +1,8 @@
 //! The average over time: each reading holds until the next, unless a gap begins first.
 //!
-//! A gap begins when the value becomes unavailable, its device goes offline, or its reading exceeds the maximum age. The
-//! next reading ends it. So does the device's return, because a sensor that reports only changes may have nothing new.
+//! A gap begins when the value becomes unavailable, its device goes offline other than to sleep, or its reading exceeds
+//! its maximum age or the silence that `current_values/cadence.rs` allows. The next reading ends it. So does the device's
+//! return, because a sensor that reports only changes may have nothing new.
 
 use tidegate_store::chunk::{CompensatedSum, Point, SeriesStatistics};
 use tidegate_store::{Snapshot, StoreError};
@@ -14,21 +15,33 @@ const MAX_BREAKS: usize = 256;
 /// For how long the readings of a value hold.
 #[derive(Clone, Copy, Debug)]
 pub struct Holding {
-    /// `None` if silence means that nothing has changed.
+    /// The age at which every reading ends.
     pub max_age_ms: Option<i64>,
+    /// Whether a long silence after regular readings ends the last one.
+    pub learns_interval: bool,
     /// Nothing holds beyond this time.
     pub now_ms: i64,
 }
 
-/// What begins or ends a gap, apart from readings and their age.
+/// What begins or ends a gap, apart from readings and their maximum age.
 #[derive(Clone, Copy, Debug)]
 pub enum GapEvent {
     /// The source has said that it has no value.
     Unavailable,
     /// The device has gone offline.
     Offline,
+    /// The device has gone offline to sleep.
+    Asleep {
+        /// From then on, it is missed.
+        until_ms: i64,
+    },
     /// The device is back.
     Online,
+    /// A regular sensor has stopped reporting.
+    Expires {
+        /// Its last reading holds until then.
+        until_ms: i64,
+    },
 }
 
 /// The times at which a gap may begin or end. Readings on both sides of one must not be summarized together.
@@ -78,7 +91,10 @@ pub(super) struct AverageStep {
     end_ms: i64,
     /// The last reading, unless the value has become unavailable since.
     held: Option<Point>,
-    is_offline: bool,
+    /// When `held` becomes stale by silence.
+    expiry_ms: i64,
+    /// From when the device is missed.
+    offline_ms: i64,
     counted_until_ms: i64,
     area: CompensatedSum,
     known_ms: i64,
@@ -94,7 +110,8 @@ impl AverageStep {
             max_age_ms: holding.max_age_ms,
             end_ms: to_ms.min(holding.now_ms),
             held: None,
-            is_offline: false,
+            expiry_ms: i64::MAX,
+            offline_ms: i64::MAX,
             counted_until_ms: from_ms,
             area: CompensatedSum::new(0.0),
             known_ms: 0,
@@ -122,24 +139,27 @@ impl AverageStep {
         self.counted_until_ms = self.counted_until_ms.max(last.time_ms);
         self.magnitude = self.magnitude.max(min.abs()).max(max.abs());
         self.held = Some(last);
+        self.expiry_ms = i64::MAX;
         self.latest = Some(last.number);
-        self.is_offline = false;
+        self.offline_ms = i64::MAX;
     }
 
     pub(super) fn apply(&mut self, time_ms: i64, event: GapEvent) {
         self.count_until(time_ms);
         match event {
             GapEvent::Unavailable => self.held = None,
-            GapEvent::Offline => self.is_offline = true,
-            GapEvent::Online => self.is_offline = false,
+            GapEvent::Offline => self.offline_ms = i64::MIN,
+            GapEvent::Asleep { until_ms } => self.offline_ms = until_ms,
+            GapEvent::Online => self.offline_ms = i64::MAX,
+            GapEvent::Expires { until_ms } => self.expiry_ms = until_ms,
         }
     }
 
     /// The number that holds, and until when at most.
     fn holding(&self) -> Option<(f64, i64)> {
-        let held = self.held.filter(|_| !self.is_offline)?;
-        let expiry_ms = self.max_age_ms.map_or(i64::MAX, |max_age_ms| held.time_ms.saturating_add(max_age_ms));
-        Some((held.number, expiry_ms.min(self.end_ms)))
+        let held = self.held.filter(|_| self.offline_ms > self.counted_until_ms)?;
+        let expiry_ms = self.max_age_ms.map_or(self.expiry_ms, |max_age_ms| held.time_ms.saturating_add(max_age_ms));
+        Some((held.number, expiry_ms.min(self.offline_ms).min(self.end_ms)))
     }
 
     pub(super) fn holds_at(&self, time_ms: i64) -> bool {

@@ -10,6 +10,7 @@ use tidegate_store::{Snapshot, StoreError};
 
 use super::average::GapEvent;
 use super::page::{EntryData, HistoryPage};
+use crate::current_values::presence::{LAST_REPORTS, Presence};
 use crate::discrete::history_sql::{CHANGES_FROM, PREVIOUS_CHANGE};
 
 /// What the changes mean for the value that they are read for.
@@ -33,12 +34,23 @@ pub(super) struct ChangeCursor {
     next: Position,
     end_ms: i64,
     has_started: bool,
+    /// For [`ChangeRole::Availability`].
+    presence: Presence,
 }
 
 impl ChangeCursor {
     pub(super) fn new(device: u64, name: String, value: usize, role: ChangeRole, period: &Range<i64>) -> Self {
         let next = Position { time_ms: period.start, id: 0 };
-        Self { device: device.cast_signed(), name, value, role, next, end_ms: period.end, has_started: false }
+        Self {
+            device: device.cast_signed(),
+            name,
+            value,
+            role,
+            next,
+            end_ms: period.end,
+            has_started: false,
+            presence: Presence::default(),
+        }
     }
 
     /// Returns whether this was the last page.
@@ -50,9 +62,15 @@ impl ChangeCursor {
     ) -> Result<bool, StoreError> {
         let Position { time_ms, id } = self.next;
         if !self.has_started {
+            if self.role == ChangeRole::Availability {
+                let mut statement = snapshot.prepare_cached(LAST_REPORTS)?;
+                let reports = statement.query_map((self.device, time_ms), |row| <(i64, bool)>::try_from(row))?;
+                self.presence = reports.collect::<rusqlite::Result<_>>()?;
+            }
             let last = self.load_previous(snapshot, true)?;
             if self.role == ChangeRole::States && matches!(last, Some((_, Some(DiscreteValue::Unavailable)))) {
-                self.add(self.load_previous(snapshot, false)?, page);
+                let before_outage = self.load_previous(snapshot, false)?;
+                self.add(before_outage, page);
             }
             self.add(last, page);
             self.has_started = true;
@@ -76,15 +94,22 @@ impl ChangeCursor {
         Ok(rows.next()?.map(parse_row).transpose()?)
     }
 
-    fn add(&self, change: Option<StoredChange>, page: &mut HistoryPage) {
+    fn add(&mut self, change: Option<StoredChange>, page: &mut HistoryPage) {
         let Some((position, Some(state))) = change else { return };
         let data = match (self.role, state) {
             (ChangeRole::States, state) => EntryData::Change(state),
             // An on/off value can come with its number.
             (ChangeRole::Outages, DiscreteValue::OnOff(_)) => return,
             (ChangeRole::Outages, _) => EntryData::Gap(GapEvent::Unavailable),
-            (ChangeRole::Availability, DiscreteValue::OnOff(false)) => EntryData::Gap(GapEvent::Offline),
-            (ChangeRole::Availability, _) => EntryData::Gap(GapEvent::Online),
+            (ChangeRole::Availability, state) => {
+                let is_online = state != DiscreteValue::OnOff(false);
+                self.presence.add(position.time_ms, is_online);
+                EntryData::Gap(match self.presence.max_sleep_ms() {
+                    Some(sleep_ms) => GapEvent::Asleep { until_ms: position.time_ms + sleep_ms },
+                    None if is_online => GapEvent::Online,
+                    None => GapEvent::Offline,
+                })
+            }
         };
         page.push(position, self.value, data);
     }

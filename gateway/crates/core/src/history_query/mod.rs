@@ -20,5 +20,6 @@ mod numbers;
 pub mod page;
 pub mod reader;
 pub mod series_set;
+pub(crate) mod silence;
 pub mod steps;
 pub mod table;

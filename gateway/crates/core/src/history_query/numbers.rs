@@ -16,7 +16,9 @@ use super::average::{GapEvents, Holding};
 use super::latest::LatestSearch;
 use super::page::{EntryData, HistoryPage, Notice};
 use super::series_set::{SeriesName, SeriesSet};
+use super::silence::SilenceWatch;
 use super::steps::Steps;
+use crate::current_values::cadence::MIN_SILENCE_MS;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::rows::{MeasurementRef, for_each_row};
 use crate::history::selection::Selection;
@@ -40,6 +42,7 @@ struct SeriesOptions {
     /// Whether there have been readings, and none had a unit.
     lacks_unit: bool,
     holding: Option<Holding>,
+    silence: Option<SilenceWatch>,
 }
 
 impl SeriesOptions {
@@ -83,8 +86,9 @@ impl SeriesOptions {
             let max_age_ms = holding.max_age_ms.unwrap_or(i64::MAX);
             !has_break && summary.statistics.course.is_some_and(|course| course.max_interval_ms <= max_age_ms)
         });
+        let has_no_expiry = self.silence.as_ref().is_none_or(|watch| watch.can_skip(&summary.statistics));
         let has_first_unit = self.lacks_unit && !summary.unit.is_empty();
-        has_right_unit && has_no_gap && !has_first_unit
+        has_right_unit && has_no_gap && has_no_expiry && !has_first_unit
     }
 }
 
@@ -139,6 +143,7 @@ impl NumberCursor {
             conversion: Conversion::Identity,
             lacks_unit: false,
             holding,
+            silence: holding.filter(|it| it.learns_interval).map(|_| SilenceWatch::new(self.device, name.clone())),
         };
         self.options.insert(value, options);
         self.series.insert(name, value);
@@ -170,6 +175,9 @@ impl NumberCursor {
                 let Some(options) = self.options.get_mut(value) else { continue };
                 let number = options.convert(reading.position, *value, reading.number, &reading.unit, page);
                 page.push(reading.position, *value, EntryData::Number { number, text: 0..0 });
+                if let Some(watch) = &mut options.silence {
+                    watch.add(reading.position.time_ms);
+                }
             }
             if let Some(chunk) = search.damaged {
                 self.add_damage(&chunk, page);
@@ -180,7 +188,14 @@ impl NumberCursor {
         let breaks = GapEvents::load(snapshot, self.device, &self.averaged, self.remaining.first.time_ms)?;
         let steps = if let Grouping::Steps(steps) = &self.grouping { Some(steps.clone()) } else { None };
         let sink = ReadingSink { page, steps, breaks, open_steps: FastHashMap::default() };
-        PageScan { cursor: self, snapshot, deadline, sink, chunks, chunk: None, decoded: None }.run()
+        let is_last = PageScan { cursor: self, snapshot, deadline, sink, chunks, chunk: None, decoded: None }.run()?;
+        let end_ms = if is_last { self.remaining.last.time_ms } else { self.remaining.first.time_ms };
+        for (value, options) in &mut self.options {
+            if let Some((watch, holding)) = options.silence.as_mut().zip(options.holding) {
+                watch.finish_page(snapshot, end_ms.min(holding.now_ms), *value, page)?;
+            }
+        }
+        Ok(is_last)
     }
 
     fn add_damage(&mut self, chunk: &ChunkEntry, page: &mut HistoryPage) {
@@ -283,6 +298,9 @@ impl PageScan<'_> {
         for (value, series) in found {
             if let Some(options) = self.cursor.options.get_mut(&value) {
                 options.note_unit(&series.unit);
+                if let Some(watch) = &mut options.silence {
+                    watch.skip(&series.statistics, chunk.first.time_ms);
+                }
             }
             self.sink.open_steps.remove(&value);
             self.sink.page.push(chunk.first, value, EntryData::Statistics(Box::new(series.statistics)));
@@ -367,6 +385,9 @@ impl ReadingSink<'_> {
         write_text: &dyn Fn(&mut Vec<u8>),
     ) {
         let number = options.convert(position, value, stored, unit, self.page);
+        if let Some(watch) = &mut options.silence {
+            watch.add(position.time_ms);
+        }
         let Some(steps) = &mut self.steps else {
             let start = self.page.texts.len() as u32;
             if number == stored {
@@ -379,7 +400,8 @@ impl ReadingSink<'_> {
             return;
         };
         let point = Point { time_ms: position.time_ms, number };
-        let max_age_ms = options.holding.and_then(|holding| holding.max_age_ms).unwrap_or(i64::MAX);
+        let min_expiry_ms = if options.silence.is_some() { MIN_SILENCE_MS } else { i64::MAX };
+        let max_age_ms = options.holding.and_then(|holding| holding.max_age_ms).unwrap_or(min_expiry_ms);
         if let Some(&(index, end_ms)) = self.open_steps.get(&value)
             && point.time_ms < end_ms
             && let EntryData::Statistics(statistics) = &mut self.page.entries[index].data

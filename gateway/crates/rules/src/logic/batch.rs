@@ -15,6 +15,7 @@ use super::firing::{Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::input::{Event, Freshness, Report, TimedEvent};
 use super::instance::next_multiple;
+use super::quality::QualityReport;
 use super::state::InstanceState;
 use super::totals::DailyTotal;
 use super::triggers::Stimulus;
@@ -212,7 +213,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
     async fn handle(&mut self, input: &TimedEvent) {
         match &input.event {
             // Timers that are overdue after a start need the stored values.
-            Event::Report(Report { origin: Freshness::Stored, .. }) | Event::Started { .. } => {}
+            Event::Report(Report { origin: Freshness::Stored, .. })
+            | Event::Quality(QualityReport { is_stored: true, .. })
+            | Event::Started { .. } => {}
             // The person's command is already queued, and a repetition that is due would replace it.
             Event::ManualSet(_) => self.run_timers(input.at_ms, false).await,
             _ => self.run_timers(input.at_ms, true).await,
@@ -225,6 +228,13 @@ impl<E: Evaluator> EventBatch<'_, E> {
                 // This follows the rules' own reaction to the report, which may make a retry obsolete.
                 for report in report.with_simultaneous() {
                     self.engine.environment.reconciler.on_report(report, self.engine.environment.now_ms);
+                }
+            }
+            Event::Quality(report) => {
+                for key in self.engine.instances_for_quality(report) {
+                    if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe_quality(report)).flatten() {
+                        self.evaluate(&key, stimulus).await;
+                    }
                 }
             }
             Event::CommandFinished(finished) => {

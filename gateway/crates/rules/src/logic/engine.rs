@@ -443,7 +443,7 @@ impl RunningRule {
 }
 
 fn indexed_values(rule: &Rule) -> impl Iterator<Item = &ValueRef> {
-    let read = rule.reads().map(|(_, address)| address).chain(rule.availabilities());
+    let read = rule.reads().map(|(_, address)| address);
     read.chain(rule.set_targets().filter(|_| rule.override_ms.is_some()))
 }
 

@@ -9,6 +9,7 @@ use tidegate_plugin::DeviceValue;
 
 use super::firing::Effect;
 use super::index::{InstanceKey, RuleIndex};
+use super::quality::QualityReport;
 use super::reconciler::Doubt;
 use crate::spec::{Name, Rule, ValueRef};
 
@@ -25,6 +26,7 @@ pub(crate) struct TimedEvent {
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Report(Report),
+    Quality(QualityReport),
     /// Repeating it is harmless.
     CommandFinished(Box<FinishedCommand>),
     /// The gateway has started. It follows the stored reports, and precedes the overdue timers.

@@ -4,6 +4,7 @@
 //! must wait, such as `for` after a restart, therefore cannot make the engine spin.
 
 use bytes::Bytes;
+use tidegate_core::current_values::cadence::MIN_SILENCE_MS;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
@@ -207,8 +208,9 @@ impl Instance {
 
     /// Until then, `onUnknown` waits for values that have never arrived.
     pub(super) fn grace_end_ms(&self, rule: &Rule) -> Option<i64> {
-        let max_age_ms = rule.on_unknown.and(rule.sources.iter().filter_map(|source| source.max_age_ms).min())?;
-        Some(self.started_ms + max_age_ms + 1)
+        rule.on_unknown?;
+        let max_age_ms = rule.sources.iter().filter_map(|source| source.max_age_ms).min();
+        Some(self.started_ms + max_age_ms.unwrap_or(MIN_SILENCE_MS) + 1)
     }
 
     /// Whether it has a state, and has been cleared from the start without running `else`.

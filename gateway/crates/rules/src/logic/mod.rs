@@ -25,6 +25,7 @@ mod instance;
 mod manual_override;
 mod manual_run;
 mod plugin;
+mod quality;
 mod reassertion;
 mod reconciler;
 mod removal;
@@ -48,6 +49,7 @@ pub(crate) use self::input::{
     ClearedAlarm, CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness,
     MAX_CURRENT_DELAY_MS, Report, TargetTraits, TimedEvent,
 };
+pub(crate) use self::quality::QualityReport;
 pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::{Doubt, HardwareSwap};
 pub(crate) use self::status::RuleState;

@@ -6,7 +6,7 @@
 
 use super::state::Urgency;
 use super::step::InstanceStep;
-use crate::spec::{Branch, OnUnavailable};
+use crate::spec::Branch;
 
 impl InstanceStep<'_> {
     /// Call this if the values keep the rule in its state. Only current values send a command.
@@ -28,8 +28,8 @@ impl InstanceStep<'_> {
 
     /// Call this if the rule cannot be evaluated.
     pub(super) fn reassert_while_unknown(&mut self) {
-        let takes_outage = matches!(self.rule.on_unavailable, OnUnavailable::Take(_));
-        let calls_for_safe_state = (takes_outage && self.instance.values.has_unavailable_value())
+        let has_bad_value = self.instance.values.first_bad_value(self.rule).is_some();
+        let calls_for_safe_state = (has_bad_value && self.rule.on_bad_value.is_some())
             || (self.rule.on_unknown.is_some() && !self.awaits_first_values());
         if calls_for_safe_state && self.is_in_declared_safe_state() {
             self.follow_urgency(Urgency::Unknown);

@@ -15,7 +15,7 @@ use super::input::WrongClock;
 use super::instance::Instance;
 use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{Name, OnUnavailable, Rule, Trigger, ValueSource};
+use crate::spec::{Name, Rule, Trigger, ValueSource};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
@@ -96,7 +96,7 @@ pub struct InstanceStatus {
     /// The unknown values, as `DEVICE/VALUE`.
     #[serde(default)]
     pub missing: Vec<String>,
-    /// Those that are unknown because of `maxAge`.
+    /// Those that are unknown because they are stale or beyond `maxAge`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub too_old: Vec<String>,
     /// The values whose source has said that it has none, as `DEVICE/VALUE`.
@@ -229,10 +229,13 @@ fn unavailable_values<'a>(rule: &'a Rule, instance: &'a Instance) -> impl Iterat
     unavailable.map(|(source, _)| source.address.for_instance(&instance.name).to_string())
 }
 
+/// A `silent` rule is there to notice such a value.
 fn outage_problem(rule: &Rule, instance: &Instance) -> Option<String> {
-    let value =
-        unavailable_values(rule, instance).next().filter(|_| rule.on_unavailable == OnUnavailable::UseLastGood)?;
-    Some(format!("{value} is unavailable, so the rule has only its last good reading; check the sensor"))
+    let (source, quality) =
+        instance.values.first_bad_value(rule).filter(|_| !matches!(rule.trigger, Trigger::Silence { .. }))?;
+    let value = source.address.for_instance(&instance.name);
+    let effect = if source.is_daily() { "its total stands still" } else { "the rule cannot decide" };
+    Some(format!("{value} is {quality}, so {effect}; check the sensor"))
 }
 
 /// A rule keeps its state while a value is unknown, so whatever it has switched on stays on.
@@ -259,7 +262,6 @@ fn undecided_problem(rule: &Rule, instance: &Instance, now_ms: i64) -> Option<St
     }
     let reason = |(index, source): (usize, &ValueSource)| {
         let reason = match instance.values.age_ms(index, now_ms) {
-            _ if instance.values.unavailable().nth(index) == Some(true) => "is unavailable",
             Some(age_ms) if age_ms > source.max_age_ms? => "has no recent reading",
             // A device that has only some of the values with `*` is not meant by the rule.
             None if !source.address.is_wildcard()

@@ -12,7 +12,7 @@ use super::reconciler::DesiredValue;
 use super::state::{DelayedAction, Urgency};
 use super::step::InstanceStep;
 use super::values::Arrivals;
-use crate::spec::{Action, ActionKind, Branch, OnUnavailable, Trigger};
+use crate::spec::{Action, ActionKind, Branch, Trigger};
 
 /// Why an instance is evaluated.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ pub(super) enum Stimulus {
     Reading(Arrivals),
     /// A value has changed without a live reading. That can interrupt `for` and `times`, but starts nothing.
     Update,
-    /// A value is unavailable, and so unknown. The rule takes its safe branch even if the report is late.
+    /// A value is unavailable or stale, and so unknown. The rule takes its safe branch even if the report is late.
     Outage,
 }
 
@@ -58,10 +58,10 @@ impl InstanceStep<'_> {
         let stimulus = self.take_arrivals(arrivals, report, is_live);
         // A rule with a state may have been created or edited since the outage began, and acts only once anyway.
         let is_outage = outage.is_some_and(|is_new| is_new || self.rule.trigger.has_state());
-        if is_outage && self.rule.on_unavailable != OnUnavailable::UseLastGood {
+        if is_outage && self.rule.on_bad_value.is_some() {
             Some(Stimulus::Outage)
         } else {
-            stimulus
+            stimulus.or(is_outage.then_some(Stimulus::Outage))
         }
     }
 
@@ -128,7 +128,7 @@ impl InstanceStep<'_> {
         self.instance.last_step_ms = Some(self.now_ms);
         if self.rule.trigger.has_state() {
             self.repeat();
-        } else if let (Stimulus::Outage, OnUnavailable::Take(branch)) = (stimulus, self.rule.on_unavailable) {
+        } else if let (Stimulus::Outage, Some(branch)) = (stimulus, self.rule.on_bad_value) {
             self.fire_safe_commands(branch);
         } else if let Some(due_ms) = self.take_occurrence() {
             self.due_ms = due_ms;
@@ -287,8 +287,8 @@ impl InstanceStep<'_> {
 
     fn handle_unknown(&mut self) {
         let is_active = self.instance.state.is_active;
-        let safe = match self.rule.on_unavailable {
-            OnUnavailable::Take(branch) if self.instance.values.has_unavailable_value() => Some(branch == Branch::Then),
+        let safe = match self.rule.on_bad_value {
+            Some(branch) if self.instance.values.first_bad_value(self.rule).is_some() => Some(branch == Branch::Then),
             _ => self.rule.on_unknown.filter(|_| !self.awaits_first_values()),
         };
         if let Some(safe) = safe {

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 
+use tidegate_base::reading::Quality;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
 use super::input::{DeletedReadings, Freshness, Report};
+use super::quality::QualityReport;
 use super::totals::{DailyTotal, TotalReading};
-use crate::spec::{Derivation, OnUnavailable, Rule, ValueRef, ValueSource};
+use crate::spec::{Derivation, Rule, Trigger, ValueRef, ValueSource};
 
 pub(super) const MINUTE_MS: i64 = 60_000;
 /// Readings for a rate are thinned out to about this many.
@@ -57,6 +59,10 @@ struct Slot {
     is_retained: bool,
     /// When the source last said that it has no value, unless a reading has followed.
     unavailable_ms: Option<i64>,
+    /// When the rule has learned that the value is stale, unless it no longer is.
+    stale_ms: Option<i64>,
+    /// When the last live reading has arrived.
+    live_ms: Option<i64>,
     rate_points: VecDeque<(i64, f64)>,
 }
 
@@ -114,7 +120,12 @@ impl LatestValues {
                 }
             }
             // Readings that cannot switch a heater off must not keep its rule from the safe state either.
-            if rule.on_unknown.is_none() || report.is_live(rule, now_ms) {
+            let is_live = report.is_live(rule, now_ms);
+            if is_live {
+                slot.live_ms = Some(now_ms);
+                slot.stale_ms = None;
+            }
+            if rule.on_unknown.is_none() || is_live {
                 slot.interval_ms = if slot.latest.is_some() { time_ms - slot.time_ms } else { 0 };
                 slot.time_ms = time_ms;
             } else if slot.latest.is_none() {
@@ -133,7 +144,7 @@ impl LatestValues {
         arrivals
     }
 
-    /// Stops and resumes the integrals. What is older than a value's reading says nothing about it.
+    /// Stops the integrals of values that have no number. What is older than a value's reading says nothing about it.
     fn pass_gaps(
         &self,
         rule: &Rule,
@@ -144,16 +155,42 @@ impl LatestValues {
         time_ms: i64,
     ) {
         for (slot, source) in self.0.iter().zip(&rule.sources) {
-            let Some(availability) = source.availability.as_ref().filter(|_| time_ms >= slot.time_ms) else { continue };
+            if source.derivation != Derivation::DailyIntegral || time_ms < slot.time_ms {
+                continue;
+            }
             let Some(total) = totals.iter_mut().find(|total| total.belongs_to(source)) else { continue };
             let reported = report.value_of(&source.address, instance);
             if report.lacks(&source.address, instance) || matches!(reported, Some(DeviceValue::Text(_))) {
                 total.set_unavailable(time_ms, calendar);
             }
-            if let Some(is_online) = report.value_of(availability, instance).and_then(DeviceValue::as_on_off) {
-                total.set_offline(!is_online, time_ms, calendar);
+        }
+    }
+
+    /// Returns whether one of the values has changed its staleness. A value's own `maxAge` replaces the report.
+    pub(super) fn set_staleness(
+        &mut self,
+        rule: &Rule,
+        instance: &str,
+        totals: &mut [DailyTotal],
+        report: &QualityReport,
+        calendar: &Calendar,
+        now_ms: i64,
+    ) -> bool {
+        let is_stale = report.stale_since_ms.is_some();
+        let mut has_changed = false;
+        for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
+            let applies = report.is_about(&source.address, instance) && rule.follows_quality(source);
+            let is_outdated = is_stale && slot.live_ms > Some(report.known_until_ms);
+            if !applies || is_outdated || slot.latest.is_none() {
+                continue;
+            }
+            has_changed |= slot.stale_ms.is_some() != is_stale;
+            slot.stale_ms = slot.stale_ms.or(Some(now_ms)).filter(|_| is_stale);
+            if let Some(total) = totals.iter_mut().find(|total| total.belongs_to(source)) {
+                total.set_offline(is_stale, report.stale_since_ms.unwrap_or(now_ms).min(now_ms), calendar);
             }
         }
+        has_changed
     }
 
     /// Marks the values that the report calls unavailable. Returns whether one of them is new, or `None` without any.
@@ -181,18 +218,20 @@ impl LatestValues {
         self.0.iter().map(|slot| slot.unavailable_ms.is_some())
     }
 
-    pub(super) fn has_unavailable_value(&self) -> bool {
-        self.unavailable().any(|is_unavailable| is_unavailable)
+    /// The first value that is not good, with its quality.
+    pub(super) fn first_bad_value<'a>(&self, rule: &'a Rule) -> Option<(&'a ValueSource, Quality)> {
+        rule.sources.iter().zip(self.0.iter().map(Slot::quality)).find(|(_, quality)| *quality != Quality::Good)
     }
 
     pub(super) fn row(&self, rule: &Rule, totals: &[DailyTotal], calendar: &Calendar, now_ms: i64) -> Row {
-        let mut row: Row =
-            self.0.iter().zip(&rule.sources).map(|(slot, of)| slot.value(of, totals, calendar, now_ms)).collect();
-        if rule.on_unavailable != OnUnavailable::UseLastGood {
-            for (value, is_unavailable) in row.iter_mut().zip(self.unavailable()) {
-                value.take_if(|_| is_unavailable);
-            }
-        }
+        let to_value = |(slot, source): (&Slot, &ValueSource)| {
+            // A daily total has counted only good readings, so an inverter that is off at night keeps its yield. The
+            // actions of a `silent` rule can name the last reading.
+            let outlasts_quality =
+                (source.is_daily() && rule.on_bad_value.is_none()) || matches!(rule.trigger, Trigger::Silence { .. });
+            slot.value(source, totals, calendar, now_ms).filter(|_| slot.quality() == Quality::Good || outlasts_quality)
+        };
+        let mut row: Row = self.0.iter().zip(&rule.sources).map(to_value).collect();
         if rule.reads_clock {
             let instant = jiff::Timestamp::from_millisecond(now_ms).ok();
             let local = instant.map(|instant| calendar.zone().to_datetime(instant));
@@ -203,9 +242,12 @@ impl LatestValues {
         row
     }
 
-    /// For each value, the first time at which it is too old.
+    /// For each value, the first time at which it is too old or stale.
     pub(super) fn expiry_times<'a>(&'a self, rule: &'a Rule) -> impl Iterator<Item = Option<i64>> + 'a {
-        self.0.iter().zip(&rule.sources).map(|(slot, source)| slot.expiry_ms(source))
+        self.0
+            .iter()
+            .zip(&rule.sources)
+            .map(|(slot, source)| slot.stale_ms.into_iter().chain(slot.expiry_ms(source)).min())
     }
 
     /// Whether a value has missed three of its usual readings, and at least a minute has passed.
@@ -256,13 +298,23 @@ impl LatestValues {
     pub(super) fn shift(&mut self, jump_ms: i64) {
         for slot in &mut self.0 {
             slot.time_ms += jump_ms;
-            slot.unavailable_ms = slot.unavailable_ms.map(|time_ms| time_ms + jump_ms);
+            for time_ms in [&mut slot.unavailable_ms, &mut slot.stale_ms, &mut slot.live_ms].into_iter().flatten() {
+                *time_ms += jump_ms;
+            }
             slot.rate_points.iter_mut().for_each(|(time_ms, _)| *time_ms += jump_ms);
         }
     }
 }
 
 impl Slot {
+    fn quality(&self) -> Quality {
+        match (self.unavailable_ms, self.stale_ms) {
+            (Some(_), _) => Quality::Unavailable,
+            (None, Some(_)) => Quality::Stale,
+            (None, None) => Quality::Good,
+        }
+    }
+
     fn accepts(&self, source: &ValueSource, value: &DeviceValue, origin: Freshness, time_ms: i64) -> bool {
         match origin {
             Freshness::Stored => self.latest.is_none(),

@@ -20,6 +20,7 @@ use super::actions::StagedActions;
 use super::context::RuleContext;
 use super::devices::{KnownDevices, find};
 use super::firings::{ActionOutcome, FiringRecord};
+use super::quality::{FoundStale, ReportedStale};
 use super::results::{RefusedTarget, finished_event, refused_event};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
@@ -69,6 +70,7 @@ pub(super) struct LiveRules {
     evaluator: SandboxEvaluator,
     pub(super) states: StateStore,
     devices: KnownDevices,
+    stale: ReportedStale,
     /// The sum of the clock's jumps that the engine knows.
     clock_offset_ms: i64,
     /// What the next step shows to the engine.
@@ -116,6 +118,7 @@ impl LiveRules {
             evaluator: SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Live),
             states,
             devices: KnownDevices::default(),
+            stale: ReportedStale::default(),
             clock_offset_ms: offset_ms,
             events: Vec::new(),
             manual_sets: Vec::new(),
@@ -167,7 +170,22 @@ impl LiveRules {
         let watched = WatchedValues::new(rules.iter().copied());
         let mut stored = current_values::load(app, &self.tenant, &watched).await?;
         outage.update_stored(&mut stored);
-        self.add_stored(stored).await
+        let mut stale = None;
+        if !app.writer.is_rejecting() {
+            // After an error, the next poll finds them.
+            stale = FoundStale::load(app, &self.tenant, &watched).await.ok();
+        }
+        self.add_stored(stored).await?;
+        if let Some(stale) = stale {
+            self.add_quality(stale, true).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn add_quality(&mut self, found: FoundStale, is_stored: bool) -> sqlx::Result<()> {
+        let events = self.stale.update(&self.context.app, &self.tenant, &mut self.devices, found, is_stored).await?;
+        self.events.extend(events);
+        Ok(())
     }
 
     /// Replaces a reading that may have been deleted by the one that the store now has.

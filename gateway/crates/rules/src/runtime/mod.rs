@@ -34,6 +34,7 @@ mod manual_run;
 mod missing_alarms;
 mod names;
 mod observer;
+mod quality;
 mod registry;
 mod replacement;
 pub(crate) mod results;

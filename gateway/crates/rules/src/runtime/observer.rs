@@ -129,6 +129,13 @@ impl ValueObserver for Rules {
         self.forget_deleted_measurements(tenant, source, deletion).boxed()
     }
 
+    fn settable_names<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Vec<String>, ApiError>> {
+        Box::pin(async move {
+            let routes = self.context.inputs.settables(tenant, device).await?;
+            Ok(routes.into_iter().map(|route| route.settable.name).collect())
+        })
+    }
+
     fn sets_values(&self, tenant: &Tenant) -> bool {
         self.of_tenant(tenant).is_some_and(|rules| rules.sets_values())
     }

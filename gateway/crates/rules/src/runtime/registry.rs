@@ -90,7 +90,7 @@ impl Rules {
         let running = rules.clone();
         self.tasks.spawn(supervised("rule timers", async move {
             running.stop.run_until_cancelled(started.wait()).await;
-            running.clone().run().await;
+            tokio::join!(running.clone().run(), running.stop.run_until_cancelled(running.clone().follow_quality()));
             running.context.release_limits(running.tenant());
         }));
         rules

@@ -35,7 +35,7 @@ pub struct RuleSpec {
     /// the rule one instance for each device with that value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) values: BTreeMap<String, ValueSpec>,
-    /// The age at which a value becomes unknown. Default: never.
+    /// The age at which a value becomes unknown. Default: a value is unknown while it is stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) max_age: Option<DurationText>,
     /// A JavaScript condition, such as `t > 30`. Alone, it activates the rule. With `on`, `at` or `every`, it chooses
@@ -88,7 +88,7 @@ pub struct RuleSpec {
     /// The branch whose `set` and `publish` actions give the safe state. Default: commands for "off" count as safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) safe: Option<Branch>,
-    /// What happens while the condition is unknown. Default: the branch in `safe` if there is a `maxAge`, else `keep`.
+    /// What happens while the condition is unknown. Default: the branch in `safe`, or else `keep`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) on_unknown: Option<OnUnknown>,
     /// The shortest time between two runs of `then`.

@@ -24,7 +24,6 @@ pub use self::conflicts::{SharedTarget, find_shared_targets};
 pub(crate) use self::fields::Severity;
 pub use self::fields::{Branch, RuleSpec};
 pub use self::loops::find_loop;
-pub(crate) use self::rule::OnUnavailable;
 pub use self::rule::{Rule, check_name};
 pub use self::safety::SafeState;
 pub(crate) use self::template::TextTemplate;

@@ -28,17 +28,6 @@ pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     Ok(())
 }
 
-/// What a rule does while the source of one of its values has none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnUnavailable {
-    /// It goes on with the last good reading, and shows a problem.
-    UseLastGood,
-    /// The value is unknown, and the rule keeps its state.
-    Wait,
-    /// The value is unknown, and the rule takes this branch.
-    Take(Branch),
-}
-
 /// See [`RuleSpec`] for the meaning of the fields.
 #[derive(Debug)]
 pub struct Rule {
@@ -72,7 +61,8 @@ pub struct Rule {
     pub(crate) min_off_ms: Option<i64>,
     /// Whether the rule is active while its condition is unknown. `None` keeps the state.
     pub(crate) on_unknown: Option<bool>,
-    pub(crate) on_unavailable: OnUnavailable,
+    /// The branch that the rule takes while a value is stale or unavailable. `None` keeps the state.
+    pub(crate) on_bad_value: Option<Branch>,
     /// As declared, else that of `onUnknown`, else the one that switches something off.
     pub(crate) safe_branch: Option<Branch>,
     pub(crate) cooldown_ms: Option<i64>,
@@ -118,7 +108,7 @@ impl Rule {
             min_on_ms: parse_duration("minOn", &spec.min_on)?,
             min_off_ms: parse_duration("minOff", &spec.min_off)?,
             on_unknown: spec.on_unknown.filter(|mode| *mode != OnUnknown::Keep).map(|mode| mode == OnUnknown::Then),
-            on_unavailable: OnUnavailable::UseLastGood,
+            on_bad_value: None,
             safe_branch: None,
             cooldown_ms: parse_duration("cooldown", &spec.cooldown)?,
             repeat_ms: parse_duration("repeat", &spec.repeat)?,
@@ -142,9 +132,6 @@ impl Rule {
     fn check_effectiveness(&self) -> Result<(), InvalidInput> {
         if matches!(self.trigger, Trigger::Condition) && self.sources.is_empty() && !self.reads_clock {
             return Err(InvalidInput::new("when", "needs `values`, such as { t = \"inside/temperature\" }"));
-        }
-        if self.on_unknown.is_some() && !self.has_max_age() {
-            return Err(InvalidInput::new("onUnknown", "needs `maxAge`, the age at which a value becomes unknown"));
         }
         if let Some(branch) = self.on_unknown.map(Branch::of)
             && let Some(action) = self.actions.iter().find(|action| action.branch == branch && action.is_computed())
@@ -180,15 +167,14 @@ impl Rule {
         plain.map(|source| (&*source.alias, &source.address))
     }
 
-    /// The value `online` of each device whose readings the rule integrates.
-    pub(crate) fn availabilities(&self) -> impl Iterator<Item = &ValueRef> {
-        self.sources.iter().filter_map(|source| source.availability.as_ref())
+    /// Whether the value becomes unknown to the rule when it is stale.
+    pub(crate) fn follows_quality(&self, source: &ValueSource) -> bool {
+        source.max_age_ms.is_none() && !matches!(self.trigger, Trigger::Silence { .. })
     }
 
     /// The values that the rule reads or sets.
     pub(crate) fn watches(&self) -> Vec<&ValueRef> {
         let mut values: Vec<_> = self.reads().map(|(_, address)| address).chain(self.set_targets()).collect();
-        values.extend(self.availabilities());
         values.sort();
         values.dedup();
         values

@@ -9,7 +9,7 @@ use tidegate_plugin::DeviceValue;
 
 use super::action::{Action, ActionKind};
 use super::fields::{Branch, RuleSpec};
-use super::rule::{OnUnavailable, Rule};
+use super::rule::Rule;
 use super::trigger::Trigger;
 use super::values::is_off;
 
@@ -52,7 +52,7 @@ fn branch_with_safe_commands(actions: &[Action]) -> Option<Branch> {
 }
 
 impl Rule {
-    /// Also makes a declared branch the default of `onUnknown`, and the one for unavailable values.
+    /// Also makes a declared branch the default of `onUnknown`, and the one for stale and unavailable values.
     pub(super) fn choose_safe_branch(&mut self, spec: &RuleSpec) -> Result<(), InvalidInput> {
         if let Some(branch) = spec.safe
             && !self.actions.iter().any(|action| action.branch == branch && action.is_command())
@@ -70,12 +70,7 @@ impl Rule {
         let decides_by_values =
             !self.expressions().is_empty() && !matches!(self.trigger, Trigger::Silence { .. } | Trigger::Manual);
         let declared = declared.filter(|_| decides_by_values);
-        self.on_unavailable = match (self.on_unknown, spec.on_unknown, declared) {
-            (Some(is_active), ..) => OnUnavailable::Take(Branch::of(is_active)),
-            (None, Some(_), _) => OnUnavailable::Wait,
-            (None, None, Some(branch)) => OnUnavailable::Take(branch),
-            (None, None, None) => OnUnavailable::UseLastGood,
-        };
+        self.on_bad_value = self.on_unknown.map(Branch::of).or(declared.filter(|_| spec.on_unknown.is_none()));
         Ok(())
     }
 

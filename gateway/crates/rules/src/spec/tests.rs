@@ -68,7 +68,6 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("pinned = true; on = 'temp'; values.temp = '*/t'", "pinned", "which device"),
         ("days = ['mon']", "days", "needs `at`"),
         ("every = '1ms'", "every", "at least 100ms"),
-        ("onUnknown = 'else'", "onUnknown", "needs `maxAge`"),
         ("maxAge = '1m'; onUnknown = 'else'; else = [{ set = 'a/b', compute = '0' }]", "else[0].compute", "use `to`"),
         ("manualOverride = '1h'", "manualOverride", "needs a `set`"),
         ("plugin = { plugin = 'p' }", "when", "`actions`"),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
-use tidegate_core::discrete::ONLINE;
 use tidegate_csv::Series;
 use tidegate_plugin::DeviceValue;
 
@@ -118,8 +117,6 @@ pub(crate) struct ValueSource {
     pub(crate) address: ValueRef,
     pub(crate) max_age_ms: Option<i64>,
     pub(crate) derivation: Derivation,
-    /// For an integral, the value that says whether its device is online.
-    pub(crate) availability: Option<ValueRef>,
 }
 
 impl ValueSource {
@@ -141,13 +138,7 @@ impl ValueSource {
             ValueSpec::Table(table) => table,
             ValueSpec::Address(text) => {
                 let address = ValueRef::parse("", text, None)?;
-                return Ok(Self {
-                    alias: alias.into(),
-                    address,
-                    max_age_ms,
-                    derivation: Derivation::Latest,
-                    availability: None,
-                });
+                return Ok(Self { alias: alias.into(), address, max_age_ms, derivation: Derivation::Latest });
             }
         };
         let derivations = [
@@ -163,10 +154,8 @@ impl ValueSource {
             None => Derivation::Latest,
         };
         let address = ValueRef::parse("value", &table.value, table.device.as_deref())?;
-        let online = || ValueRef { device: address.device.clone(), value: ONLINE.into() };
         Ok(Self {
             alias: alias.into(),
-            availability: (derivation == Derivation::DailyIntegral).then(online),
             address,
             max_age_ms: parse_duration("maxAge", &table.max_age)?.or(max_age_ms),
             derivation,

@@ -10,7 +10,9 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::{address_of, candidates};
-use tidegate_core::devices::hardware_changes;
+use tidegate_core::devices::{descriptions, hardware_changes};
+use tidegate_core::discrete::ONLINE;
+use tidegate_core::error::ApiError;
 use tidegate_core::history_query::page::EntryData;
 use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::SeriesName;
@@ -18,7 +20,7 @@ use tidegate_csv::Sample;
 use tidegate_plugin::DeviceValue;
 use tidegate_store::{LongReads, Snapshot, StoreError};
 
-use super::sample::{Period, SampleSource};
+use super::sample::{Expiry, Period, SampleSource};
 use crate::spec::{Name, Rule, ValueRef};
 
 /// How many devices a `*` can stand for.
@@ -29,18 +31,26 @@ const READ_AHEAD_SAMPLES: usize = 4_096;
 type ValuesByDevice = BTreeMap<(u64, Name), BTreeSet<Name>>;
 
 /// Blocks the thread, as does reading the samples.
-pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period) -> Result<SampleSource, StoreError> {
+pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period) -> Result<SampleSource, ApiError> {
     let mut warnings = Vec::new();
     let devices = find_devices(app, tenant, rule, &mut warnings).await?;
     let ids: Vec<u64> = devices.keys().map(|(id, _)| *id).collect();
     let on_off = value_names::announced_on_off(&app.store, &ids).await?;
     let mut series = Vec::new();
+    let mut expiries = Vec::new();
     let mut stored = Vec::new();
     let mut series_of_value = Vec::new();
     let mut changes = Vec::new();
     for ((device, address), names) in devices {
         let change_times = hardware_changes::load(app, tenant, device).await?;
+        let description = descriptions::load(app, tenant, &[device]).await?.remove(&device).unwrap_or_default();
+        let setpoints = app.settable_names(tenant, device).await?;
         for value in names {
+            expiries.push(match description.values.get(&*value).and_then(|described| described.max_age_seconds) {
+                Some(seconds) => Expiry::After(i64::from(seconds) * 1000),
+                None if setpoints.iter().any(|name| **name == *value) => Expiry::Never,
+                None => Expiry::Learned,
+            });
             stored.push(StoredValue::Discrete { device, name: String::from(&*value), is_text: false, holding: None });
             if !on_off.contains(&(device, String::from(&*value))) {
                 let numbers = app.long_reads.read_blocking(|snapshot| SeriesName::find(snapshot, device, &value))?;
@@ -62,7 +72,14 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
     let reader = HistoryReader::new(stored, &(period.from_ms..period.to_ms + 1), None);
     let samples = SampleReader { reader, series_of_value }.read_ahead(app.long_reads.clone());
     changes.sort_unstable();
-    Ok(SampleSource { period, series, samples: Box::new(samples), hardware_changes: changes.into(), warnings })
+    Ok(SampleSource {
+        period,
+        series,
+        expiries,
+        samples: Box::new(samples),
+        hardware_changes: changes.into(),
+        warnings,
+    })
 }
 
 struct SampleReader {
@@ -125,7 +142,7 @@ async fn find_devices(
     let mut devices = ValuesByDevice::new();
     for source in &rule.sources {
         let read = &source.address;
-        let names = || std::iter::once(read).chain(&source.availability).map(|address| address.value.clone());
+        let names = || std::iter::once(read.value.clone()).chain(rule.follows_quality(source).then(|| ONLINE.into()));
         if !read.is_wildcard() {
             if let [id] = candidates(app, tenant, &read.device).await?[..] {
                 devices.entry((id, read.device.clone())).or_default().extend(names());

@@ -11,6 +11,7 @@
 mod chart;
 mod csv;
 mod history;
+mod quality;
 mod report;
 mod sample;
 mod simulation;
@@ -102,7 +103,7 @@ impl RuleTrialRequest<'_> {
     async fn open_source(&self, app: &App, tenant: &Tenant) -> Result<SampleSource, ApiError> {
         let Some(text) = &self.csv else {
             let period = self.period(None, app.clock.now_ms())?;
-            return Ok(history::open(app, tenant, &self.rule, period).await?);
+            return history::open(app, tenant, &self.rule, period).await;
         };
         let max_samples = app.config.limits.bulk_bytes / BULK_BYTES_PER_CSV_VALUE;
         let table = csv::parse(text, &self.csv_options, &self.rule, self.calendar.zone(), max_samples);
@@ -112,6 +113,7 @@ impl RuleTrialRequest<'_> {
         Ok(SampleSource {
             period,
             series,
+            expiries: Vec::new(),
             samples: Box::new(samples.map(Ok)),
             hardware_changes: VecDeque::new(),
             warnings,

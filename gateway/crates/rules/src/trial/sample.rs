@@ -21,10 +21,23 @@ impl Period {
     }
 }
 
+/// When silence makes a series stale.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    /// After its device's `maxAge`, in ms.
+    After(i64),
+    /// When a regular sensor has missed its readings.
+    Learned,
+    /// It is a setpoint.
+    Never,
+}
+
 /// Stored history, or a CSV file.
 pub(super) struct SampleSource {
     pub(super) period: Period,
     pub(super) series: Vec<ValueRef>,
+    /// For each series. Empty for a file, which has no settings.
+    pub(super) expiries: Vec<Expiry>,
     /// Oldest first. Those before the period only give the values at its start.
     pub(super) samples: Box<dyn Iterator<Item = Result<Sample, StoreError>>>,
     /// The times from which a series comes from other hardware, with its index. Oldest first.

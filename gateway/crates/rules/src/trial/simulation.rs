@@ -12,6 +12,7 @@ use tidegate_csv::Sample;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::StoreError;
 
+use super::quality::TrialQuality;
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
 use crate::logic::{Cause, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
@@ -29,6 +30,7 @@ pub(super) struct Simulation {
     evaluator: SandboxEvaluator,
     rule: Arc<Rule>,
     source: SampleSource,
+    quality: TrialQuality,
     /// For each series, whether the rule reads it without `*`.
     is_named: Vec<bool>,
     next_sample: Option<Sample>,
@@ -53,6 +55,7 @@ impl Simulation {
         let is_named = source.series.iter().map(|name| rule.reads().any(|(_, read)| read == name)).collect();
         let next_sample = source.samples.next().transpose()?;
         let mut simulation = Self {
+            quality: TrialQuality::new(&source.series, &source.expiries),
             engine,
             evaluator,
             rule,
@@ -78,6 +81,7 @@ impl Simulation {
                     .hardware_changes
                     .retain(|(time_ms, series)| *series != sample.series || *time_ms > sample.time_ms);
             }
+            self.quality.add(&sample);
             let row = latest.entry(sample.series).or_default();
             row.retain(|earlier| earlier.value.is_some() && sample.value.is_none());
             row.push(sample);
@@ -103,12 +107,15 @@ impl Simulation {
         while let Some(sample) = self.take_sample_until(until_ms)? {
             let time_ms = sample.time_ms;
             let row = self.take_row(sample)?;
+            self.quality.advance(self.source.period.from_ms, time_ms - 1, &mut self.inputs);
+            row.iter().for_each(|sample| self.quality.add(sample));
             report_count += self.add_row(row, Freshness::Live);
             if report_count >= STEP_SIZE {
                 until_ms = time_ms;
                 break;
             }
         }
+        self.quality.advance(self.source.period.from_ms, until_ms, &mut self.inputs);
         let outcome = self.engine.process(&self.inputs, until_ms, &mut self.evaluator).await;
         if outcome.is_interrupted {
             return Err(Problem::unavailable("The gateway is stopping.").into());

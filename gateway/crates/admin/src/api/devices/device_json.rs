@@ -124,8 +124,8 @@ pub struct LatestValue {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
     pub retained: bool,
-    /// Absent while the reading holds. It is `stale` beyond its `maxAge` or while the device is offline, and
-    /// `unavailable` if the source has since had no value, or one out of range.
+    /// Absent while the reading holds. It is `stale` beyond its `maxAge`, if the device stays offline, or if a regular
+    /// sensor has stopped reporting. It is `unavailable` if the source has since had no value, or one out of range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quality: Option<OpenEnum<Quality>>,
 }

@@ -72,7 +72,12 @@ pub(super) async fn resolve(
         let description = described.get(&candidates.device).and_then(|device| device.values.get(&candidates.name));
         let description = description.cloned().unwrap_or_default();
         let max_age_ms = description.max_age_seconds.map(|seconds| i64::from(seconds) * 1000);
-        let holding = may_need_average(request, requested).then_some(Holding { max_age_ms, now_ms });
+        let mut holding = None;
+        if may_need_average(request, requested) {
+            let learns_interval = max_age_ms.is_none()
+                && !app.settable_names(tenant, candidates.device).await?.contains(&candidates.name);
+            holding = Some(Holding { max_age_ms, learns_interval, now_ms });
+        }
         let settings = app.device_settings.of_device(tenant, candidates.device);
         let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
         let (mut stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;

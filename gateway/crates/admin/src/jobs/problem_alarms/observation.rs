@@ -11,7 +11,7 @@ use tidegate_base::text::shorten;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
-use tidegate_core::current_values::checks::{DegradedValue, degraded_values};
+use tidegate_core::current_values::checks::{DegradedValue, degraded_values, offline_and_awake};
 use tidegate_core::devices::connections::UnreachableCause;
 use tidegate_core::devices::descriptions;
 use tidegate_core::devices::status::offline_ids;
@@ -158,7 +158,8 @@ fn selects_all_alarms(subscription: &Subscription) -> bool {
 
 async fn device_problems(app: &App, tenant: &Tenant) -> Result<Vec<SiteProblem>, ApiError> {
     let mut causes = Vec::new();
-    for device in offline_ids(app, tenant).await? {
+    let offline = Vec::from_iter(offline_ids(app, tenant).await?);
+    for device in offline_and_awake(app, &offline).await? {
         // A device that misses its required interval has the alarm `c8y_UnavailabilityAlarm`.
         if !app.availability.is_unavailable(device, &app.clock) {
             causes.push((device, Cause::Offline));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tidegate_base::reading::{DiscreteValue, Quality};
 use tidegate_base::text::shorten;
 use tidegate_client::failure::ClientFailure;
+use tidegate_core::current_values::quality::Staleness;
 use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::hardware_changes;
@@ -207,12 +208,16 @@ impl SiteLink {
             let offered = routes.into_iter().map(|it| SiteSettable { has_driver: it.has_driver(), value: it.settable });
             settable = Some(offered.collect());
         }
+        let mut staleness = Staleness::default();
+        if values_of(device).iter().any(|value| value.quality == Quality::Stale) {
+            staleness = Staleness::load(&self.app, &[device.id], &[]).await.map_err(local_failure)?;
+        }
         Ok(DeviceProfile {
             address: device.address.clone(),
             name: device.name.clone(),
             model: device.description.model.clone(),
             manufacturer: device.description.manufacturer.clone(),
-            descriptions: descriptions_of(device),
+            descriptions: descriptions_of(device, &staleness),
             settable,
             series: self.app.inventory.is_series(device.id),
             retired,
@@ -227,10 +232,16 @@ fn values_of(device: &DeviceStatus) -> &[CurrentValue] {
     device.values.as_deref().unwrap_or_default()
 }
 
-/// Makes up for the repetitions of states, which the centre does not get.
-fn descriptions_of(device: &DeviceStatus) -> BTreeMap<String, ValueDescription> {
+/// Gives the centre the site's verdict on each value. The centre does not get the repetitions of states, nor the readings
+/// that a filter has dropped.
+fn descriptions_of(device: &DeviceStatus, staleness: &Staleness) -> BTreeMap<String, ValueDescription> {
     let mut descriptions = device.description.values.clone();
     for value in values_of(device) {
+        if let Some(max_age_ms) = staleness.learned_max_age_ms(device.id, value) {
+            let unannounced = || ValueDescription { is_unannounced: true, ..ValueDescription::default() };
+            let described = descriptions.entry(value.name().to_string()).or_insert_with(unannounced);
+            described.max_age_seconds = described.max_age_seconds.or(u32::try_from(max_age_ms / 1000).ok());
+        }
         let ValueData::Discrete(state) = &value.data else { continue };
         let name = value.name().to_string();
         if let Some(described) = descriptions.get_mut(&name) {

@@ -267,6 +267,12 @@ impl Gateway {
         is_committed && !is_rejecting
     }
 
+    pub(super) fn report_quality(&mut self, event: Event) {
+        if let Some(rules) = &mut self.rules {
+            rules.events.push(event);
+        }
+    }
+
     /// A person sets the device's value, or presses its button.
     pub(super) fn set(&mut self, world: &mut World, circuit: usize, is_on: bool) {
         let value = world.circuits[circuit].value(is_on);

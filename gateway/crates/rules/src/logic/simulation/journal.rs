@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use tidegate_input::command::CommandState;
 use tidegate_store::PreviousRun;
 
+use super::sensor_quality::SensorHealth;
 use crate::logic::Cause;
 use crate::spec::Name;
 
@@ -47,6 +48,10 @@ pub(super) enum Observation {
     },
     /// The gateway's clock or the sensor's has been set.
     ClockSet,
+    /// The sensor's health has changed.
+    Sensor(SensorHealth),
+    /// The rules have been told that the sensor's value has become stale.
+    ShownAsStale,
     /// The sensor has sent a reading.
     Measured,
     /// A reading has reached the gateway.

@@ -16,7 +16,7 @@ use super::store::{Command, Write};
 use super::world::World;
 use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::Row;
-use crate::logic::{Cause, Doubt, Effect, Event, Firing, Freshness, Report, RuleEngine, TimedEvent};
+use crate::logic::{Cause, Doubt, Effect, Event, Firing, Freshness, QualityReport, Report, RuleEngine, TimedEvent};
 use crate::runtime::results::{RefusedTarget, finished_event, refused_event, request_for};
 use crate::runtime::store_outage::{StoreOutage, UnsavedWork};
 use crate::spec::{Name, Rule};
@@ -71,6 +71,17 @@ pub(super) fn alarm_write(effect: &Effect) -> Option<Write> {
     Some(Write::Alarm { kind: kind.clone(), is_open: matches!(effect, Effect::Alarm { .. }) })
 }
 
+pub(super) fn quality_event(world: &World, circuit: usize, is_stored: bool) -> Event {
+    let now_ms = world.clock.wall_ms();
+    Event::Quality(QualityReport {
+        addresses: vec![world.circuits[circuit].sensor.clone()],
+        value: "x".into(),
+        stale_since_ms: world.sensors[circuit].quality.is_stale(world.clock.true_ms).then_some(now_ms),
+        known_until_ms: now_ms,
+        is_stored,
+    })
+}
+
 impl SimulatedRules {
     pub(super) fn load(world: &World, outage: &StoreOutage) -> Self {
         let tables = &world.store.tables;
@@ -116,6 +127,7 @@ impl SimulatedRules {
             let stored = Report::new(world.address(device), Vec::new(), time_ms, Freshness::Stored);
             self.events.push(Event::Report(Report { readings, ..stored }));
         }
+        self.events.extend((0..world.circuits.len()).map(|circuit| quality_event(world, circuit, true)));
     }
 
     pub(super) fn review_start(&mut self, world: &World, previous_run: PreviousRun) {

@@ -24,6 +24,7 @@ mod outbox;
 mod random;
 mod scenario;
 mod sensor;
+mod sensor_quality;
 mod site;
 mod store;
 mod world;
@@ -40,13 +41,14 @@ const HARD_NIGHTS: [u64; 16] = [
 ];
 /// The hard nights choose among this many faults, so that a further fault does not change them.
 const HARD_NIGHTS_FAULTS: usize = 21;
-/// Like the hard nights, but with all faults.
+/// Like the hard nights, but with edits of the kind.
+const HARD_NIGHTS_WITH_EDITS_FAULTS: usize = 23;
 const HARD_NIGHTS_WITH_EDITS: [u64; 14] = [
     92, 1_918, 3_508, 14_836, 19_484, 24_216, 29_371, 110_083, 125_799, 135_140, 166_409, 181_934, 1_004_013, 1_016_133,
 ];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
-const REQUIRED: [&str; 18] = [
+const REQUIRED: [&str; 20] = [
     "ordinary night",
     "night that skips an hour",
     "night that repeats an hour",
@@ -61,6 +63,8 @@ const REQUIRED: [&str; 18] = [
     "missed_time",
     "check: the safe state is reached in time",
     "check: an unsafe device is announced",
+    "check: a lost sensor is announced",
+    "check: a stale value has a cause",
     "check: a press is the first, and in time",
     "check: a misdated reading is the first with its error",
     "check: a change by hand is watched",
@@ -102,7 +106,7 @@ fn equipment_ends_in_a_safe_state() {
 #[test]
 fn hard_nights_keep_the_invariants() {
     let nights = HARD_NIGHTS.map(|seed| (seed, HARD_NIGHTS_FAULTS)).into_iter();
-    let nights = nights.chain(HARD_NIGHTS_WITH_EDITS.map(|seed| (seed, scenario::ALL_FAULTS)));
+    let nights = nights.chain(HARD_NIGHTS_WITH_EDITS.map(|seed| (seed, HARD_NIGHTS_WITH_EDITS_FAULTS)));
     let failures: Vec<_> =
         nights.filter_map(|(seed, faults)| scenario::run(seed, faults, &mut Coverage::default()).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));

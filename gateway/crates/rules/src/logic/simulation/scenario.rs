@@ -45,10 +45,12 @@ enum Fault {
     PersonsCommand,
     SensorClock,
     EditOfKind,
+    SensorOffline,
+    SensorDeath,
 }
 
 /// Each with its name in the coverage.
-const FAULTS: [(Fault, &str); 23] = [
+const FAULTS: [(Fault, &str); 25] = [
     (Fault::PowerCut, "power cut"),
     (Fault::PowerCutLosingLastSecond, "power cut that loses the last second"),
     (Fault::CleanRestart, "clean restart"),
@@ -72,6 +74,8 @@ const FAULTS: [(Fault, &str); 23] = [
     (Fault::PersonsCommand, "person's command"),
     (Fault::SensorClock, "wrong clock of a sensor"),
     (Fault::EditOfKind, "edit of the kind"),
+    (Fault::SensorOffline, "sensor offline"),
+    (Fault::SensorDeath, "dead sensor"),
 ];
 pub(super) const ALL_FAULTS: usize = FAULTS.len();
 const SENSOR_CLOCK_ERRORS_MS: [i64; 7] =
@@ -164,7 +168,8 @@ impl Scenario {
                 self.site.world.coverage.count(name);
             }
             let world = &mut self.site.world;
-            self.next_fault_ms = world.clock.true_ms + world.random.duration_ms(&[10, 120, 600]);
+            self.next_fault_ms =
+                self.next_fault_ms.max(world.clock.true_ms) + world.random.duration_ms(&[10, 120, 600]);
             self.site.review();
         }
         self.site.check_second();
@@ -247,6 +252,7 @@ impl Scenario {
             Fault::LostCommands => world.devices[circuit].commands_to_lose = world.random.within(1..=2),
             Fault::RefusedCommands => world.devices[circuit].refuses_until_ms = end_ms,
             Fault::SensorAway => world.sensors[circuit].away_until_ms = end_ms,
+            Fault::SensorOffline | Fault::SensorDeath => return self.fail_sensor(fault, circuit, end_ms),
             Fault::ChangeByHand if is_button => return false,
             Fault::ChangeByHand => world.with_device(circuit, Device::switch_by_hand),
             Fault::PersonsCommand if world.circuits[circuit].publishes => return false,
@@ -255,6 +261,34 @@ impl Scenario {
                 self.site.with_gateway(|gateway, world| gateway.set(world, circuit, is_on));
             }
         }
+        true
+    }
+
+    /// The sensor reports again at `end_ms`, or if it dies, as long after the gateway has to have noticed that.
+    fn fail_sensor(&mut self, fault: Fault, circuit: usize, mut end_ms: i64) -> bool {
+        let world = &mut self.site.world;
+        let now_ms = world.clock.true_ms;
+        let sensor = &mut world.sensors[circuit];
+        let is_storing = world.store.disk == Disk::Working && !world.store.is_rejecting;
+        if !is_storing || !world.circuits[circuit].has_state() || sensor.is_bridged || !sensor.quality.can_fail(now_ms)
+        {
+            return false;
+        }
+        if fault == Fault::SensorOffline {
+            sensor.quality.go_offline(now_ms);
+        } else if world.random.one_in(3) {
+            // Nothing else happens until then, so that the oracle need not know how pauses are learned.
+            self.next_fault_ms = sensor.quality.plan_death(now_ms);
+            self.fatal_command = None;
+            end_ms += self.next_fault_ms - now_ms;
+            sensor.away_until_ms = 0;
+            sensor.clock_error_ms = None;
+        } else {
+            return false;
+        }
+        sensor.return_ms = Some(end_ms);
+        world.record(Some(circuit), Observation::ClockSet);
+        self.remark(Some(circuit), format!("{fault:?}"));
         true
     }
 
@@ -389,6 +423,9 @@ impl Scenario {
             return false;
         }
         let world = &mut self.site.world;
+        if world.sensors[index].quality.is_failing() {
+            return false;
+        }
         let Some(edited) = world.circuits[index].edit_kind(index, &mut world.random) else { return false };
         self.revision += 1;
         self.backup = None;

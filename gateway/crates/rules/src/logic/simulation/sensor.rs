@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::circuit::{Circuit, HIGH, LOW, MIDDLE};
 use super::clock::MINUTE_MS;
 use super::random::Random;
+use super::sensor_quality::{LAST_INTERVAL_MS, SensorQuality};
 
 const REPORT_INTERVAL_MS: i64 = 90_000;
 
@@ -17,7 +18,7 @@ pub(super) struct WaitingReading {
 pub(super) struct Sensor {
     /// Otherwise it sends events, which are numbered.
     has_level: bool,
-    reports_only_changes: bool,
+    pub(super) reports_only_changes: bool,
     /// Whether another broker keeps its messages until the gateway has stored them.
     pub(super) is_bridged: bool,
     /// How far its clock is ahead, if it dates its readings.
@@ -30,6 +31,9 @@ pub(super) struct Sensor {
     pub(super) waiting: VecDeque<WaitingReading>,
     /// When the gateway last had all messages.
     pub(super) caught_up_ms: i64,
+    pub(super) quality: SensorQuality,
+    /// When it reports again after it was offline or dead.
+    pub(super) return_ms: Option<i64>,
 }
 
 impl Sensor {
@@ -45,11 +49,20 @@ impl Sensor {
             away_until_ms: 0,
             waiting: VecDeque::new(),
             caught_up_ms: now_ms,
+            quality: SensorQuality::default(),
+            return_ms: None,
         }
     }
 
     /// Returns the reading that it sends now, if any.
     pub(super) fn tick(&mut self, random: &mut Random, now_ms: i64) -> Option<f64> {
+        if self.return_ms.take_if(|return_ms| *return_ms <= now_ms).is_some() {
+            self.quality.death_ms = None;
+            self.next_change_ms = now_ms;
+        } else if self.return_ms.is_some() {
+            let is_alive = self.quality.death_ms.is_some_and(|death_ms| now_ms < death_ms);
+            return (is_alive && now_ms % LAST_INTERVAL_MS < LAST_INTERVAL_MS / 2).then_some(self.value);
+        }
         if now_ms >= self.next_change_ms {
             self.value = if self.has_level { random.pick(&[LOW, LOW, MIDDLE, HIGH, HIGH]) } else { self.value + 1.0 };
             self.next_change_ms = now_ms + random.duration_ms(&[20, 600, 1_800]);

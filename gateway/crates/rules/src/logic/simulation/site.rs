@@ -10,6 +10,7 @@ use super::clock::{MINUTE_MS, SECOND_MS};
 use super::device::reported_state;
 use super::gateway::{Gateway, Source};
 use super::journal::{Entry, Observation};
+use super::live_rules::quality_event;
 use super::oracle::{Oracle, Situation, Violation};
 use super::sensor::{Sensor, WaitingReading};
 use super::store::Disk;
@@ -31,6 +32,8 @@ pub(super) struct Site {
     timetable_minute: Option<i64>,
     /// Unlike `gateway`, it includes the start.
     is_running: bool,
+    /// The true time since which the gateway has been storing readings.
+    storing_since_ms: i64,
 }
 
 fn situation(world: &mut World, circuit: usize) -> Situation<'_> {
@@ -47,13 +50,22 @@ fn situation(world: &mut World, circuit: usize) -> Situation<'_> {
 impl Site {
     pub(super) fn new(world: World) -> Self {
         let oracles = world.circuits.iter().map(|_| Oracle::default()).collect();
-        Self { world, gateway: None, oracles, violation: None, timetable_minute: None, is_running: false }
+        Self {
+            world,
+            gateway: None,
+            oracles,
+            violation: None,
+            timetable_minute: None,
+            is_running: false,
+            storing_since_ms: 0,
+        }
     }
 
     pub(super) fn start_gateway(&mut self, previous_run: PreviousRun) {
         self.world.record(None, Observation::Started(previous_run));
         self.timetable_minute = None;
         self.is_running = true;
+        self.storing_since_ms = self.world.clock.true_ms;
         self.note_due_times();
         self.gateway = Some(Gateway::start(&mut self.world, previous_run));
         self.review();
@@ -135,6 +147,7 @@ impl Site {
         for circuit in 0..self.oracles.len() {
             self.run_device(circuit);
             self.run_sensor(circuit);
+            self.follow_quality(circuit);
         }
         self.review();
     }
@@ -169,6 +182,27 @@ impl Site {
         if is_connected && sensor.waiting.is_empty() {
             sensor.caught_up_ms = now_ms;
         }
+    }
+
+    /// Mirrors `runtime/quality.rs`, and the job that looks for silent sensors.
+    fn follow_quality(&mut self, circuit: usize) {
+        let world = &mut self.world;
+        let now_ms = world.clock.true_ms;
+        let is_storing = self.gateway.is_some() && !world.store.is_rejecting;
+        if !is_storing {
+            self.storing_since_ms = now_ms;
+        }
+        note_health(world, circuit, is_storing);
+        let quality = &mut world.sensors[circuit].quality;
+        quality.search(now_ms - self.storing_since_ms, now_ms);
+        let is_stale = quality.is_stale(now_ms);
+        if !is_storing || !(is_stale || quality.is_reported) {
+            return;
+        }
+        if !std::mem::replace(&mut quality.is_reported, is_stale) {
+            world.record(Some(circuit), Observation::ShownAsStale);
+        }
+        self.with_gateway(|gateway, world| gateway.report_quality(quality_event(world, circuit, false)));
     }
 
     fn note_due_times(&mut self) {
@@ -224,6 +258,14 @@ impl Site {
                 self.violation.get_or_insert((index, violation));
             }
         }
+    }
+}
+
+fn note_health(world: &mut World, circuit: usize, is_storing: bool) {
+    let sensor = &mut world.sensors[circuit];
+    let health = sensor.quality.observed_health(!sensor.reports_only_changes, is_storing, world.clock.true_ms);
+    if std::mem::replace(&mut sensor.quality.health, health) != health {
+        world.record(Some(circuit), Observation::Sensor(health));
     }
 }
 
@@ -288,7 +330,10 @@ fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
             }
         }
         let values = vec![("x".into(), DeviceValue::Number(value))];
-        if gateway.receive(world, Source::Sensor(circuit), values, time_ms, arrival) {
+        let is_stored = gateway.receive(world, Source::Sensor(circuit), values, time_ms, arrival);
+        world.sensors[circuit].quality.note_reading(value, is_stored, world.clock.true_ms);
+        note_health(world, circuit, false);
+        if is_stored {
             world.sensors[circuit].waiting.remove(position);
             if refused_ms.is_some() {
                 world.record(Some(circuit), Observation::RepetitionStored);

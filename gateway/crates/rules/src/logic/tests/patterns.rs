@@ -107,12 +107,14 @@ fn clearing_cancels_delayed_actions_but_not_the_off_of_a_pulse() {
 }
 
 #[test]
-fn a_value_beyond_its_age_is_unknown_and_named() {
+fn a_stale_value_is_unknown_and_named() {
     let mut site = Site::from_guide(&["difference"]);
     site.put(0, "chained", &fields("values.d = 'greenhouse/difference'; when = 'd > 5'; then = [{ event = 'warm' }]"));
     site.read("inside/temperature", &[(0, 21.3)]);
     assert_eq!(site.status(0, "difference")["instances"][0]["missing"], json!(["outside/temperature"]));
-    site.read("outside/temperature", &[(1, 17), (30, 16), (31, 15)]);
+    site.read("outside/temperature", &[(1, 17), (30, 16)]);
+    site.set_stale(31, "inside/temperature", Some(30));
+    site.read("outside/temperature", &[(31, 15)]);
     site.expect(31, &["1 difference=4.3", "30 difference=5.3", "30 warm"]);
     assert_eq!(site.status(31, "difference")["instances"][0]["tooOld"], json!(["inside/temperature"]));
 }

@@ -182,6 +182,19 @@ impl Site {
         self.desired.retain(|_, bytes| !bytes.is_empty());
     }
 
+    /// Says whether `DEVICE/VALUE` is stale, and from which minute.
+    pub(super) fn set_stale(&mut self, minute: i64, address: &str, since: Option<i64>) {
+        let (device, value) = address.split_once('/').unwrap();
+        let report = crate::logic::QualityReport {
+            addresses: vec![device.into()],
+            value: value.into(),
+            stale_since_ms: since.map(ms),
+            known_until_ms: ms(minute),
+            is_stored: false,
+        };
+        self.send(minute, Event::Quality(report));
+    }
+
     pub(super) fn send(&mut self, minute: i64, event: Event) {
         self.process(&[TimedEvent { at_ms: ms(minute), event }], ms(minute));
     }

@@ -128,15 +128,16 @@ fn a_condition_on_an_integral_needs_no_further_reading() {
 }
 
 #[test]
-fn an_integral_stops_while_the_device_is_offline_or_has_no_value() {
+fn an_integral_stops_while_its_value_is_stale_or_unavailable() {
     let mut site = Site::with(INTEGRAL);
     site.read("a/w", &[(0, 60)]);
-    site.read("a/online", &[(10, false)]);
+    site.set_stale(12, "a/w", Some(10));
     site.restart(15);
-    site.read("a/online", &[(100, true)]);
+    site.set_stale(100, "a/w", None);
     let empty = Report::new("a".into(), Vec::new(), ms(105), Freshness::Live);
     site.send(105, Event::Report(Report { readings: vec![OwnedReading::unavailable("w".into())], ..empty }));
-    site.read("a/online", &[(110, false), (120, true)]);
+    site.set_stale(112, "a/w", Some(110));
+    site.set_stale(120, "a/w", None);
     site.read("a/w", &[(200, 60), (201, 0)]);
     site.expect(300, &["0 0", "200 15", "201 16"]);
 }

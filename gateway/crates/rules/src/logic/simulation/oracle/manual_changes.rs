@@ -209,6 +209,15 @@ impl ManualChangeCheck {
         Ok(())
     }
 
+    /// A stale value calls for the declared safe state, as one beyond `maxAge` does.
+    pub(super) fn doubt_sensor(&mut self, situation: &Situation<'_>) {
+        let circuit = situation.circuit;
+        if circuit.declares_safety && circuit.has_state() && !circuit.has_max_age {
+            self.occasions[usize::from(circuit.safe_value())] = true;
+            self.last_reading = None;
+        }
+    }
+
     fn follow_urgency(&mut self, observation: &Observation, situation: &Situation<'_>) {
         let circuit = situation.circuit;
         if !circuit.declares_safety || !circuit.has_state() || circuit.publishes {

@@ -4,6 +4,7 @@
 //! flush and the last backup, and goes back to that when the gateway does.
 
 mod clocks;
+mod false_alarms;
 mod manual_changes;
 mod presses;
 mod safe_state;
@@ -13,12 +14,14 @@ mod timetable;
 use tidegate_store::PreviousRun;
 
 use self::clocks::ClockCheck;
+use self::false_alarms::FalseAlarmCheck;
 use self::manual_changes::ManualChangeCheck;
 use self::presses::PressCheck;
 use self::safe_state::SafeStateCheck;
 pub(super) use self::situation::{Situation, Violation};
 use self::timetable::Timetable;
 use super::journal::Observation;
+use super::sensor_quality::SensorHealth;
 
 #[derive(Clone, Copy, Default)]
 struct Memory {
@@ -34,6 +37,7 @@ pub(super) struct Oracle {
     backed_up: Memory,
     presses: PressCheck,
     clocks: ClockCheck,
+    false_alarms: FalseAlarmCheck,
 }
 
 impl Oracle {
@@ -60,6 +64,7 @@ impl Oracle {
             self.current.manual_changes.go_back_to(&stored.manual_changes, is_restore, situation);
         }
         self.clocks.observe(observation, situation)?;
+        self.false_alarms.observe(observation, situation)?;
         self.current.timetable.observe(observation, situation);
         if matches!(observation, Observation::RulesCreated | Observation::RulesEdited) {
             self.presses.forget_reopened_times(&self.current.timetable, situation);
@@ -68,6 +73,9 @@ impl Oracle {
             return self.presses.observe(observation, situation);
         }
         self.current.safe_state.observe(observation, situation);
+        if self.false_alarms.health() != SensorHealth::Sound || matches!(observation, Observation::Sensor(_)) {
+            self.current.manual_changes.doubt_sensor(situation);
+        }
         self.current.manual_changes.observe(observation, situation)
     }
 
@@ -82,8 +90,8 @@ impl Oracle {
     pub(super) fn check_second(
         &mut self,
         situation: &mut Situation<'_>,
-        is_announced: impl FnOnce() -> bool,
+        is_announced: impl Fn() -> bool,
     ) -> Result<(), Violation> {
-        self.current.safe_state.check_second(situation, is_announced)
+        self.current.safe_state.check_second(situation, self.false_alarms.health(), is_announced)
     }
 }

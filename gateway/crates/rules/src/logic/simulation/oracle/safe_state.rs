@@ -12,6 +12,7 @@ use crate::logic::simulation::circuit::{
 };
 use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
 use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
+use crate::logic::simulation::sensor_quality::SensorHealth;
 
 /// A minute, and the time that messages take in the simulation.
 const MAX_DELAY_MS: i64 = MINUTE_MS + 3 * SECOND_MS;
@@ -55,6 +56,8 @@ enum Excuse {
 #[derive(Clone, Copy, Default)]
 struct RuleMemory {
     exists: bool,
+    /// Whether the store has a reading of the sensor.
+    has_reading: bool,
     call: Option<Call>,
     /// A rule starts cleared without running `else`, so a thermostat calls for nothing before it has switched on.
     has_requested: bool,
@@ -163,6 +166,7 @@ impl SafeStateCheck {
             }
             // Exception: if no reading is stored, a rule that is loaded again waits one more `maxAge` for its first.
             Observation::RulesEdited | Observation::Reloaded => self.silence_ms = 0,
+            Observation::ShownAsStale => self.rule.has_reading = true,
             Observation::RulesRemoved => self.end_rule(situation),
             Observation::Reading { value, is_backlog } if self.rule.exists => self.read(value, is_backlog, situation),
             Observation::LateReading { value } if self.rule.exists => self.read_late(value, situation),
@@ -394,9 +398,19 @@ impl SafeStateCheck {
     pub(super) fn check_second(
         &mut self,
         situation: &mut Situation<'_>,
-        is_announced: impl FnOnce() -> bool,
+        sensor: SensorHealth,
+        is_announced: impl Fn() -> bool,
     ) -> Result<(), Violation> {
         self.check_lease(situation)?;
+        if sensor == SensorHealth::Lost && self.rule.exists && self.rule.has_reading && !situation.circuit.has_max_age {
+            if situation.circuit.declares_safety {
+                self.rule.call = Some(Call { wait_ms: 0, is_held: true });
+            }
+            situation.coverage.count("check: a lost sensor is announced");
+            if !is_announced() {
+                return Err("invariant 1: the sensor is lost, and no rule says so");
+            }
+        }
         self.advance_call(situation);
         let is_unsafe = self.is_due() && self.is_on != situation.circuit.safe_value();
         let excuse = self.valid_excuse(situation).filter(|_| is_unsafe);
