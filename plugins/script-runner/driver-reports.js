@@ -20,25 +20,34 @@ export function encodeReport(device, values) {
     throw invalidArgument("report: the device", "a non-empty string", device);
   }
   if (!isObject(values)) throw invalidArgument("report: the values", "an object such as {temperature: 21.5}", values);
-  const present = Object.entries(values).filter(([, value]) => !isAbsent(value));
+  const present = Object.entries(values).filter(([name, value]) => !isAbsent(name, value));
   for (const [name, value] of present) {
     if (!isValid(value)) {
-      throw invalidArgument(`report: ${name}`, 'a number, a boolean, a string or {value: 1, unit: "W"}', value);
+      throw invalidArgument(`report: ${name}`, 'a number, a boolean, a string, null or {value: 1, unit: "W"}', value);
     }
   }
-  // NaN and the infinities become `null`.
-  const json = JSON.stringify({ online: true, ...Object.fromEntries(present) });
+  // NaN and the infinities become `null`, so a script's own `null` needs another form.
+  const encoded = present.map(([name, value]) => [name, valueOf(value) === null ? { unavailable: true } : value]);
+  const json = JSON.stringify({ online: true, ...Object.fromEntries(encoded) });
   return { topic: device.toWellFormed(), payload: encodeUtf8(json) };
 }
 
 /** @param {unknown} given */
-function isAbsent(given) {
-  const value = isObject(given) && "value" in given ? given.value : given;
-  return value === undefined || value === null;
+function valueOf(given) {
+  return isObject(given) && "value" in given ? given.value : given;
+}
+
+/**
+ * @param {string} name
+ * @param {unknown} given
+ */
+function isAbsent(name, given) {
+  return valueOf(given) === undefined || (name === "online" && valueOf(given) === null);
 }
 
 /** @param {unknown} given */
 function isValid(given) {
+  if (valueOf(given) === null) return true;
   if (!isObject(given)) return ["number", "boolean", "string"].includes(typeof given);
   return typeof given.value === "number" && ["string", "undefined"].includes(typeof given.unit);
 }
@@ -60,7 +69,7 @@ export function decodeReport({ topic, payload, time }) {
     else if (typeof value === "boolean" || typeof value === "string") discrete.push([name, value]);
     else {
       discrete.push([numberName(name, name), null]);
-      report(`number:${name}`, `\`${name}\` is left out: the driver reported NaN or an infinity`);
+      if (value === null) report(`number:${name}`, `\`${name}\` is left out: the driver reported NaN or an infinity`);
     }
   }
   reportDiscrete(topic, undefined, undefined, discrete);

@@ -1,17 +1,17 @@
 // What all kinds of script share: the gateway's interfaces, the message, the clock, the console and error texts.
 
-import hostCommands from "tidegate:plugin/commands@1.5.0";
-import contentType from "tidegate:plugin/content-type@1.5.0";
-import hostKeys from "tidegate:plugin/keys@1.5.0";
-import log from "tidegate:plugin/log@1.5.0";
-import notices from "tidegate:plugin/notices@1.5.0";
-import quality from "tidegate:plugin/quality@1.5.0";
-import sender from "tidegate:plugin/sender@1.5.0";
-import sourceAccess from "tidegate:plugin/source-access@1.5.0";
-import sourceDetails from "tidegate:plugin/source-details@1.5.0";
-import tables from "tidegate:plugin/tables@1.5.0";
-import timeZones from "tidegate:plugin/time-zones@1.5.0";
-import hostValues from "tidegate:plugin/values@1.5.0";
+import hostCommands from "tidegate:plugin/commands@1.6.0";
+import contentType from "tidegate:plugin/content-type@1.6.0";
+import hostKeys from "tidegate:plugin/keys@1.6.0";
+import log from "tidegate:plugin/log@1.6.0";
+import notices from "tidegate:plugin/notices@1.6.0";
+import quality from "tidegate:plugin/quality@1.6.0";
+import sender from "tidegate:plugin/sender@1.6.0";
+import sourceAccess from "tidegate:plugin/source-access@1.6.0";
+import sourceDetails from "tidegate:plugin/source-details@1.6.0";
+import tables from "tidegate:plugin/tables@1.6.0";
+import timeZones from "tidegate:plugin/time-zones@1.6.0";
+import hostValues from "tidegate:plugin/values@1.6.0";
 import runnerHost from "tidegate:script-runner/runner-host";
 
 /** The time of the message that is being looked at, in milliseconds since 1970. */

@@ -12,7 +12,7 @@ import { SeriesRules, joinKey } from "./selectors.js";
 import { readFlag, readSetting } from "./settings.js";
 import { Template, checkLength } from "./template.js";
 import { TimeReader } from "./times.js";
-import { findValueObject } from "./value-objects.js";
+import { findUnitFields, findValueObject } from "./value-objects.js";
 import { LEFT_OUT, NO_READING, ON, UNAVAILABLE, ValueReader, canFail, isReading } from "./values.js";
 
 /** The settings that `SeriesMapping` reads. */
@@ -37,8 +37,8 @@ const RESERVED_FRAGMENTS = new Set(["id", "self", "source", "type", "time", "cre
  * @property {Measurement} measurement
  * @property {{type: string, text: string}[]} events
  * @property {import("./discrete.js").DiscreteValue[]} discrete
- * @property {import("./value-objects.js").ObjectUnit} [objectUnit] The unit beside the nearest field `value` on the way
- *   to the current value, even without `valueObjects`.
+ * @property {import("./value-objects.js").ObjectUnit} [objectUnit] The nearest unit that the data has in another field,
+ *   on the way to the current value.
  */
 
 export class SeriesMapping {
@@ -57,7 +57,7 @@ export class SeriesMapping {
     this.time = readSetting(settings, "time", "a string", (text) => new Pointer(text));
     this.times = new TimeReader(settings);
     this.values = new ValueReader(settings);
-    this.readsValueObjects = readFlag(settings, "valueObjects");
+    this.readsValueObjects = readSetting(settings, "valueObjects", "a boolean", Boolean) ?? true;
     this.rules = new SeriesRules(settings);
     /** The values at these pointers give no series. */
     this.pointers = [this.device?.pointers, this.type?.pointers, this.time].flatMap((pointers) => pointers ?? []);
@@ -172,11 +172,12 @@ export class SeriesMapping {
   #visitFields(object, lastName, fragment, series, depth, collected) {
     const keys = Object.keys(object);
     const valueObject = findValueObject(object, keys);
+    const unitFields = findUnitFields(object, keys);
     const outerUnit = collected.objectUnit;
     for (const key of keys) {
       if (this.readsValueObjects && key === valueObject?.unitKey) continue;
       const isValue = key === valueObject?.valueKey;
-      if (isValue) collected.objectUnit = valueObject.unit ?? outerUnit;
+      collected.objectUnit = (isValue ? valueObject.unit : undefined) ?? unitFields?.get(key) ?? outerUnit;
       if (fragment === "") {
         this.#visit(object, key, key, joinKey("", key), "", depth, collected);
       } else if (isValue && this.readsValueObjects) {
@@ -184,8 +185,8 @@ export class SeriesMapping {
       } else {
         this.#visit(object, key, key, fragment, joinKey(series, key), depth, collected);
       }
-      if (isValue) collected.objectUnit = outerUnit;
     }
+    collected.objectUnit = outerUnit;
   }
 
   /**
@@ -232,7 +233,7 @@ export class SeriesMapping {
    */
   #add(fragment, series, value, writtenUnit, { measurement, objectUnit }) {
     const { rules } = this;
-    const unit = rules.unit(fragment, series) ?? writtenUnit ?? (this.readsValueObjects ? objectUnit?.text : undefined);
+    const unit = rules.unit(fragment, series) ?? writtenUnit ?? objectUnit?.text;
     if (unit === undefined && objectUnit !== undefined) this.#reportLostUnit(selector(fragment, series), objectUnit);
     measurement.add(...rules.rename(fragment, series), value, unit);
   }
@@ -241,14 +242,8 @@ export class SeriesMapping {
    * @param {string} name
    * @param {import("./value-objects.js").ObjectUnit} unit
    */
-  #reportLostUnit(name, { text, problem }) {
-    if (text !== undefined) {
-      // One notice is enough for all values, because one setting corrects them.
-      if (this.#leftOut.has("valueObjects")) return;
-      this.#leftOut.add("valueObjects");
-      report("valueObjects", `\`${name}\` is stored without its unit ${excerpt(text)}; set \`valueObjects\` to true ` +
-        "to keep such units and name each value after its object, or give it a unit in `units`");
-    } else if (this.readsValueObjects && this.#leftOut.size < MAX_VALUE_NOTICES) {
+  #reportLostUnit(name, { problem }) {
+    if (this.#leftOut.size < MAX_VALUE_NOTICES) {
       this.#leftOut.add(`unit:${name}`);
       report(`unit:${name}`,
         `\`${name}\` is stored without its unit, because the unit ${problem}; give it a unit in \`units\``);

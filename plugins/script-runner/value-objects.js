@@ -1,15 +1,17 @@
-// Recognizes objects such as `{value: 2.5, unit: "kPa"}`, for the setting `valueObjects` and its notices. The rules are
-// those of plugins/json/src/value_objects.rs.
+// Recognizes objects such as `{value: 2.5, unit: "kPa"}`, and fields that have the unit of a neighbour. The rules are
+// those of value_objects.rs and unit_fields.rs in plugins/json/src.
 
 import { encodeUtf8 } from "./encoding.js";
+import { fold } from "./notices.js";
+import { isObject } from "./results.js";
 import { MAX_UNIT_BYTES } from "./selectors.js";
-import { NO_READING } from "./values.js";
+import { COMMON_UNITS, NO_READING, describesDevice, lastWord } from "./values.js";
 
 const UNIT_KEYS = ["unit", "units"];
 const CONTROL = /\p{Cc}/u;
 
 /**
- * @typedef {object} ObjectUnit The unit that an object gives to the numbers in its field `value`.
+ * @typedef {object} ObjectUnit The unit that an object gives to the numbers in one of its fields.
  * @property {string} [text] Absent if the unit is invalid.
  * @property {string} [problem] Why it is invalid. It follows "the unit" in a sentence.
  */
@@ -33,6 +35,27 @@ export function findValueObject(object, keys) {
   const unitKey = keys.find((key) => UNIT_KEYS.includes(key.toLowerCase()) && object[key] !== undefined);
   const unit = unitKey === undefined ? undefined : readUnit(object[unitKey]);
   return unit?.problem === undefined ? { valueKey, unitKey, unit } : { valueKey, unit };
+}
+
+/**
+ * Finds the units in fields such as `temp_unit`, and in `unit` beside a single reading.
+ * @param {Record<string, unknown>} object
+ * @param {string[]} keys The object's keys.
+ * @returns {Map<string, ObjectUnit> | undefined} By the key of the field that has this unit.
+ */
+export function findUnitFields(object, keys) {
+  /** @type {Map<string, ObjectUnit> | undefined} */
+  let units;
+  for (const key of keys) {
+    const text = object[key];
+    if (typeof text !== "string" || !COMMON_UNITS.has(text) || !UNIT_KEYS.includes(lastWord(key))) continue;
+    const name = fold(key).slice(0, -lastWord(key).length);
+    const owners = keys.filter((other) => (name === "" ? !describesDevice(other) : fold(other) === name));
+    if (owners.length !== 1 || (name === "" && isObject(object[owners[0]]))) continue;
+    units ??= new Map();
+    units.set(owners[0], { text });
+  }
+  return units;
 }
 
 /**

@@ -12,6 +12,20 @@ const IDENTIFIERS = new Set(
 const DESCRIPTIONS = new Set(
   ("time uptime src dst source method topic host hostname manufacturer brand description label location device " +
     "sensor meter protocol mic units").split(" "));
+/** Digits in quotes are often a code if the field's name ends in one of these words. */
+const CODES = new Set(
+  ("code pin key token card badge tag rfid barcode imei imsi iccid phone zip number no color colour revision build " +
+    "sw hw software hardware").split(" "));
+/** An id such as `007` or `12E3`, or a run of digits that is more likely an id or a time than a reading. */
+const CODE = /^(?:0\d[\da-f]*|[\da-f]{13,}|[\da-f]*e[\da-f]*)$/i;
+/** A letter right after a whole number need not be a unit, as in `4K` or `12h`. */
+const WORD = /^\d+[a-z]$/i;
+/** The list of plugins/readings/src/units.rs. */
+export const COMMON_UNITS = new Set(
+  ("°C °F ºC ºF ℃ ℉ degC degF C F K % %RH ppm ppb µg/m³ μg/m³ ug/m3 lx lux dB dBm dBA rpm ° " +
+    "mW W kW MW Wh kWh MWh J kJ MJ GJ VA kVA var kvar mV V kV µA mA A mAh Ah Hz kHz MHz W/m² " +
+    "Pa hPa kPa MPa mbar bar psi mmHg inHg mm cm m km in ft mg g kg lb ms s min h d " +
+    "mL ml L l m³ m3 ft³ gal L/min l/min L/h l/h m³/h m3/h mm/h m/s km/h mph kn").split(" "));
 const NOT_FINITE = /^[+\-−]?(?:nan|inf|infinity|ovf|nan\(ind\)|1\.#inf|1\.#ind|1\.#qnan|∞)$/i;
 const TIME = /^\d[^:/-]{0,7}[:/-][^:/-]{0,6}[:/-]/;
 /** Sign, mantissa, exponent and unit. */
@@ -29,8 +43,8 @@ const MOMENTARY = /^(?:action|click|action_.*)$/i;
 /** Why a value does not become a series: the start of the notice's subject, and the explanation. */
 export const LEFT_OUT = {
   onOff: ["boolean", "is an on/off value; set `booleans` to true to read it as 1 or 0"],
-  quoted: ["number", "is a number in quotes; set `numericStrings` to true to read it"],
-  withUnit: ["number", "is a number with a unit; set `numbersWithUnits` to true to read it"],
+  quoted: ["number", "is in quotes and may be an id; set `numericStrings` to true to read it as a number"],
+  withUnit: ["number", "may be a number with a unit; set `numbersWithUnits` to true to read it"],
   ambiguous: ["number", "has a comma for decimals or for thousands; set `decimalSeparator` to `,` or `.`"],
   notFinite: ["number", "is not a finite number; check the sensor"],
   text: ["text", "is text; give it a number in `states`, or list the name in `events`"],
@@ -79,7 +93,7 @@ function removeMarks(mantissa, separator) {
  * Returns `id` for `device_id`, `unit` for `TempUnit`, and `name` for `Name2`.
  * @param {string} key
  */
-function lastWord(key) {
+export function lastWord(key) {
   return key.replace(/[\d_]+$/, "").replace(/^.*(?:[_\- .]|[a-z](?=[A-Z]))/, "").toLowerCase();
 }
 
@@ -91,6 +105,15 @@ function lastWord(key) {
 export function isReading(reason, key) {
   const word = lastWord(key);
   return !IDENTIFIERS.has(word) && !(reason === "text" && DESCRIPTIONS.has(word));
+}
+
+/**
+ * Whether the name of a field says that it has an id, a time or a description, and not a reading.
+ * @param {string} key
+ */
+export function describesDevice(key) {
+  const word = lastWord(key);
+  return IDENTIFIERS.has(word) || DESCRIPTIONS.has(word) || word === "ts";
 }
 
 /**
@@ -112,8 +135,9 @@ export class ValueReader {
   /** @param {Record<string, unknown>} settings */
   constructor(settings) {
     this.booleans = readFlag(settings, "booleans");
-    this.numericStrings = readFlag(settings, "numericStrings");
-    this.numbersWithUnits = readFlag(settings, "numbersWithUnits");
+    // Without these two settings, only the texts that have no other likely meaning are read.
+    this.numericStrings = readSetting(settings, "numericStrings", "a boolean", Boolean);
+    this.numbersWithUnits = readSetting(settings, "numbersWithUnits", "a boolean", Boolean);
     this.separator = readSetting(settings, "decimalSeparator", "a string", checkSeparator);
     const states = readSetting(settings, "states", "an object of numbers", Object.entries) ?? [];
     this.states = new Map(states.map(([text, number]) => [text.trim().toLowerCase(), Number(number)]));
@@ -132,9 +156,12 @@ export class ValueReader {
     if (/^(?:false|off|offline)$/i.test(text)) return this.booleans ? { value: 0 } : "onOff";
     if (NO_READING.test(text) || TIME.test(text)) return undefined;
     const number = parseNumber(text, this.separator);
-    if (number === "ambiguous" && !this.numericStrings && !this.numbersWithUnits) return "quoted";
-    if (typeof number === "string") return number;
-    if (number.unit === undefined) return this.numericStrings ? number : "quoted";
-    return this.numbersWithUnits && !IDENTIFIERS.has(lastWord(key)) ? number : "withUnit";
+    if (typeof number === "string" && number !== "ambiguous") return number;
+    const word = lastWord(key);
+    const mayBePlain = this.numericStrings ?? !(CODE.test(text) || describesDevice(key) || CODES.has(word));
+    if (number === "ambiguous") return mayBePlain || this.numbersWithUnits ? number : "quoted";
+    if (number.unit === undefined) return mayBePlain ? number : "quoted";
+    const isClearUnit = COMMON_UNITS.has(number.unit) && !WORD.test(text) && !CODES.has(word);
+    return (this.numbersWithUnits ?? isClearUnit) && !IDENTIFIERS.has(word) ? number : "withUnit";
   }
 }

@@ -301,7 +301,7 @@ test("the workbench", async (t) => {
       await visit(page, `#/workbench?topic=${topic}`);
       assert.equal(await results.locator("strong").textContent(), name);
       assert.deepEqual((await results.locator("dd").allTextContents()).sort(), values);
-      if ("contact" in payload) assert.deepEqual(await results.locator("dt").allTextContents(), ["battery", "closed"]);
+      if ("contact" in payload) assert.deepEqual(await results.locator("dt").allTextContents(), ["battery", "contact"]);
     }
   });
 

@@ -43,6 +43,18 @@ async fn plugins_built_for_contract_1_0_0_still_run() {
 }
 
 #[tokio::test]
+async fn plugins_built_for_contract_1_5_0_still_run() {
+    let gateway = Gateway::shared().await;
+    upload_old(&gateway, "1.5.0", "window").await;
+    let device = gateway.device("pump").await;
+    let window = json!({"plugin": "old-window", "settings": {"seconds": 1, "graceSeconds": 0}});
+    gateway.subscribe(&subscription_with("Sub1", &device, json!({"transforms": [window]}))).await;
+    let mut consumer = gateway.consumer("Sub1", "subA").await;
+    gateway.measure(&device, "t", 20).await;
+    assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["max"], 20);
+}
+
+#[tokio::test]
 async fn plugins_built_for_contract_1_1_0_still_run() {
     let gateway = Gateway::with_config(ngsi::PUSH_CONFIG).await;
     for name in ["sampling", "ngsi-metadata"] {

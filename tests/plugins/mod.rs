@@ -19,6 +19,7 @@ pub(crate) mod registry;
 mod rollout;
 mod script_trials;
 mod set_aside;
+mod site_zone_and_units;
 mod state_and_logs;
 mod tables;
 pub(crate) mod trials;

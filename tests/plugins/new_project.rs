@@ -85,7 +85,7 @@ async fn project_has_all_files_and_no_placeholders() {
 async fn default_world_is_filter() {
     let directory = tempfile::tempdir().unwrap();
     assert!(plugin_new(directory.path(), &["--lang", "python", "a"]).await.0);
-    assert!(fs::read_to_string(directory.path().join("a/app.py")).unwrap().contains("class Filtering"));
+    assert!(fs::read_to_string(directory.path().join("a/app.py")).unwrap().contains("class Plugin(Filtering)"));
 }
 
 #[tokio::test]

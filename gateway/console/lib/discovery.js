@@ -31,8 +31,7 @@ function offerNotice(formats, inputs, add) {
   return formats.length > 0 && h("div", { "data-key": `offers:${formats}` }, notice("info",
     h("p", null, "Devices have announced themselves. Add them with their names, values and switches."),
     overlapping.length > 0 && h("p", null, `Other inputs may already read them: ${overlapping.join(", ")}. `,
-      "If so, delete those afterwards, and check your rules: ",
-      "values can get other names, and a door's contact becomes true when it is open."),
+      "If so, delete those afterwards, and check your rules, because values can get other names."),
     row(formats.length > 1 && button("Add all", () => add(formats), { kind: "primary" }),
       formats.map((format) => button(`Add ${DISCOVERY_FORMATS[format]} devices`, () => add([format]))))));
 }

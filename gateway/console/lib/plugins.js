@@ -22,7 +22,7 @@ export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   "rate-limit": "Forwards one message per device in a set time.",
   sampling: "Forwards every nth message of a device.",
   geofence: "Forwards positions inside or outside a fence.",
-  "unit-conversion": "Multiplies a value by a factor, and adds an offset.",
+  "unit-conversion": "Converts a value to another unit.",
   window: "Emits the mean, minimum, maximum and count per time window.",
   "fragments-to-copy": "Keeps only the fragments that the subscription names. It has no settings.",
   "type-filter": "Forwards the selected types.",

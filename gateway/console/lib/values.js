@@ -34,7 +34,6 @@ const STATE = /(^|\.)(state|contact|closed|occupancy|output|POWER\d*)$/;
 /** @type {Record<string, {onLabel: string, offLabel: string}>} For values that no announcement describes. */
 const STATE_WORDS = {
   closed: { onLabel: "Closed", offLabel: "Open" },
-  // As Zigbee2MQTT reports it. Discovery inverts it, but then also announces the words.
   contact: { onLabel: "Closed", offLabel: "Open" },
   occupancy: { onLabel: "Detected", offLabel: "Clear" },
   water_leak: { onLabel: "Wet", offLabel: "Dry" },

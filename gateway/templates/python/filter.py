@@ -3,15 +3,16 @@
 import json
 
 from componentize_py_types import Err, Ok
-from wit_world import exports
-from wit_world.exports.filtering import Interest
-from wit_world.imports.types import BodyForm, MetaFields, State, Value_Number
+from wit.exports.tidegate.plugin_v1 import Filtering, filtering
+from wit.exports.tidegate.plugin_v1.filtering import Interest
+from wit.imports.tidegate.plugin_v1.types import BodyForm, MetaFields, State, Value_Number
 
 # Each call gets a new object, so the settings are kept in a global variable.
 limit = None
 
 
-class Filtering(exports.Filtering):
+@filtering.guest
+class Plugin(Filtering):
     def configure(self, settings):
         global limit
         try:

@@ -3,15 +3,16 @@
 import json
 
 from componentize_py_types import Err, Ok
-from wit_world import exports
-from wit_world.exports.transforming import Interest, NewBody_Text, NewBody_Unchanged
-from wit_world.imports.types import BodyForm, MetaFields, State
+from wit.exports.tidegate.plugin_v1 import Transforming, transforming
+from wit.exports.tidegate.plugin_v1.transforming import Interest, NewBody_Text, NewBody_Unchanged
+from wit.imports.tidegate.plugin_v1.types import BodyForm, MetaFields, State
 
 # Each call gets a new object, so the settings are kept in a global variable.
 offset = None
 
 
-class Transforming(exports.Transforming):
+@transforming.guest
+class Plugin(Transforming):
     def configure(self, settings):
         global offset
         try:

@@ -36,7 +36,12 @@ const MAX_STATE_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub enum Discovery {
     /// Home Assistant's MQTT discovery.
-    HomeAssistant(String),
+    HomeAssistant {
+        /// Ends in a slash.
+        prefix: String,
+        /// Whether a door's `contact` is on when it is open, as announced, and not when it is closed.
+        is_contact_on_when_open: bool,
+    },
     /// Tasmota's own format.
     Tasmota(String),
     /// Shelly devices of all generations.
@@ -49,11 +54,14 @@ impl Discovery {
     /// # Errors
     /// Names the invalid field.
     pub fn parse(settings: &str) -> Result<Self, String> {
-        let settings = Settings::parse(settings, &["format", "prefix"])?;
+        let settings = Settings::parse(settings, &["format", "prefix", "contactOnWhenOpen"])?;
         let prefix = settings.text("prefix", parse_prefix)?;
         let format = settings.text("format", |format| Ok(format.to_owned()))?;
         match format.as_deref() {
-            Some("homeassistant") => Ok(Self::HomeAssistant(prefix.unwrap_or_else(|| "homeassistant/".to_owned()))),
+            Some("homeassistant") => Ok(Self::HomeAssistant {
+                prefix: prefix.unwrap_or_else(|| "homeassistant/".to_owned()),
+                is_contact_on_when_open: settings.flag("contactOnWhenOpen")?.unwrap_or(false),
+            }),
             Some("tasmota") => Ok(Self::Tasmota(prefix.unwrap_or_else(|| "tasmota/discovery/".to_owned()))),
             Some("shelly") if prefix.is_none() => Ok(Self::Shelly),
             Some("shelly") => Err("prefix: remove it, because each Shelly has its own".to_owned()),
@@ -65,7 +73,7 @@ impl Discovery {
     #[must_use]
     pub fn filters(&self) -> Vec<String> {
         match self {
-            Self::HomeAssistant(prefix) => vec![format!("{prefix}+/+/config"), format!("{prefix}+/+/+/config")],
+            Self::HomeAssistant { prefix, .. } => vec![format!("{prefix}+/+/config"), format!("{prefix}+/+/+/config")],
             Self::Tasmota(prefix) => vec![format!("{prefix}+/config")],
             Self::Shelly => shelly::FILTERS.map(str::to_owned).into(),
         }
@@ -75,7 +83,7 @@ impl Discovery {
     /// "offline", which would tell them that a Home Assistant at the same broker has stopped.
     #[must_use]
     pub fn birth_message(&self) -> Option<StateRequest> {
-        let Self::HomeAssistant(prefix) = self else { return None };
+        let Self::HomeAssistant { prefix, .. } = self else { return None };
         Some(StateRequest { topic: format!("{prefix}status"), payload: "online".to_owned() })
     }
 
@@ -116,9 +124,10 @@ impl Discovery {
     fn read_announcement(&self, topic: &str, payload: &[u8], outcome: &mut Outcome) -> Option<Announcement> {
         let path = topic.strip_suffix("/config")?;
         match self {
-            Self::HomeAssistant(prefix) => {
+            Self::HomeAssistant { prefix, is_contact_on_when_open } => {
                 let address = homeassistant::Address::parse(path.strip_prefix(prefix)?)?;
-                let convert = |root: Value<'_>| homeassistant::announce(address, root, outcome);
+                let convert =
+                    |root: Value<'_>| homeassistant::announce(address, root, *is_contact_on_when_open, outcome);
                 Some(Announcement::read(topic, address.object, payload, convert))
             }
             Self::Tasmota(prefix) => {

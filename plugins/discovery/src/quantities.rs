@@ -3,26 +3,12 @@
 //! The names are those of the decoder `json` with a `family`. Its units are fixed by the history that it has stored, so
 //! further ones are added here.
 
-use readings::document::Value;
 use readings::family::Family;
 use readings::text::is_one_of;
+use readings::units::TasmotaUnits;
 
-use crate::announcement::display_text;
 use crate::names::{label, value_name};
 use crate::wit::{AnnouncedValue, ValueClass};
-
-/// The units that a Tasmota message names for all its sensors.
-pub(crate) struct TasmotaUnits {
-    temperature: Option<String>,
-    pressure: Option<String>,
-}
-
-impl TasmotaUnits {
-    pub(crate) fn read(sensors: Value<'_>) -> Self {
-        let temperature = display_text(sensors.field("TempUnit")).map(|scale| format!("°{scale}"));
-        Self { temperature, pressure: display_text(sensors.field("PressureUnit")) }
-    }
-}
 
 fn is_index(key: &str) -> bool {
     key.bytes().all(|byte| byte.is_ascii_digit())
@@ -41,8 +27,6 @@ pub(crate) fn tasmota(keys: &[&str], units: &TasmotaUnits) -> Option<AnnouncedVa
         return None;
     }
     let unit = match key {
-        "Temperature" | "DewPoint" => units.temperature.as_deref(),
-        "Pressure" | "SeaPressure" => units.pressure.as_deref(),
         "ApparentPower" => Some("VA"),
         "ReactivePower" => Some("var"),
         "Period" if sensor == "ENERGY" => Some("Wh"),
@@ -52,7 +36,7 @@ pub(crate) fn tasmota(keys: &[&str], units: &TasmotaUnits) -> Option<AnnouncedVa
         "TVOC" => Some("ppb"),
         "PM1" | "PM2.5" | "PM10" => Some("µg/m³"),
         "Moisture" | "Battery" => Some("%"),
-        _ => Family::Tasmota.unit(sensor, key, key),
+        _ => keys.iter().find_map(|key| units.get(key)).or_else(|| Family::Tasmota.unit(sensor, key, key)),
     };
     let label = match (sensor, path.join(" ")) {
         (_, path) if path.is_empty() => sensor.to_owned(),

@@ -220,7 +220,7 @@ pub(crate) fn read_sensors(device: &str, root: Value<'_>, outcome: &mut Outcome)
     if sensors.kind() != Kind::Object && !sensors.raw().is_empty() {
         return Err("the payload is not a JSON object".to_owned());
     }
-    let units = quantities::TasmotaUnits::read(sensors);
+    let units = readings::units::TasmotaUnits::read(sensors);
     walk(Family::Tasmota, &[], sensors, &mut |keys, reading| {
         let Some(value) = quantities::tasmota(keys, &units) else { return Ok(()) };
         let reading = match reading {

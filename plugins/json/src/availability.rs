@@ -53,7 +53,7 @@ fn read_payload(payload: &[u8]) -> Option<bool> {
 /// payload or the topic's last level.
 fn device(target: &Target, message: &RawMessage<'_>, base_name: &str) -> Option<String> {
     let values = vec![None; target.pointers.len()];
-    let placeholders = Placeholders { message, values: &values, base_name };
+    let placeholders = Placeholders { message, values: &values, base_name, value_name: "" };
     let device = target.device(placeholders, &mut Notices::new(message.host)).ok()?;
     let last_level = message.topic.rsplit('/').next()?;
     (device == base_name || !device.contains(last_level)).then_some(device)

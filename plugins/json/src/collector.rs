@@ -11,6 +11,7 @@ use readings::number;
 use readings::text::{boolean, is_no_reading};
 
 use crate::message::MessageState;
+use crate::unit_fields::UnitFields;
 use crate::value_objects::{FieldRole, FieldRoles, ObjectUnit};
 use crate::values::{LeftOut, last_word};
 
@@ -39,7 +40,7 @@ pub(crate) struct Collector<'a, 'b> {
     is_suspect: bool,
     /// Whether the device has marked the numbers of the current object as invalid.
     is_marked_invalid: bool,
-    /// The unit beside the nearest field `value` on the way to the current value, even without `valueObjects`.
+    /// The nearest unit that the payload has in another field, on the way to the current value.
     object_unit: Option<ObjectUnit<'a>>,
     collected: Collected<'a>,
 }
@@ -82,19 +83,27 @@ impl<'a, 'b> Collector<'a, 'b> {
     fn visit_fields(&mut self, object_key: Option<&str>, object: Value<'a>) -> Result<(), String> {
         let reads_value_objects = self.state.decoder.reads_value_objects;
         let roles = FieldRoles::new(object);
+        // In a family, a field such as `temperature_unit` sets the device's display, and not the unit of its reports.
+        let has_unit_fields =
+            self.state.may_have_unit_fields && self.state.layout.is_none() && self.state.guessed.is_none();
+        let unit_fields = if has_unit_fields { UnitFields::find(object) } else { UnitFields::default() };
         for (key, field) in object.fields() {
-            match roles.get(&key, field) {
-                FieldRole::Value(unit) => {
-                    let outer_unit = self.object_unit.take();
-                    self.object_unit = unit.or_else(|| outer_unit.clone());
-                    match object_key {
-                        Some(object_key) if reads_value_objects => self.visit(object_key, field)?,
-                        _ => self.visit_named(object_key.is_none(), &key, field)?,
-                    }
-                    self.object_unit = outer_unit;
-                }
-                FieldRole::Unit if reads_value_objects => {}
-                FieldRole::Unit | FieldRole::Other => self.visit_named(object_key.is_none(), &key, field)?,
+            let (is_value, unit) = match roles.get(&key, field) {
+                FieldRole::Unit if reads_value_objects => continue,
+                FieldRole::Value(unit) => (true, unit),
+                FieldRole::Unit | FieldRole::Other => (false, None),
+            };
+            let unit = unit.or_else(|| {
+                let for_all_sensors = self.state.tasmota_units.get(&key).map(Cow::Borrowed);
+                for_all_sensors.or_else(|| unit_fields.get(&key)).map(ObjectUnit::Valid)
+            });
+            let outer_unit = unit.map(|unit| self.object_unit.replace(unit));
+            match object_key {
+                Some(object_key) if is_value && reads_value_objects => self.visit(object_key, field)?,
+                _ => self.visit_named(object_key.is_none(), &key, field)?,
+            }
+            if let Some(outer_unit) = outer_unit {
+                self.object_unit = outer_unit;
             }
         }
         Ok(())
@@ -211,7 +220,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             return Some(DiscreteValue::text(text));
         }
         let is_on = command.read_on_off(&text)?;
-        let is_series = decoder.values.read(key, &text, value.kind() == Kind::String).is_ok();
+        let is_series = decoder.values.is_series_by_setting(key, &text, value.kind() == Kind::String);
         (!is_series).then_some(DiscreteValue::OnOff(is_on))
     }
 
@@ -257,7 +266,7 @@ impl<'a, 'b> Collector<'a, 'b> {
                 format!("`{}` is stored, but is not a reading", selector(fragment, series))
             });
         }
-        let object_unit = self.object_unit.as_ref().and_then(ObjectUnit::text).filter(|_| decoder.reads_value_objects);
+        let object_unit = self.object_unit.as_ref().and_then(ObjectUnit::text);
         let unit = self.unit(key, written_unit.or(object_unit));
         // The last key does not always name the quantity, as in `ext_temperature/0`.
         let key = if key == "value" || key.starts_with(|char: char| char.is_ascii_digit()) { fragment } else { key };
@@ -269,7 +278,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             return Ok(());
         }
         if let Some(lost) = self.object_unit.as_ref().filter(|_| unit.is_none() && !self.is_suspect) {
-            lost.report_lost(&selector(fragment, series), decoder.reads_value_objects, &mut self.state.notices);
+            lost.report_lost(&selector(fragment, series), &mut self.state.notices);
         }
         self.collected.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
     }
@@ -289,7 +298,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         let decoder = self.state.decoder;
         let (fragment, series) = names(&self.fragment, &self.series);
         let is_event = decoder.rules.is_event(fragment, series);
-        if list.children().any(|element| is_event || decoder.values.read("", &element.text(), true).is_ok()) {
+        if list.children().any(|element| is_event || decoder.values.is_series_by_setting("", &element.text(), true)) {
             return false;
         }
         decoder.rules.watched.observe(fragment, series, &mut self.state.usage);
@@ -333,15 +342,14 @@ impl<'a, 'b> Collector<'a, 'b> {
         if is_momentary(key) || decoder.rules.is_event(fragment, series) || pointers.any(|own| own.last_key() == key) {
             return false;
         }
-        let has_object_unit = decoder.reads_value_objects && self.object_unit.is_some();
-        if reason != LeftOut::Blank || has_object_unit || self.unit(key, None).is_some() {
+        if reason != LeftOut::Blank || self.object_unit.is_some() || self.unit(key, None).is_some() {
             return true;
         }
         // A whole payload has no quotes that would tell a text from a number.
         if value.is_same(self.state.payload) {
             return decoder.family == Some(Family::Victron);
         }
-        value.kind() == Kind::Unquoted || decoder.values.numeric_strings
+        value.kind() == Kind::Unquoted || decoder.values.numeric_strings == Some(true)
     }
 
     /// The name of the current value, after `rename`.

@@ -7,6 +7,7 @@ pub mod commands;
 mod component;
 mod message;
 mod selectors;
+mod unit_fields;
 mod usage;
 mod value_objects;
 mod values;
@@ -26,6 +27,7 @@ use crate::values::ValueReader;
 const SETTINGS: &[&str] = &[
     "family",
     "device",
+    "deviceFromTopic",
     "trimDevice",
     "idType",
     "type",
@@ -61,7 +63,7 @@ pub struct Json {
     times: TimeReader,
     rules: SeriesRules,
     values: ValueReader,
-    /// Whether `{"value":2.5,"unit":"kPa"}` is one value with a unit.
+    /// Whether `{"value":2.5,"unit":"kPa"}` is named after its object, and not `value_`.
     reads_value_objects: bool,
     /// Whether numbers such as -127 °C are readings.
     keeps_error_codes: bool,
@@ -105,7 +107,7 @@ impl Json {
             times: TimeReader::parse(&settings)?,
             rules: SeriesRules::parse(&settings)?,
             values: ValueReader::parse(&settings, family.is_some())?,
-            reads_value_objects: settings.flag("valueObjects")?.unwrap_or(false),
+            reads_value_objects: settings.flag("valueObjects")?.unwrap_or(true),
             keeps_error_codes: settings.flag("keepErrorCodes")?.unwrap_or(false),
             commands,
         })

@@ -10,6 +10,8 @@ use readings::notices::Notices;
 use readings::number::DecimalSeparator;
 use readings::target::Placeholders;
 use readings::text::{self, excerpt, is_no_reading};
+use readings::time::DeviceClock;
+use readings::units::TasmotaUnits;
 use readings::{Object, RawMessage};
 
 use crate::collector::{Collected, Collector};
@@ -54,11 +56,15 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
     // The text in commands and logs would create devices that do not exist.
     let skips_discrete = matches!(topic_kind, TopicKind::NoReadings) && is_by_wildcard();
     let max_values = if skips_discrete { 0 } else { MAX_VALUES };
+    let may_have_unit_fields = text.contains("nit");
     let mut state = MessageState {
         decoder,
         message,
         payload: document.root(),
         is_utf8,
+        may_have_unit_fields,
+        tasmota_units: if may_have_unit_fields { TasmotaUnits::read(document.root()) } else { TasmotaUnits::default() },
+        clock: None,
         layout: layout.filter(|_| decoder.family.is_some()),
         guessed: family.zip(layout).filter(|_| decoder.family.is_none()),
         budget: Budget::default(),
@@ -121,6 +127,11 @@ pub(crate) struct MessageState<'a> {
     message: &'a RawMessage<'a>,
     pub(crate) payload: Value<'a>,
     is_utf8: bool,
+    /// Spares most payloads the search for fields such as `tempUnit`.
+    pub(crate) may_have_unit_fields: bool,
+    pub(crate) tasmota_units: TasmotaUnits,
+    /// The clock of the times in an array of objects.
+    clock: Option<DeviceClock>,
     /// The layout of the topic, if `family` is set.
     pub(crate) layout: Option<&'a Layout<'a>>,
     /// Without that setting, the family that the topic suggests. It affects only the notices.
@@ -161,6 +172,12 @@ impl<'a> MessageState<'a> {
         match root {
             Some(root) if self.is_list_of_objects(root) => {
                 first_element = root.children().next();
+                if let Some(time) = &decoder.time {
+                    // The latest reading is at one end.
+                    let ends = first_element.into_iter().chain(root.children().last());
+                    let times: Vec<_> = ends.filter_map(|element| element.find(time)).map(Value::text).collect();
+                    self.clock = decoder.times.choose_clock(&times, self.message);
+                }
                 for element in root.children() {
                     let values: Vec<_> =
                         pointers().zip(&in_payload).map(|(pointer, outer)| element.find(pointer).or(*outer)).collect();
@@ -274,7 +291,11 @@ impl<'a> MessageState<'a> {
     }
 
     fn placeholders<'b>(&self, values: &'b [Option<Value<'a>>]) -> Placeholders<'b> {
-        Placeholders { message: self.message, values, base_name: self.layout.map_or("", |layout| layout.device) }
+        let Self { message, payload, .. } = *self;
+        let first = if payload.kind() == Kind::Array { payload.children().next() } else { Some(payload) };
+        let has_names = self.decoder.root.is_some() || first.is_some_and(|first| first.kind() == Kind::Object);
+        let value_name = if has_names { "" } else { name_of_topic(message.topic) };
+        Placeholders { message, values, base_name: self.layout.map_or("", |layout| layout.device), value_name }
     }
 
     fn declare_commands(&mut self, device: &str, placeholders: Placeholders<'_>) {
@@ -295,7 +316,7 @@ impl<'a> MessageState<'a> {
     ) -> Result<(String, Option<i64>), String> {
         let device = self.decoder.target.device(placeholders, &mut self.notices);
         let device = device.map_err(|error| self.add_hint(error, placeholders.values, root))?;
-        let read_time = |text| self.decoder.times.read(text, self.message.time, &mut self.notices);
+        let read_time = |text| self.decoder.times.read(text, self.clock, self.message, &mut self.notices);
         Ok((device, written_time.map(read_time).transpose()?))
     }
 

@@ -1,18 +1,18 @@
-//! Recognizes objects such as `{"value":2.5,"unit":"kPa"}`, for the setting `valueObjects` and its notices.
+//! Recognizes objects such as `{"value":2.5,"unit":"kPa"}`.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
 use readings::document::{Kind, Value};
 use readings::notices::Notices;
-use readings::text::{excerpt, is_no_reading, is_one_of};
+use readings::text::{is_no_reading, is_one_of};
 
 use crate::selectors::MAX_UNIT_BYTES;
 
 const VALUE_KEYS: &[&str] = &["value"];
 const UNIT_KEYS: &[&str] = &["unit", "units"];
 
-/// The unit that an object gives to the numbers in its field `value`.
+/// The unit that an object gives to the numbers in one of its fields.
 #[derive(Debug, Clone)]
 pub(crate) enum ObjectUnit<'a> {
     Valid(Cow<'a, str>),
@@ -43,19 +43,10 @@ impl<'a> ObjectUnit<'a> {
         }
     }
 
-    /// Reports that the series `name` is stored without this unit. `is_enabled` is the setting `valueObjects`.
-    pub(crate) fn report_lost(&self, name: &str, is_enabled: bool, notices: &mut Notices<'_>) {
+    /// Reports that the series `name` is stored without this unit, if it is invalid.
+    pub(crate) fn report_lost(&self, name: &str, notices: &mut Notices<'_>) {
         match self {
-            // One notice is enough for all values, because one setting corrects them.
-            Self::Valid(text) => notices.report("valueObjects", &|| {
-                format!(
-                    "`{name}` is stored without its unit {}; set `valueObjects` to true to keep such units and name \
-                     each value after its object, or give it a unit in `units`",
-                    excerpt(text.trim_ascii())
-                )
-            }),
-            // The setting would not help.
-            _ if !is_enabled => {}
+            Self::Valid(_) => {}
             Self::NotText => notices.lost_unit(name, "is not printable text"),
             Self::TooLong => notices.lost_unit(name, &format!("has more than {MAX_UNIT_BYTES} bytes")),
         }

@@ -7,6 +7,7 @@ use readings::no_value::is_unavailable;
 use readings::number::{self, DecimalSeparator, Number, NumberError};
 use readings::settings::Settings;
 use readings::text::{boolean, excerpt, is_no_reading, is_one_of, push_number};
+use readings::units;
 
 /// Each text in a payload is compared with all states.
 const MAX_STATES: usize = 64;
@@ -58,6 +59,13 @@ const DESCRIPTIONS: &[&str] = &[
     "mic",
     "units",
 ];
+/// Digits in quotes are often a code if the field's name ends in one of these words.
+const CODES: &[&str] = &[
+    "code", "pin", "key", "token", "card", "badge", "tag", "rfid", "barcode", "imei", "imsi", "iccid", "phone", "zip",
+    "number", "no", "color", "colour", "revision", "build", "sw", "hw", "software", "hardware",
+];
+/// A longer run of digits in quotes is more likely an id or a time than a reading.
+const MAX_QUOTED_DIGITS: usize = 12;
 
 /// Why a value does not become a series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,8 +98,8 @@ impl LeftOut {
     pub(crate) fn explain(self, text: &str) -> String {
         let explanation = match self {
             Self::OnOff => "is an on/off value; set `booleans` to true to read it as 1 or 0",
-            Self::Quoted => "is a number in quotes; set `numericStrings` to true to read it",
-            Self::WithUnit => "is a number with a unit; set `numbersWithUnits` to true to read it",
+            Self::Quoted => "is in quotes and may be an id; set `numericStrings` to true to read it as a number",
+            Self::WithUnit => "may be a number with a unit; set `numbersWithUnits` to true to read it",
             Self::Ambiguous => "has a comma for decimals or for thousands; set `decimalSeparator` to `,` or `.`",
             Self::NotFinite => "is not a finite number; check the sensor",
             Self::NotAReading | Self::Unavailable | Self::Blank | Self::Text => {
@@ -115,8 +123,9 @@ impl LeftOut {
 #[derive(Debug)]
 pub(crate) struct ValueReader {
     booleans: bool,
-    pub(crate) numeric_strings: bool,
-    numbers_with_units: bool,
+    /// Without these two settings, only the texts that have no other likely meaning are read.
+    pub(crate) numeric_strings: Option<bool>,
+    numbers_with_units: Option<bool>,
     pub(crate) separator: DecimalSeparator,
     /// Each text with its number as JSON.
     states: Vec<(String, String)>,
@@ -133,8 +142,8 @@ impl ValueReader {
         }
         Ok(Self {
             booleans,
-            numeric_strings: settings.flag("numericStrings")?.unwrap_or(false),
-            numbers_with_units: settings.flag("numbersWithUnits")?.unwrap_or(false),
+            numeric_strings: settings.flag("numericStrings")?,
+            numbers_with_units: settings.flag("numbersWithUnits")?,
             separator: settings.text("decimalSeparator", DecimalSeparator::parse)?.unwrap_or_default(),
             states,
         })
@@ -143,14 +152,24 @@ impl ValueReader {
     /// Whether a string in the field `key` gives neither a series nor a notice. Most payloads have an id or a unit, and
     /// this spares them the other checks.
     pub(crate) fn ignores_string(&self, key: &str) -> bool {
-        !self.booleans && !self.numeric_strings && self.states.is_empty() && is_identifier(key)
+        !self.booleans && self.numeric_strings != Some(true) && self.states.is_empty() && is_identifier(key)
+    }
+
+    /// Whether a text becomes a series even where digits in quotes are known to be a state, as for a command's `"1"`.
+    pub(crate) fn is_series_by_setting(&self, key: &str, text: &str, is_quoted: bool) -> bool {
+        let is_by_default = is_quoted && self.numeric_strings.is_none() && self.state(text.trim_ascii()).is_none();
+        self.read(key, text, is_quoted).is_ok() && (!is_by_default || boolean(text.trim_ascii()).is_some())
+    }
+
+    fn state(&self, text: &str) -> Option<&str> {
+        self.states.iter().find(|(state, _)| state.eq_ignore_ascii_case(text)).map(|(_, number)| number.as_str())
     }
 
     /// Reads the value of the field `key`.
     pub(crate) fn read<'a>(&'a self, key: &str, text: &'a str, is_quoted: bool) -> Result<Number<'a>, LeftOut> {
         let text = text.trim_ascii();
         let plain = |json| Ok(Number { json: Cow::Borrowed(json), unit: None });
-        if let Some((_, number)) = self.states.iter().find(|(state, _)| state.eq_ignore_ascii_case(text)) {
+        if let Some(number) = self.state(text) {
             return plain(number);
         }
         if let Some(is_on) = boolean(text) {
@@ -163,17 +182,22 @@ impl ValueReader {
         if looks_like_time(text) {
             return Err(LeftOut::NotAReading);
         }
-        let may_be_plain = self.numeric_strings || !is_quoted;
         let is_identifier = is_identifier(key);
-        if is_identifier && !may_be_plain {
+        if is_identifier && is_quoted && self.numeric_strings != Some(true) {
             return Err(LeftOut::NotAReading);
         }
+        let may_be_plain = || !is_quoted || self.numeric_strings.unwrap_or_else(|| !may_be_code(key, text));
+        let may_have_unit = |unit| self.numbers_with_units.unwrap_or_else(|| is_clear_unit(key, text, unit));
         match number::parse(text, self.separator) {
-            Ok(number) if number.unit.is_none() && may_be_plain => Ok(number),
-            Ok(number) if number.unit.is_none() => Err(LeftOut::Quoted),
-            Ok(number) if self.numbers_with_units && !is_identifier => Ok(number),
-            Ok(_) => Err(LeftOut::WithUnit),
-            Err(NumberError::Ambiguous) if may_be_plain || self.numbers_with_units => Err(LeftOut::Ambiguous),
+            Ok(number) => match number.unit {
+                None if may_be_plain() => Ok(number),
+                None => Err(LeftOut::Quoted),
+                Some(unit) if !is_identifier && may_have_unit(unit) => Ok(number),
+                Some(_) => Err(LeftOut::WithUnit),
+            },
+            Err(NumberError::Ambiguous) if may_be_plain() || self.numbers_with_units == Some(true) => {
+                Err(LeftOut::Ambiguous)
+            }
             Err(NumberError::Ambiguous) => Err(LeftOut::Quoted),
             Err(NumberError::NotFinite) => Err(LeftOut::NotFinite),
             Err(NumberError::NotANumber) => Err(LeftOut::Text),
@@ -197,6 +221,28 @@ fn parse_states(states: BTreeMap<String, f64>) -> Result<Vec<(String, String)>, 
 fn looks_like_time(text: &str) -> bool {
     let mut marks = text.bytes().take(16).filter(|byte| matches!(byte, b':' | b'-' | b'/'));
     text.starts_with(|char: char| char.is_ascii_digit()) && marks.nth(1).is_some()
+}
+
+/// Whether a number in quotes may be an id such as `007`, or a hexadecimal one such as `12E3`.
+fn may_be_code(key: &str, text: &str) -> bool {
+    let is_padded = matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
+    let is_long_or_hexadecimal = text.len() > MAX_QUOTED_DIGITS || text.contains(['e', 'E']);
+    let has_only_digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (has_only_digits && (is_padded || is_long_or_hexadecimal))
+        || describes_device(key)
+        || is_one_of(last_word(key), CODES)
+}
+
+/// Whether the end of a text is surely a unit. A letter right after a whole number need not be, as in `4K`.
+fn is_clear_unit(key: &str, text: &str, unit: &str) -> bool {
+    let is_word = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    units::is_common(unit) && !(is_word && unit.len() == 1) && !is_one_of(last_word(key), CODES)
+}
+
+/// Whether the name of a field says that it has an id, a time or a description, and not a reading.
+pub(crate) fn describes_device(key: &str) -> bool {
+    let word = last_word(key);
+    is_one_of(word, IDENTIFIERS) || is_one_of(word, DESCRIPTIONS) || word == "ts"
 }
 
 fn is_identifier(key: &str) -> bool {

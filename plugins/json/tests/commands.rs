@@ -12,7 +12,7 @@ const PRESS: Request<'_> = Request { id: 7, device: "fan", name: "x", value: Non
 /// Configures the command `x`, by default with the topic `{device}/set`.
 fn parse(mut command: Value) -> Result<Json, String> {
     command.as_object_mut().unwrap().entry("topic").or_insert(json!("{device}/set"));
-    Json::parse(&json!({"commands": {"x": command}}).to_string())
+    Json::parse(&json!({"device": "{1}", "commands": {"x": command}}).to_string())
 }
 
 /// Also returns the on/off and text values.
@@ -137,7 +137,7 @@ fn reports_are_read_as_the_command_sets_them() {
         (json!({"text": true}), "07:00:00", json!("07:00:00")),
     ] {
         let (decoded, values) = decode(&parse(command).unwrap(), "fan/x", payload);
-        assert_eq!(values["client/x"], expected, "{payload}");
+        assert_eq!(values["fan/x"], expected, "{payload}");
         assert_eq!(decoded.objects.len(), usize::from(expected.is_null()), "{payload}");
     }
 }
@@ -150,7 +150,7 @@ fn replies_end_commands_and_are_not_readings() {
         (r#"{"id":7,"error":{"code":-109,"message":"too hot"}}"#, Some("the device replied: too hot".to_owned())),
     ] {
         let decoded = decode(&decoder, "fan/rpc", payload).0;
-        assert_eq!(decoded.feedback, [Feedback::Reply { device: "client".to_owned(), id: 7, failure }]);
+        assert_eq!(decoded.feedback, [Feedback::Reply { device: "fan".to_owned(), id: 7, failure }]);
         assert_eq!(decoded.objects, []);
     }
     assert_eq!(decode(&decoder, "fan/state", r#"{"id":7,"error":0,"t":1}"#).0.objects.len(), 1);

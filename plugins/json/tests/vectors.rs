@@ -74,6 +74,11 @@ fn objects_with_a_value_and_a_unit_are_read_or_reported() {
 }
 
 #[test]
+fn defaults_read_what_is_unambiguous() {
+    vectors::decoder("defaults", Json::parse, objects);
+}
+
+#[test]
 fn families_read_the_usual_topics_of_their_devices() {
     vectors::decoder("families", Json::parse, objects);
 }

@@ -8,7 +8,7 @@ use crate::time;
 mod wit {
     wit_bindgen::generate!({
         path: "../../wit",
-        inline: "package tidegate:readings; world readings { import tidegate:plugin/measurements@1.5.0; }",
+        inline: "package tidegate:readings; world readings { import tidegate:plugin/measurements@1.6.0; }",
         generate_all,
     });
 }

@@ -17,6 +17,7 @@ pub mod settings;
 pub mod target;
 pub mod text;
 pub mod time;
+pub mod units;
 
 /// A message that a decoder receives.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +61,9 @@ macro_rules! export_decoder {
         }
 
         #[derive(Debug)]
-        struct Gateway;
+        struct Gateway {
+            state: std::cell::RefCell<Vec<u8>>,
+        }
 
         impl $crate::notices::Host for Gateway {
             fn report(&self, subject: &str, text: &str) {
@@ -73,6 +76,14 @@ macro_rules! export_decoder {
 
             fn user(&self) -> Option<String> {
                 tidegate::plugin::sender::user()
+            }
+
+            fn site_offset(&self, time: i64) -> i32 {
+                tidegate::plugin::time_zones::site_offset(time)
+            }
+
+            fn state(&self) -> &std::cell::RefCell<Vec<u8>> {
+                &self.state
             }
 
             fn report_hub(&self, name: &str, is_online: Option<bool>) {
@@ -123,9 +134,10 @@ macro_rules! export_decoder {
                 Ok(Interest { source_key })
             }
 
-            fn decode(message: RawMessage, _state: Vec<u8>) -> Result<Decoded, String> {
+            fn decode(message: RawMessage, state: Vec<u8>) -> Result<Decoded, String> {
+                let host = &Gateway { state: state.into() };
                 let RawMessage { topic, wildcards, client_id, payload, time, .. } = &message;
-                let message = $crate::RawMessage { topic, wildcards, client_id, payload, time: *time, host: &Gateway };
+                let message = $crate::RawMessage { topic, wildcards, client_id, payload, time: *time, host };
                 DECODER.with_borrow(|decoder| {
                     let decoder = decoder.as_ref().expect("invariant: the host configures before it decodes");
                     let convert = |$crate::Object { api, device, body }| DecodedObject {
@@ -135,7 +147,7 @@ macro_rules! export_decoder {
                         body: body.submit(),
                     };
                     let objects = $decode(decoder, &message)?.into_iter().map(convert).collect();
-                    Ok(Decoded { objects, state: Vec::new() })
+                    Ok(Decoded { objects, state: host.state.take() })
                 })
             }
         }

@@ -1,5 +1,6 @@
 //! Notices, which tell the user about things that are not faults, and the other services of the gateway.
 
+use std::cell::RefCell;
 use std::fmt::Debug;
 
 use crate::discrete::NamedValues;
@@ -7,7 +8,7 @@ use crate::discrete::NamedValues;
 /// The gateway keeps 16 notices of a message. The rest is reserved for those about its time and its device.
 const MAX_VALUE_NOTICES: usize = 10;
 
-/// The gateway's interfaces `notices`, `sender`, `values` and `quality`. Each call leaves the sandbox, so use few.
+/// What the gateway offers to a decoder. Most calls leave the sandbox, so use few.
 pub trait Host: Debug {
     /// Reports a notice about the current message.
     fn report(&self, subject: &str, text: &str);
@@ -19,6 +20,10 @@ pub trait Host: Debug {
     fn report_values(&self, device: &str, id_type: Option<&str>, time: Option<i64>, values: NamedValues);
     /// Names the hub that the current message comes from. Only the hub's own status says whether it is online.
     fn report_hub(&self, name: &str, is_online: Option<bool>);
+    /// Returns the seconds that the site's zone is ahead of UTC at `time`.
+    fn site_offset(&self, time: i64) -> i32;
+    /// Returns the state of the message's source, which the gateway stores with the results.
+    fn state(&self) -> &RefCell<Vec<u8>>;
 }
 
 /// A setting that should match some message.

@@ -1,4 +1,4 @@
-//! The settings `device`, `trimDevice`, `idType` and `type`, and their templates.
+//! The settings `device`, `deviceFromTopic`, `trimDevice`, `idType` and `type`, and their templates.
 
 use std::borrow::Cow;
 
@@ -6,12 +6,15 @@ use crate::RawMessage;
 use crate::document::{Kind, Pointer, Value};
 use crate::notices::Notices;
 use crate::settings::Settings;
-use crate::text::excerpt;
+use crate::text::{excerpt, is_one_of};
 
 /// The API's limit is the same number of characters.
 const MAX_BYTES: usize = 256;
 /// Each pointer costs a search of the payload.
 const MAX_POINTERS: usize = 4;
+/// As the last level of a topic, these words name a kind of message, and not a device.
+const MESSAGE_KINDS: &[&str] =
+    &["state", "status", "data", "telemetry", "sensor", "up", "json", "senml", "result", "reply", "response", "rpc"];
 const NO_USER: &str = "the message has no user for {user}; only clients that log in to the gateway's broker have one";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -36,13 +39,17 @@ pub struct Placeholders<'a> {
     pub values: &'a [Option<Value<'a>>],
     /// The device that the protocol names, such as SenML's base name. Empty if there is none.
     pub base_name: &'a str,
+    /// The level of the topic that names the payload's value. Empty if the payload has its own names.
+    pub value_name: &'a str,
 }
 
 /// Names the device and the type of decoded measurements.
 #[derive(Debug)]
 pub struct Target {
-    /// By default, the base name or else the client id.
+    /// By default, the base name, or else what the wildcards matched, or else the client id.
     device: Option<Vec<Part>>,
+    /// Whether that default uses the wildcards.
+    uses_wildcards: bool,
     kind: Vec<Part>,
     has_base_name: bool,
     trims_device: bool,
@@ -64,7 +71,8 @@ impl Target {
         let kind = kind.unwrap_or_else(|| vec![Part::Literal("telemetry".to_owned())]);
         let id_type = settings.text("idType", |text| check_length(text).map(|()| text.to_owned()))?;
         let trims_device = settings.flag("trimDevice")?.unwrap_or(false);
-        Ok(Self { device, kind, has_base_name, trims_device, id_type, pointers })
+        let uses_wildcards = settings.flag("deviceFromTopic")?.unwrap_or(true);
+        Ok(Self { device, uses_wildcards, kind, has_base_name, trims_device, id_type, pointers })
     }
 
     /// Whether the device's id depends on the base name.
@@ -99,8 +107,10 @@ impl Target {
     /// # Errors
     /// If a placeholder has no value, or the id is empty or too long.
     pub fn device(&self, placeholders: Placeholders<'_>, notices: &mut Notices<'_>) -> Result<String, String> {
-        let default = [if placeholders.base_name.is_empty() { Part::ClientId } else { Part::BaseName }];
-        let parts = self.device.as_deref().unwrap_or(&default);
+        let parts = match &self.device {
+            Some(parts) => parts.as_slice(),
+            None => &[self.default_device(placeholders, notices)],
+        };
         let device = self.render(parts, placeholders, self.trims_device).map_err(|error| format!("device: {error}"))?;
         if device.trim().len() < device.len() {
             notices.report("device:spaces", &|| {
@@ -111,6 +121,33 @@ impl Target {
             });
         }
         Ok(device)
+    }
+
+    fn default_device(&self, placeholders: Placeholders<'_>, notices: &mut Notices<'_>) -> Part {
+        let Placeholders { message, base_name, value_name, .. } = placeholders;
+        if !base_name.is_empty() {
+            return Part::BaseName;
+        }
+        let matched = message.wildcards.iter().flat_map(|levels| levels.split('/'));
+        let mut levels: Vec<_> = matched.filter(|level| !level.is_empty()).collect();
+        if levels.is_empty() || !self.uses_wildcards {
+            return Part::ClientId;
+        }
+        if matches!(levels[..], [_, .., last] if is_one_of(last, MESSAGE_KINDS) && last != value_name) {
+            levels.pop();
+        }
+        match levels[..] {
+            [_, .., last] if last == value_name => levels.truncate(levels.len() - 1),
+            [only] if only == value_name && only != message.client_id => notices.report("device:wildcard", &|| {
+                format!(
+                    "the topic's level {} names both the device and its value; set `device` to `{{1}}` if each topic \
+                     is a device, or else to the name of their common device",
+                    excerpt(only)
+                )
+            }),
+            _ => {}
+        }
+        Part::Literal(levels.join("/"))
     }
 
     /// Returns the type of the measurement.
@@ -137,7 +174,7 @@ impl Target {
     }
 
     fn value_of<'a>(&self, part: &'a Part, placeholders: Placeholders<'a>) -> Result<Cow<'a, str>, String> {
-        let Placeholders { message, values, base_name } = placeholders;
+        let Placeholders { message, values, base_name, .. } = placeholders;
         match part {
             Part::Literal(literal) => Ok(literal.into()),
             Part::Topic => Ok(message.topic.into()),

@@ -29,7 +29,7 @@ const FIRST_ABSOLUTE_TIME: f64 = (1 << 28) as f64;
 /// No time in seconds is this large, so a larger one is in a smaller unit.
 const MAX_SECONDS: f64 = 1e11;
 const SETTINGS: &[&str] =
-    &["device", "trimDevice", "idType", "type", "trustTime", "decimalSeparator", "keepErrorCodes"];
+    &["device", "deviceFromTopic", "trimDevice", "idType", "type", "trustTime", "decimalSeparator", "keepErrorCodes"];
 
 /// The configured decoder.
 #[derive(Debug)]
@@ -146,7 +146,8 @@ impl<'a> Pack<'a> {
             }
         }
         let (time, written_time) = self.time(&record);
-        let placeholders = Placeholders { message: self.message, values: self.values, base_name: self.base.device() };
+        let placeholders =
+            Placeholders { message: self.message, values: self.values, base_name: self.base.device(), value_name: "" };
         let device = self.decoder.target.device(placeholders, &mut self.notices)?;
         let unit = record.unit.as_deref().or(self.base.unit.as_deref());
         let name = self.name(&record, unit);
@@ -187,7 +188,8 @@ impl<'a> Pack<'a> {
     /// A record without a device or a value is not a fault, so that the other records are stored.
     fn report_unavailable(&mut self, record: &Record<'_>) {
         let (time, _) = self.time(record);
-        let placeholders = Placeholders { message: self.message, values: self.values, base_name: self.base.device() };
+        let placeholders =
+            Placeholders { message: self.message, values: self.values, base_name: self.base.device(), value_name: "" };
         let Ok(device) = self.decoder.target.device(placeholders, &mut self.notices) else { return };
         let name = self.name(record, record.unit.as_deref().or(self.base.unit.as_deref()));
         let (fragment, mut series) = split_name(&name);

@@ -15,7 +15,9 @@ struct Component;
 
 impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
-        CONVERSION.set(UnitConversion::parse(&settings)?).map_err(|_| "configured twice".to_owned())?;
+        CONVERSION
+            .set(UnitConversion::parse(&settings, tidegate::plugin::units::convert)?)
+            .map_err(|_| "configured twice".to_owned())?;
         Ok(Interest { meta: MetaFields::empty(), body: BodyForm::Text, state: State::None })
     }
 

@@ -11,8 +11,12 @@ pub(crate) fn by_pointer<'a>(text: &'a str, pointer: &str) -> Option<&'a RawValu
     let mut value: &RawValue = serde_json::from_str(text).ok()?;
     for name in pointer.split('/').skip(1) {
         let name = name.replace("~1", "/").replace("~0", "~");
-        let fields: HashMap<String, &RawValue> = HashMap::deserialize(value).ok()?;
-        value = fields.get(&name)?;
+        value = fields(value)?.get(&name)?;
     }
     Some(value)
+}
+
+/// Returns the fields of an object.
+pub(crate) fn fields(object: &RawValue) -> Option<HashMap<String, &RawValue>> {
+    HashMap::deserialize(object).ok()
 }

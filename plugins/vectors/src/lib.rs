@@ -60,6 +60,26 @@ struct TransformMessage {
 /// The time at which the messages of a decoder's test cases arrive: 2026-10-25T01:10:00Z.
 pub const ARRIVAL: i64 = 1_792_890_600_000;
 
+/// The offset of Berlin in 2026, whose summer time lasts from March 29 to October 25, each at 01:00 UTC.
+#[must_use]
+pub fn berlin_offset(time: i64) -> i32 {
+    if (1_774_746_000_000..1_792_890_000_000).contains(&time) { 7200 } else { 3600 }
+}
+
+/// Stands in for the gateway's conversion of units, with the units that the test cases use.
+#[must_use]
+pub fn convert_unit(number: f64, unit: &str, target: &str) -> Option<f64> {
+    match (unit, target) {
+        _ if unit.is_empty() || target.is_empty() => None,
+        _ if unit == target => Some(number),
+        ("°C" | "C", "°F") => Some(number * 1.8 + 32.0),
+        ("°F", "°C") => Some((number - 32.0) / 1.8),
+        ("W", "kW") => Some(number / 1000.0),
+        ("kW", "W") | ("MW", "kW") => Some(number * 1000.0),
+        _ => None,
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DecoderMessage {
@@ -88,6 +108,10 @@ pub struct RecordingHost {
     pub confirmed: RefCell<Vec<String>>,
     /// The on/off and text values, by `DEVICE/NAME`.
     pub values: RefCell<BTreeMap<String, Value>>,
+    /// Returns the offset of the site's zone at a time. Without it, the site is in UTC.
+    pub site_zone: Option<fn(i64) -> i32>,
+    /// The state of the message's source.
+    pub state: RefCell<Vec<u8>>,
 }
 
 impl Host for RecordingHost {
@@ -101,6 +125,14 @@ impl Host for RecordingHost {
 
     fn user(&self) -> Option<String> {
         self.user.clone()
+    }
+
+    fn site_offset(&self, time: i64) -> i32 {
+        self.site_zone.map_or(0, |offset_at| offset_at(time))
+    }
+
+    fn state(&self) -> &RefCell<Vec<u8>> {
+        &self.state
     }
 
     /// The gateway's own tests cover hubs, because it is the gateway that follows them.

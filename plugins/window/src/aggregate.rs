@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use readings::text::{push_number, push_string};
 use readings::time;
 
+use crate::Host;
+
 /// The fragment that describes the window.
 pub(crate) const WINDOW_FRAGMENT: &str = "tidegate_Window";
 /// 2^64. Dividing by a power of two is exact.
@@ -91,9 +93,21 @@ impl<'a> OpenWindow<'a> {
         self.series.binary_search_by(|series| (&series.fragment, &series.name).cmp(&(&reading.fragment, &reading.name)))
     }
 
-    /// Whether a reading has another unit than its series has had so far.
-    pub(crate) fn unit_changes(&self, readings: &[Series<'_>]) -> bool {
-        readings.iter().any(|reading| self.search(reading).is_ok_and(|index| self.series[index].unit != reading.unit))
+    /// Converts the readings to the units that their series have had so far. Returns false, and changes nothing, if
+    /// that is impossible for one of them.
+    pub(crate) fn convert(&self, readings: &mut [Series<'a>], host: Host) -> bool {
+        let mut converted = Vec::new();
+        for (index, reading) in readings.iter().enumerate() {
+            let unit = self.search(reading).ok().map(|position| &self.series[position].unit);
+            let Some(unit) = unit.filter(|unit| **unit != reading.unit) else { continue };
+            let Some(value) = (host.convert)(reading.sum, &reading.unit, unit) else { return false };
+            converted
+                .push((index, Series::reading(reading.fragment.clone(), reading.name.clone(), unit.clone(), value)));
+        }
+        for (index, reading) in converted {
+            readings[index] = reading;
+        }
+        true
     }
 
     pub(crate) fn add(&mut self, readings: Vec<Series<'a>>) {
@@ -106,7 +120,7 @@ impl<'a> OpenWindow<'a> {
     }
 
     pub(crate) fn render(&self, source: &str, is_early: bool) -> Aggregate {
-        let time = time::format(self.start);
+        let time = time::format(self.start.max(time::RANGE.start));
         let mut body = "{\"source\":{\"id\":".to_owned();
         push_string(source, &mut body);
         body.push_str("},\"type\":");

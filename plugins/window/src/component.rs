@@ -4,8 +4,9 @@
 use std::cell::Cell;
 
 use exports::tidegate::plugin::processing::{Context, Guest, Message, Processed};
+use tidegate::plugin::{time_zones, units};
 
-use crate::{Outcome, Window};
+use crate::{Host, Outcome, Window};
 
 wit_bindgen::generate!({ path: "../../wit", world: "processor" });
 
@@ -17,7 +18,8 @@ struct Component;
 
 impl Guest for Component {
     fn configure(settings: String) -> Result<(), String> {
-        PROCESSOR.set(Some(Window::parse(&settings)?));
+        let host = Host { site_offset: time_zones::site_offset, convert: units::convert };
+        PROCESSOR.set(Some(Window::parse(&settings, host)?));
         Ok(())
     }
 

@@ -1,13 +1,14 @@
 //! A processor that aggregates measurements over tumbling windows. `docs/reference/processors.md` describes the rules.
 
 mod aggregate;
+mod bounds;
 #[cfg(target_arch = "wasm32")]
 mod component;
 mod history;
 mod state;
 
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use readings::document::{Document, Kind, Value};
 use readings::settings::Settings;
@@ -35,6 +36,15 @@ const HOUR_MS: i64 = 3_600_000;
 /// A device that loses its connection in the middle of a window sends the rest when it is back. Unless that counts as
 /// late, its aggregate replaces the first one at the destination.
 const MIN_RETENTION_MS: i64 = 30 * 24 * HOUR_MS;
+
+/// The gateway's functions that the processor calls.
+#[derive(Debug, Clone, Copy)]
+pub struct Host {
+    /// Returns the seconds that the site's zone is ahead of UTC at a time.
+    pub site_offset: fn(i64) -> i32,
+    /// Converts a number from the first unit to the second, if that is possible.
+    pub convert: fn(f64, &str, &str) -> Option<f64>,
+}
 
 /// A message that the processor receives.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +89,7 @@ pub struct Window {
     length_ms: i64,
     grace_ms: i64,
     late: LatePolicy,
+    host: Host,
 }
 
 impl Window {
@@ -86,7 +97,7 @@ impl Window {
     ///
     /// # Errors
     /// Names the invalid field.
-    pub fn parse(settings: &str) -> Result<Self, String> {
+    pub fn parse(settings: &str, host: Host) -> Result<Self, String> {
         let settings = Settings::parse(settings, &["seconds", "graceSeconds", "late"])?;
         let seconds = |name, range: RangeInclusive<i64>| {
             let error = format!("must be a whole number from {} to {}", range.start(), range.end());
@@ -103,6 +114,7 @@ impl Window {
             length_ms: seconds("seconds", 1..=604_800)?.unwrap_or(60) * 1000,
             grace_ms: seconds("graceSeconds", 0..=86_400)?.unwrap_or(10) * 1000,
             late: late.unwrap_or(LatePolicy::Separate),
+            host,
         })
     }
 
@@ -183,22 +195,22 @@ impl<'a> Call<'a> {
 
     /// Sets the deadlines again that were set by another clock, so that a jump of the clock splits no window.
     fn follow_clock_jump(&mut self, message_time: Option<i64>) {
-        let Window { length_ms, grace_ms, .. } = self.settings;
-        let remaining_ms = length_ms - message_time.map_or(0, |time| time.rem_euclid(length_ms));
+        let Window { length_ms, grace_ms, host, .. } = self.settings;
         for window in &mut self.state.windows {
             let max_delay = window.end - window.start + grace_ms;
             if !(-MIN_CLOCK_JUMP_MS..=2 * max_delay).contains(&(window.deadline - self.now)) {
+                let until_end = |time| bounds::containing(time, length_ms, host).end - time;
+                let remaining_ms = message_time.filter(|time| time::RANGE.contains(time)).map_or(length_ms, until_end);
                 window.deadline = self.now + remaining_ms + grace_ms;
                 window.last_deadline = self.now + MAX_OPEN_PERIODS * (length_ms + grace_ms);
             }
         }
     }
 
-    fn add(&mut self, kind: &'a str, time: i64, readings: Vec<Series<'a>>) {
-        let Window { length_ms, grace_ms, late } = self.settings;
+    fn add(&mut self, kind: &'a str, time: i64, mut readings: Vec<Series<'a>>) {
+        let Window { length_ms, grace_ms, late, host } = self.settings;
         self.close(|window| window.kind == kind && window.end <= time);
-        let start = time - time % length_ms;
-        let end = start + length_ms;
+        let Range { start, end } = bounds::containing(time, length_ms, host);
         let was_emitted = self.renew_history(kind).contains(time);
         let windows = &mut self.state.windows;
         let mut open = windows.iter().position(|window| (window.kind, window.start, window.end) == (kind, start, end));
@@ -208,7 +220,7 @@ impl<'a> Call<'a> {
             self.outcome.passes = late == LatePolicy::Pass;
             return;
         }
-        if let Some(index) = open.take_if(|index| windows[*index].unit_changes(&readings)) {
+        if let Some(index) = open.take_if(|index| !windows[*index].convert(&mut readings, host)) {
             self.close_early(index);
         }
         let windows = &mut self.state.windows;

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use readings::time;
 use serde_json::{Value, json};
-use window::{Message, Outcome, Window};
+use window::{Host, Message, Outcome, Window};
 
 /// 2026-01-01T00:00:00Z.
 const START: i64 = 1_767_225_600_000;
 const YEAR: i64 = 365 * 86_400_000;
+const HOUR: i64 = 3_600_000;
+const HOST: Host = Host { site_offset: vectors::berlin_offset, convert: vectors::convert_unit };
 
 struct Source {
     window: Window,
@@ -23,7 +25,13 @@ impl Source {
     fn new(settings: &str) -> Self {
         // The gateway's clock disagrees with the device's.
         let now = START + YEAR + 1234;
-        Self { window: Window::parse(settings).unwrap(), now, state: Vec::new(), wake_after: None, emitted: Vec::new() }
+        Self {
+            window: Window::parse(settings, HOST).unwrap(),
+            now,
+            state: Vec::new(),
+            wake_after: None,
+            emitted: Vec::new(),
+        }
     }
 
     /// Returns whether the message was late, and whether it passed.
@@ -204,7 +212,7 @@ fn mean_does_not_overflow_or_leave_the_range() {
 }
 
 #[test]
-fn limits_and_new_units_close_windows_early() {
+fn limits_and_inconvertible_units_close_windows_early() {
     let early = |messages: Vec<(String, Value)>| {
         let mut source = Source::new(r#"{"late":"drop"}"#);
         messages.iter().for_each(|(kind, body)| assert_eq!(source.measure(kind, 0, body), (false, false)));
@@ -217,9 +225,45 @@ fn limits_and_new_units_close_windows_early() {
     assert_eq!(early(types(2, many_series(1000, "s"))), ["0"]);
     assert_eq!(early(vec![("t".into(), many_series(1000, &"s".repeat(100))); 2]), ["t", "t"]);
     assert_eq!(
-        early(["A", "mA"].map(|unit| ("t".into(), json!({"f": {"s": {"value": 1, "unit": unit}}}))).into()),
+        early(["A", "V"].map(|unit| ("t".into(), json!({"f": {"s": {"value": 1, "unit": unit}}}))).into()),
         ["t"]
     );
+}
+
+#[test]
+fn readings_are_converted_to_the_first_unit_of_their_window() {
+    let mut source = Source::new("{}");
+    for (value, unit) in [(2, "kW"), (4000, "W"), (9, "kW")] {
+        source.measure("t", 0, &json!({"f": {"s": {"value": value, "unit": unit}}}));
+    }
+    source.wake();
+    let series: Vec<_> = source.emitted.iter().map(|aggregate| &aggregate["f"]["s"]).collect();
+    assert_eq!(series, [&json!({"value": 5, "min": 2, "max": 9, "count": 3, "unit": "kW"})]);
+}
+
+#[test]
+fn windows_of_whole_hours_follow_the_sites_clocks() {
+    for (hours, inside, start, length_hours) in [
+        (24, "2026-01-10T23:30:00Z", "2026-01-10T23:00:00.000Z", 24),
+        (24, "2026-03-29T21:59:59Z", "2026-03-28T23:00:00.000Z", 23),
+        (24, "2026-07-01T21:59:59Z", "2026-06-30T22:00:00.000Z", 24),
+        (24, "2026-10-24T22:00:00Z", "2026-10-24T22:00:00.000Z", 25),
+        (8, "2026-10-25T06:59:00Z", "2026-10-24T22:00:00.000Z", 9),
+        (2, "2026-03-29T01:30:00Z", "2026-03-29T01:00:00.000Z", 1),
+        (2, "2026-10-25T01:30:00Z", "2026-10-25T00:00:00.000Z", 3),
+        (1, "2026-10-25T01:30:00Z", "2026-10-25T01:00:00.000Z", 1),
+    ] {
+        let mut source = Source::new(&json!({"seconds": hours * 3600}).to_string());
+        let first = time::parse(start).unwrap() - START;
+        let end = first + length_hours * HOUR;
+        for offset in [first, time::parse(inside).unwrap() - START, end - 1, end] {
+            source.send(offset, 1.0);
+        }
+        let aggregate = &source.emitted[0];
+        assert_eq!(aggregate["time"], start, "{inside}");
+        assert_eq!(aggregate["tidegate_Window"]["seconds"], length_hours * 3600, "{inside}");
+        assert_eq!(source.take(), [(3, false)], "{inside}");
+    }
 }
 
 #[test]
@@ -230,7 +274,7 @@ fn bad_settings_and_states_are_errors() {
         (r#"{"late":"keep"}"#, "late: must be `separate`, `drop` or `pass`"),
         (r#"{"second":1}"#, "second: unknown setting; the settings are seconds, graceSeconds, late"),
     ] {
-        assert_eq!(Window::parse(settings).unwrap_err(), error);
+        assert_eq!(Window::parse(settings, HOST).unwrap_err(), error);
     }
     let mut source = Source::new("{}");
     source.send(0, 1.0);
@@ -261,7 +305,9 @@ fn every_reading_is_in_exactly_one_aggregate() {
             match random.below(40) {
                 0..4 if source.wake_after.is_some() && types < 300 => source.wake(),
                 4 if types < 300 => source.now += random.below(2_000_000) - 1_000_000,
-                5 => source.window = Window::parse(&format!(r#"{{"seconds":{}}}"#, 1 + random.below(30))).unwrap(),
+                5 => {
+                    source.window = Window::parse(&format!(r#"{{"seconds":{}}}"#, 1 + random.below(30)), HOST).unwrap();
+                }
                 _ => source.now += random.below(200),
             }
             clock += random.below(2000);

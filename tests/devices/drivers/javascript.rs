@@ -88,6 +88,8 @@ async fn mistakes_are_explained_and_become_neither_values_nor_bytes() {
     let device = wait_for_device(&gateway, "probe", json!({"online": true, "values": {"a_b": {"value": 1}}})).await;
     assert!(["nan", "none", "gap"].iter().all(|name| device["values"][name].is_null()), "{device}");
     assert_notice(&gateway, "probe", "number:nan", "left out").await;
+    evaluate(&gateway, r#"context.report("probe", {"a b": null})"#).await.expect(200);
+    wait_for_device(&gateway, "probe", json!({"values": {"a_b": {"quality": "unavailable"}}})).await;
 
     for (code, reason) in [
         ("context.send('A'); context.acknowledge(id); throw new Error('too hot')", "too hot"),

@@ -30,6 +30,12 @@ async fn status_warns_until_the_device_is_named_after_the_user() {
     for decoder in ["json", "senml"] {
         create_input(&gateway, decoder, &input("meters/+/#", decoder)).await;
     }
+    // The permission fixes a wildcard, which names the devices of `json`, but a SenML record has its own name.
+    let open = warnings(&gateway).await;
+    assert!(open.len() == 1 && open[0].starts_with("senml"), "{open:?}");
+    let by_client =
+        json!({"topic": "meters/+/#", "decoder": {"plugin": "json", "settings": {"deviceFromTopic": false}}});
+    put_input(&gateway, "json", &by_client).await.expect(200);
     let open = warnings(&gateway).await;
     assert_eq!(open.len(), 2, "{open:?}");
     assert!(open.iter().all(|line| line.contains("(meter1)") && line.contains("{user}")), "{open:?}");

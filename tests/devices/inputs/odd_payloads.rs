@@ -114,7 +114,7 @@ async fn notices_name_the_setting_that_mends_them() {
     let settings = json!({"device": "{/name}", "time": "/time", "exclude": ["PERIOD"], "units": {"Volts": "V"}});
     create_input(&gateway, "plugs", &with_settings("plugs", "json", &settings)).await;
     let payload = json!({
-        "name": " boiler ", "Time": "2026-03-04T08:15:30Z", "Period": 1, "Voltage": "230", "Switch1": "ON", "state": "OPEN",
+        "name": " boiler ", "Time": "2026-03-04T08:15:30Z", "Period": 1, "Voltage": "0230", "Switch1": "ON", "state": "OPEN",
     });
     let mut client = connect(&gateway, "client").await;
     publish(&mut client, "plugs", payload.to_string()).await;

@@ -404,15 +404,18 @@ async fn assert_series_match_the_json_decoder(site: &mut Site) {
         include_str!(concat!(repository_root!(), "/tests/vectors/json.json")),
         include_str!(concat!(repository_root!(), "/tests/vectors/odd-payloads.json")),
         include_str!(concat!(repository_root!(), "/tests/vectors/value-objects.json")),
+        include_str!(concat!(repository_root!(), "/tests/vectors/defaults.json")),
     ];
     for case in files.into_iter().flat_map(|file| serde_json::from_str::<Vec<Value>>(file).unwrap()) {
         let mut settings = case["settings"].clone();
         if let Some(fields) = settings.as_object_mut().filter(|fields| fields.get("device") == Some(&json!("{1}"))) {
             fields.remove("device");
         }
-        let is_for_codecs =
-            ["family", "device", "root", "time", "timeZone"].iter().all(|name| settings.get(name).is_none());
-        if !is_for_codecs || case["name"] == "values without quotes" {
+        let is_for_codecs = ["family", "device", "deviceFromTopic", "root", "time", "timeZone"]
+            .iter()
+            .all(|name| settings.get(name).is_none());
+        let skipped = ["values without quotes", "a device for each match of the wildcards"];
+        if !is_for_codecs || skipped.iter().any(|name| case["name"] == *name) {
             continue;
         }
         let response = put_input(&site.gateway, "literal", &webhook("literal", &settings)).await;

@@ -1,5 +1,6 @@
 //! Upgrading the databases of earlier releases.
 
+mod inputs;
 mod queues;
 mod retention;
 mod rules;

@@ -43,10 +43,7 @@ export function propose(topic, payload) {
   const known = FAMILIES.find(([, , pattern]) => pattern.test(topic));
   if (known) {
     const [family, name, pattern, filter, settings] = known;
-    // Zigbee2MQTT's `contact` is true for a closed door, but discovery's is on for an open one.
-    const extra = settings === ZIGBEE && /"contact"\s*:/.test(payload) && { rename: { contact: "closed" } };
-    const proposed = { ...settings, ...extra };
-    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings: proposed };
+    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings: { ...settings } };
   }
   const levels = topic.split("/");
   if (levels.length > 1 && !/[+#]/.test(topic)) levels[deviceLevel(levels, payload)] = "+";

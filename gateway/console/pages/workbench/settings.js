@@ -18,11 +18,11 @@ const FORMS = {
     DEVICE,
     ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every value."],
     ["time", "Time", "text", "Such as /Time. Blank uses the time of arrival."],
-    ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
+    ["timeZone", "Time zone", "text", "For times without one. Blank uses the site's."],
     ["timeFormat", "Time format", "text", "For ambiguous dates, such as %d/%m/%Y %H:%M:%S."],
     ["exclude", "Exclude", "list", "Names of values or topics to leave out, such as ip_address, uptime."],
     ["booleans", "Read on and off as 1 and 0", "checkbox"],
-    ["numericStrings", "Read numbers in quotes", "checkbox"],
+    ["numericStrings", "Also read quoted numbers that may be ids", "checkbox"],
   ],
   senml: [DEVICE],
   threshold: [

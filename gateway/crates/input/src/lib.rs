@@ -67,6 +67,7 @@ pub use self::queue::AppendError;
 pub use self::queue::held::HeldMessage;
 pub use self::registry::Inputs;
 pub use self::spec::json::schema;
+pub use self::spec::naming::{NAMING_SETTINGS, inherit_naming};
 pub use self::spec::schema_fields::replace_secrets;
 pub use self::spec::secrets::mask_settings;
 pub use self::spec::{ActiveInput, InputOnFault, InputSpec};

@@ -464,6 +464,15 @@ impl Plugins {
         self.0.pool.services().tables.get_or_init(|| directory);
     }
 
+    /// Sets the time zone that the tenant's plugins see as the site's. `None` stands for the machine's.
+    pub fn set_site_time_zone(&self, tenant: &Tenant, zone: Option<&jiff::tz::TimeZone>) {
+        let mut zones = self.0.pool.services().site_zones.write();
+        match zone {
+            Some(zone) => zones.insert(tenant.clone(), zone.clone()),
+            None => zones.remove(tenant),
+        };
+    }
+
     /// The recent lines and faults of all versions of a plugin, from the entry after the one with the number `after`.
     #[must_use]
     pub fn recent_log(&self, tenant: &Tenant, plugin: &str, after: u64) -> RecentLog {

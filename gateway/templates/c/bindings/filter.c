@@ -3,65 +3,65 @@
 #include <stdlib.h>
 #include <string.h>
 
-// Imported Functions from `tidegate:plugin/body-access@1.5.0`
+// Imported Functions from `tidegate:plugin/body-access@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/body-access@1.5.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/body-access@1.6.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_body_access_get(int32_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-access@1.5.0`
+// Imported Functions from `tidegate:plugin/source-access@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("external-id")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.6.0"), __import_name__("external-id")))
 extern void __wasm_import_tidegate_plugin_source_access_external_id(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("name")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.6.0"), __import_name__("name")))
 extern void __wasm_import_tidegate_plugin_source_access_name(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Imported Functions from `tidegate:plugin/source-details@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("area")))
+__attribute__((__import_module__("tidegate:plugin/source-details@1.6.0"), __import_name__("area")))
 extern void __wasm_import_tidegate_plugin_source_details_area(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("attributes")))
+__attribute__((__import_module__("tidegate:plugin/source-details@1.6.0"), __import_name__("attributes")))
 extern void __wasm_import_tidegate_plugin_source_details_attributes(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Imported Functions from `tidegate:plugin/source-state@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("enable")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("enable")))
 extern void __wasm_import_tidegate_plugin_source_state_enable(void);
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_source_state_get(uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("set")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("set")))
 extern void __wasm_import_tidegate_plugin_source_state_set(uint8_t *, size_t);
 
-// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Imported Functions from `tidegate:plugin/keys@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("enable")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("enable")))
 extern void __wasm_import_tidegate_plugin_keys_enable(void);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_keys_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("set")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("set")))
 extern void __wasm_import_tidegate_plugin_keys_set(uint8_t *, size_t, uint8_t *, size_t, int32_t, double);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("delete")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("delete")))
 extern void __wasm_import_tidegate_plugin_keys_delete(uint8_t *, size_t);
 
-// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Imported Functions from `tidegate:plugin/tables@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/tables@1.5.0"), __import_name__("lookup")))
+__attribute__((__import_module__("tidegate:plugin/tables@1.6.0"), __import_name__("lookup")))
 extern void __wasm_import_tidegate_plugin_tables_lookup(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/log@1.5.0`
+// Imported Functions from `tidegate:plugin/log@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/log@1.5.0"), __import_name__("write")))
+__attribute__((__import_module__("tidegate:plugin/log@1.6.0"), __import_name__("write")))
 extern void __wasm_import_tidegate_plugin_log_write(int32_t, uint8_t *, size_t);
 
-// Exported Functions from `tidegate:plugin/filtering@1.5.0`
+// Exported Functions from `tidegate:plugin/filtering@1.6.0`
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.5.0#configure")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.6.0#configure")))
 void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8_t * arg0) {
   switch ((int32_t) (int32_t) *((uint8_t*) (arg0 + 0))) {
     case 0: {
@@ -88,7 +88,7 @@ void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8
   }
 }
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.5.0#evaluate")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.6.0#evaluate")))
 void __wasm_export_exports_tidegate_plugin_filtering_evaluate_post_return(uint8_t * arg0) {
   size_t len = *((size_t*) (arg0 + sizeof(void*)));
   if (len > 0) {
@@ -561,7 +561,7 @@ void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_
   __wasm_import_tidegate_plugin_log_write((int32_t) level, (uint8_t *) (*text).ptr, (*text).len);
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.5.0#configure")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.6.0#configure")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * arg, size_t arg0) {
   filter_string_t arg1 = (filter_string_t) { (uint8_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_result_interest_string_t ret;
@@ -590,7 +590,7 @@ uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * ar
   return ptr;
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.5.0#evaluate")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.6.0#evaluate")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_evaluate(uint8_t * arg, size_t arg0) {
   exports_tidegate_plugin_filtering_list_message_t arg8 = (exports_tidegate_plugin_filtering_list_message_t) { (exports_tidegate_plugin_filtering_message_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_list_result_bool_string_t ret;

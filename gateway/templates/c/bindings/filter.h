@@ -219,24 +219,24 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_filtering_list_result_bool_string_t;
 
-// Imported Functions from `tidegate:plugin/body-access@1.5.0`
+// Imported Functions from `tidegate:plugin/body-access@1.6.0`
 // Returns the value at a JSON pointer (RFC 6901) in message `index` of the current batch. Returns `missing` if no
 // batch is being evaluated.
 extern void tidegate_plugin_body_access_get(uint32_t index, filter_string_t *pointer, tidegate_plugin_body_access_value_t *ret);
 
-// Imported Functions from `tidegate:plugin/source-access@1.5.0`
+// Imported Functions from `tidegate:plugin/source-access@1.6.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(filter_string_t *source, filter_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(filter_string_t *source, filter_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Imported Functions from `tidegate:plugin/source-details@1.6.0`
 // Returns the device's area.
 extern bool tidegate_plugin_source_details_area(filter_string_t *source, filter_string_t *ret);
 // Returns the device's attributes as a JSON object.
 extern bool tidegate_plugin_source_details_attributes(filter_string_t *source, filter_string_t *ret, filter_string_t *err);
 
-// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Imported Functions from `tidegate:plugin/source-state@1.6.0`
 // Call this in `configure`. Without it, the other functions trap.
 extern void tidegate_plugin_source_state_enable(void);
 // Returns the state, which is empty for a new source.
@@ -244,7 +244,7 @@ extern void tidegate_plugin_source_state_get(filter_list_u8_t *ret);
 // Replaces the state. An empty list deletes it.
 extern void tidegate_plugin_source_state_set(filter_list_u8_t *state);
 
-// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Imported Functions from `tidegate:plugin/keys@1.6.0`
 // Call this in `configure`. Without it, the other functions trap.
 extern void tidegate_plugin_keys_enable(void);
 // Returns the value, or `none` if the key does not exist or has expired.
@@ -254,15 +254,15 @@ extern void tidegate_plugin_keys_set(filter_string_t *key, filter_list_u8_t *val
 // Deletes the key, if it exists.
 extern void tidegate_plugin_keys_delete(filter_string_t *key);
 
-// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Imported Functions from `tidegate:plugin/tables@1.6.0`
 // Returns the row with this key as a JSON object. The error says that the table does not exist.
 extern bool tidegate_plugin_tables_lookup(filter_string_t *table, filter_string_t *key, filter_option_string_t *ret, filter_string_t *err);
 
-// Imported Functions from `tidegate:plugin/log@1.5.0`
+// Imported Functions from `tidegate:plugin/log@1.6.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text);
 
-// Exported Functions from `tidegate:plugin/filtering@1.5.0`
+// Exported Functions from `tidegate:plugin/filtering@1.6.0`
 bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, exports_tidegate_plugin_filtering_interest_t *ret, filter_string_t *err);
 void exports_tidegate_plugin_filtering_evaluate(exports_tidegate_plugin_filtering_list_message_t *batch, exports_tidegate_plugin_filtering_list_result_bool_string_t *ret);
 

@@ -3,65 +3,70 @@
 #include <stdlib.h>
 #include <string.h>
 
-// Imported Functions from `tidegate:plugin/source-access@1.5.0`
+// Imported Functions from `tidegate:plugin/source-access@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("external-id")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.6.0"), __import_name__("external-id")))
 extern void __wasm_import_tidegate_plugin_source_access_external_id(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.5.0"), __import_name__("name")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.6.0"), __import_name__("name")))
 extern void __wasm_import_tidegate_plugin_source_access_name(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Imported Functions from `tidegate:plugin/source-details@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("area")))
+__attribute__((__import_module__("tidegate:plugin/source-details@1.6.0"), __import_name__("area")))
 extern void __wasm_import_tidegate_plugin_source_details_area(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-details@1.5.0"), __import_name__("attributes")))
+__attribute__((__import_module__("tidegate:plugin/source-details@1.6.0"), __import_name__("attributes")))
 extern void __wasm_import_tidegate_plugin_source_details_attributes(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Imported Functions from `tidegate:plugin/source-state@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("enable")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("enable")))
 extern void __wasm_import_tidegate_plugin_source_state_enable(void);
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_source_state_get(uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-state@1.5.0"), __import_name__("set")))
+__attribute__((__import_module__("tidegate:plugin/source-state@1.6.0"), __import_name__("set")))
 extern void __wasm_import_tidegate_plugin_source_state_set(uint8_t *, size_t);
 
-// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Imported Functions from `tidegate:plugin/keys@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("enable")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("enable")))
 extern void __wasm_import_tidegate_plugin_keys_enable(void);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_keys_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("set")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("set")))
 extern void __wasm_import_tidegate_plugin_keys_set(uint8_t *, size_t, uint8_t *, size_t, int32_t, double);
 
-__attribute__((__import_module__("tidegate:plugin/keys@1.5.0"), __import_name__("delete")))
+__attribute__((__import_module__("tidegate:plugin/keys@1.6.0"), __import_name__("delete")))
 extern void __wasm_import_tidegate_plugin_keys_delete(uint8_t *, size_t);
 
-// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Imported Functions from `tidegate:plugin/tables@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/tables@1.5.0"), __import_name__("lookup")))
+__attribute__((__import_module__("tidegate:plugin/tables@1.6.0"), __import_name__("lookup")))
 extern void __wasm_import_tidegate_plugin_tables_lookup(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/content-type@1.5.0`
+// Imported Functions from `tidegate:plugin/content-type@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/content-type@1.5.0"), __import_name__("declare")))
+__attribute__((__import_module__("tidegate:plugin/content-type@1.6.0"), __import_name__("declare")))
 extern void __wasm_import_tidegate_plugin_content_type_declare(int32_t, uint8_t *, size_t);
 
-// Imported Functions from `tidegate:plugin/log@1.5.0`
+// Imported Functions from `tidegate:plugin/units@1.6.0`
 
-__attribute__((__import_module__("tidegate:plugin/log@1.5.0"), __import_name__("write")))
+__attribute__((__import_module__("tidegate:plugin/units@1.6.0"), __import_name__("convert")))
+extern void __wasm_import_tidegate_plugin_units_convert(double, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
+// Imported Functions from `tidegate:plugin/log@1.6.0`
+
+__attribute__((__import_module__("tidegate:plugin/log@1.6.0"), __import_name__("write")))
 extern void __wasm_import_tidegate_plugin_log_write(int32_t, uint8_t *, size_t);
 
-// Exported Functions from `tidegate:plugin/transforming@1.5.0`
+// Exported Functions from `tidegate:plugin/transforming@1.6.0`
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.5.0#configure")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.6.0#configure")))
 void __wasm_export_exports_tidegate_plugin_transforming_configure_post_return(uint8_t * arg0) {
   switch ((int32_t) (int32_t) *((uint8_t*) (arg0 + 0))) {
     case 0: {
@@ -76,7 +81,7 @@ void __wasm_export_exports_tidegate_plugin_transforming_configure_post_return(ui
   }
 }
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.5.0#apply")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.6.0#apply")))
 void __wasm_export_exports_tidegate_plugin_transforming_apply_post_return(uint8_t * arg0) {
   size_t len0 = *((size_t*) (arg0 + sizeof(void*)));
   if (len0 > 0) {
@@ -510,11 +515,32 @@ void tidegate_plugin_content_type_declare(uint32_t index, transform_string_t *me
   __wasm_import_tidegate_plugin_content_type_declare((int32_t) (index), (uint8_t *) (*media_type).ptr, (*media_type).len);
 }
 
+bool tidegate_plugin_units_convert(double number, transform_string_t *unit, transform_string_t *target, double *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_units_convert(number, (uint8_t *) (*unit).ptr, (*unit).len, (uint8_t *) (*target).ptr, (*target).len, ptr);
+  transform_option_f64_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = *((double*) (ptr + 8));
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
 void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_string_t *text) {
   __wasm_import_tidegate_plugin_log_write((int32_t) level, (uint8_t *) (*text).ptr, (*text).len);
 }
 
-__attribute__((__export_name__("tidegate:plugin/transforming@1.5.0#configure")))
+__attribute__((__export_name__("tidegate:plugin/transforming@1.6.0#configure")))
 uint8_t * __wasm_export_exports_tidegate_plugin_transforming_configure(uint8_t * arg, size_t arg0) {
   transform_string_t arg1 = (transform_string_t) { (uint8_t*)(arg), (arg0) };
   exports_tidegate_plugin_transforming_result_interest_string_t ret;
@@ -541,7 +567,7 @@ uint8_t * __wasm_export_exports_tidegate_plugin_transforming_configure(uint8_t *
   return ptr;
 }
 
-__attribute__((__export_name__("tidegate:plugin/transforming@1.5.0#apply")))
+__attribute__((__export_name__("tidegate:plugin/transforming@1.6.0#apply")))
 uint8_t * __wasm_export_exports_tidegate_plugin_transforming_apply(uint8_t * arg, size_t arg0) {
   exports_tidegate_plugin_transforming_list_message_t arg6 = (exports_tidegate_plugin_transforming_list_message_t) { (exports_tidegate_plugin_transforming_message_t*)(arg), (arg0) };
   exports_tidegate_plugin_transforming_list_result_new_body_string_t ret;

@@ -211,19 +211,19 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_transforming_list_result_new_body_string_t;
 
-// Imported Functions from `tidegate:plugin/source-access@1.5.0`
+// Imported Functions from `tidegate:plugin/source-access@1.6.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(transform_string_t *source, transform_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(transform_string_t *source, transform_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/source-details@1.5.0`
+// Imported Functions from `tidegate:plugin/source-details@1.6.0`
 // Returns the device's area.
 extern bool tidegate_plugin_source_details_area(transform_string_t *source, transform_string_t *ret);
 // Returns the device's attributes as a JSON object.
 extern bool tidegate_plugin_source_details_attributes(transform_string_t *source, transform_string_t *ret, transform_string_t *err);
 
-// Imported Functions from `tidegate:plugin/source-state@1.5.0`
+// Imported Functions from `tidegate:plugin/source-state@1.6.0`
 // Call this in `configure`. Without it, the other functions trap.
 extern void tidegate_plugin_source_state_enable(void);
 // Returns the state, which is empty for a new source.
@@ -231,7 +231,7 @@ extern void tidegate_plugin_source_state_get(transform_list_u8_t *ret);
 // Replaces the state. An empty list deletes it.
 extern void tidegate_plugin_source_state_set(transform_list_u8_t *state);
 
-// Imported Functions from `tidegate:plugin/keys@1.5.0`
+// Imported Functions from `tidegate:plugin/keys@1.6.0`
 // Call this in `configure`. Without it, the other functions trap.
 extern void tidegate_plugin_keys_enable(void);
 // Returns the value, or `none` if the key does not exist or has expired.
@@ -241,19 +241,23 @@ extern void tidegate_plugin_keys_set(transform_string_t *key, transform_list_u8_
 // Deletes the key, if it exists.
 extern void tidegate_plugin_keys_delete(transform_string_t *key);
 
-// Imported Functions from `tidegate:plugin/tables@1.5.0`
+// Imported Functions from `tidegate:plugin/tables@1.6.0`
 // Returns the row with this key as a JSON object. The error says that the table does not exist.
 extern bool tidegate_plugin_tables_lookup(transform_string_t *table, transform_string_t *key, transform_option_string_t *ret, transform_string_t *err);
 
-// Imported Functions from `tidegate:plugin/content-type@1.5.0`
+// Imported Functions from `tidegate:plugin/content-type@1.6.0`
 // Declares the media type, such as "application/x-protobuf", of the result for message `index` of the current batch.
 extern void tidegate_plugin_content_type_declare(uint32_t index, transform_string_t *media_type);
 
-// Imported Functions from `tidegate:plugin/log@1.5.0`
+// Imported Functions from `tidegate:plugin/units@1.6.0`
+// Returns `number` in the unit `target`, or none if the gateway cannot convert between these units.
+extern bool tidegate_plugin_units_convert(double number, transform_string_t *unit, transform_string_t *target, double *ret);
+
+// Imported Functions from `tidegate:plugin/log@1.6.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_string_t *text);
 
-// Exported Functions from `tidegate:plugin/transforming@1.5.0`
+// Exported Functions from `tidegate:plugin/transforming@1.6.0`
 bool exports_tidegate_plugin_transforming_configure(transform_string_t *settings, exports_tidegate_plugin_transforming_interest_t *ret, transform_string_t *err);
 void exports_tidegate_plugin_transforming_apply(exports_tidegate_plugin_transforming_list_message_t *batch, exports_tidegate_plugin_transforming_list_result_new_body_string_t *ret);
 

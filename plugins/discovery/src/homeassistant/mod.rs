@@ -37,8 +37,14 @@ impl<'a> Address<'a> {
 }
 
 /// Adds the facts and the availability of the announced values to `outcome`.
-pub(crate) fn announce(address: Address<'_>, root: Value<'_>, outcome: &mut Outcome) -> Result<Announcement, String> {
-    let options = Options::new(Some(root))?;
+pub(crate) fn announce(
+    address: Address<'_>,
+    root: Value<'_>,
+    is_contact_on_when_open: bool,
+    outcome: &mut Outcome,
+) -> Result<Announcement, String> {
+    let mut options = Options::new(Some(root))?;
+    options.is_contact_on_when_open = is_contact_on_when_open;
     let mut announcement = Announcement::new(None);
     // The entity is about to be announced on another topic, and should find its name free.
     if options.is("migrate_discovery", "true") {

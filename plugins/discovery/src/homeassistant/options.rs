@@ -23,7 +23,11 @@ const AVAILABILITY_TOPICS: [&str; 2] = ["availability", "availability_topic"];
 const MAX_OPTIONS: usize = 256;
 
 /// The fields of a JSON object by their full names. One that is null counts as absent.
-pub(super) struct Options<'a>(Vec<(Cow<'a, str>, Value<'a>)>);
+pub(super) struct Options<'a> {
+    fields: Vec<(Cow<'a, str>, Value<'a>)>,
+    /// The plugin's setting `contactOnWhenOpen`, which applies to every entity.
+    pub(super) is_contact_on_when_open: bool,
+}
 
 impl<'a> Options<'a> {
     pub(super) fn new(object: Option<Value<'a>>) -> Result<Self, String> {
@@ -32,24 +36,24 @@ impl<'a> Options<'a> {
         if fields.len() > MAX_OPTIONS {
             return Err(format!("it has more than {MAX_OPTIONS} options"));
         }
-        Ok(Self(fields))
+        Ok(Self { fields, is_contact_on_when_open: false })
     }
 
     /// Returns the options of an object within this one.
     pub(super) fn nested(&self, object: Value<'a>) -> Result<Self, String> {
-        let mut options = Self::new(Some(object))?;
+        let mut options = Self { fields: Self::new(Some(object))?.fields, ..*self };
         let has_availability = AVAILABILITY_TOPICS.iter().any(|name| options.get(name).is_some());
         let inherited = SHARED.into_iter().chain(AVAILABILITY_TOPICS.into_iter().filter(|_| !has_availability));
-        options.0.extend(inherited.filter_map(|name| Some((name.into(), self.get(name)?))));
+        options.fields.extend(inherited.filter_map(|name| Some((name.into(), self.get(name)?))));
         Ok(options)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Value<'a>> {
-        self.0.iter().find(|(key, value)| key == name && value.kind() != Kind::Null).map(|(_, value)| *value)
+        self.fields.iter().find(|(key, value)| key == name && value.kind() != Kind::Null).map(|(_, value)| *value)
     }
 
     pub(super) fn is_null(&self, name: &str) -> bool {
-        self.0.iter().any(|(key, value)| key == name && value.kind() == Kind::Null)
+        self.fields.iter().any(|(key, value)| key == name && value.kind() == Kind::Null)
     }
 
     /// Whether the option is this word or boolean.

@@ -16,7 +16,7 @@ fn announce_zigbee(site: &mut Site, kind: &str, object: &str, mut options: Value
 #[test]
 fn binary_sensor_has_words_for_its_states() {
     let cases = [
-        (json!({"device_class": "door"}), "Door", Some(("Open", "Closed"))),
+        (json!({"device_class": "door"}), "Door", Some(("Closed", "Open"))),
         (json!({"dev_cla": "lock", "name": "Gate"}), "Gate", Some(("Unlocked", "Locked"))),
         (json!({"device_class": "other"}), "Contact", None),
     ];
@@ -30,6 +30,19 @@ fn binary_sensor_has_words_for_its_states() {
 }
 
 #[test]
+fn contact_is_on_when_closed_unless_the_setting_keeps_the_announced_meaning() {
+    for (name, is_kept, when_closed) in [("contact", false, true), ("contact", true, false), ("window", false, false)] {
+        let mut site = Site::new("homeassistant");
+        let settings = json!({"format": "homeassistant", "contactOnWhenOpen": is_kept});
+        site.plugin = discovery::Discovery::parse(&settings.to_string()).unwrap();
+        let options = json!({"device_class": "door", "payload_on": false, "payload_off": true});
+        announce_zigbee(&mut site, "binary_sensor", name, options);
+        assert_eq!(site.publish("z/inside", json!({name: true})), json!({format!("inside/{name}"): when_closed}));
+        assert_eq!(site.details[name].on_label.as_deref(), Some(if when_closed { "Closed" } else { "Open" }));
+    }
+}
+
+#[test]
 fn zigbee_entities_share_one_state() {
     let mut site = Site::new("homeassistant");
     announce_zigbee(&mut site, "sensor", "temperature", json!({"unit_of_measurement": "°C", "sug_dsp_prc": 1.0}));
@@ -39,7 +52,7 @@ fn zigbee_entities_share_one_state() {
     announce_zigbee(&mut site, "number", "time", json!({"name": "Run time"}));
     assert_eq!(
         site.publish("z/inside", json!({"temperature": 21.5, "contact": false, "mode": "none", "time": 3})),
-        json!({"inside/temperature": [21.5, "°C"], "inside/contact": true, "inside/mode": "none", "inside/time_": 3})
+        json!({"inside/temperature": [21.5, "°C"], "inside/contact": false, "inside/mode": "none", "inside/time_": 3})
     );
     assert_eq!(
         site.publish("z/inside", json!({"temperature": null, "contact": null, "mode": null})),

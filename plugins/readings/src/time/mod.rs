@@ -1,7 +1,9 @@
 //! Parses and formats times. A time is in Unix milliseconds.
 
+mod device_clock;
 pub mod plausibility;
 mod reader;
+pub mod site_zone;
 mod spelling;
 
 use jiff::Timestamp;
@@ -9,6 +11,7 @@ use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::{DateTimePrinter, Pieces};
 use jiff::tz::Offset;
 
+pub use self::device_clock::DeviceClock;
 pub use self::reader::TimeReader;
 
 /// The times that the gateway's API accepts: the years 1970 to 2261.

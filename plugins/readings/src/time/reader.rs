@@ -1,17 +1,21 @@
 //! The settings `timeZone`, `timeFormat` and `trustTime`, which say how to read a device's time.
 
+use std::borrow::Cow;
+
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 
+use super::device_clock::{self, DeviceClock};
 use super::spelling::{self, Fields, Format, SpellingError};
-use super::{MAX_TEXT_BYTES, from_unix, plausibility, split};
+use super::{MAX_TEXT_BYTES, from_unix, plausibility, site_zone, split};
+use crate::RawMessage;
 use crate::notices::Notices;
 use crate::number::{self, DecimalSeparator, Number, NumberError};
 use crate::settings::Settings;
 use crate::text::{excerpt, is_no_reading};
 
 const HOUR_MS: u64 = 3_600_000;
-/// How closely a time must be whole hours before the arrival to suggest a missing time zone.
+/// How closely a time must be whole hours from the arrival to suggest another time zone.
 const ZONE_TOLERANCE_MS: u64 = 15_000;
 
 /// What the text of a time says.
@@ -49,16 +53,38 @@ impl TimeReader {
         self.zone.is_some() || self.format.is_some()
     }
 
-    /// Returns the time at which to store a reading. That is `arrival` if the device's time is implausible.
+    /// Chooses the clock for all times without a zone in a message, by the latest of `texts`. In a list of readings,
+    /// some other time can look like the present in the wrong zone.
+    pub fn choose_clock(&self, texts: &[Cow<'_, str>], message: &RawMessage<'_>) -> Option<DeviceClock> {
+        let without_zone = |text: &Cow<'_, str>| match self.interpret(text.trim()) {
+            Ok(Written::Civil(local, None)) if self.zone.is_none() => in_utc(local),
+            _ => None,
+        };
+        let in_utc = texts.iter().filter_map(without_zone).max()?;
+        Some(choose_clock(at_site(in_utc, message), in_utc, message))
+    }
+
+    /// Returns the time at which to store a reading. That is the arrival if the device's time is implausible. `clock`
+    /// is the result of [`Self::choose_clock`], if the message has several times.
     ///
     /// # Errors
     /// If the text is unreadable or ambiguous. The message can then be decoded again with other settings.
-    pub fn read(&self, text: &str, arrival: i64, notices: &mut Notices<'_>) -> Result<i64, String> {
+    pub fn read(
+        &self,
+        text: &str,
+        clock: Option<DeviceClock>,
+        message: &RawMessage<'_>,
+        notices: &mut Notices<'_>,
+    ) -> Result<i64, String> {
+        let arrival = message.time;
         let written = self.interpret(text.trim()).map_err(|reason| format!("time: {} {reason}", excerpt(text)))?;
         let time = match written {
             Written::Unix(time) => Some(time),
             Written::Civil(local, Some(offset)) => offset.to_timestamp(local).ok().map(jiff::Timestamp::as_millisecond),
-            Written::Civil(local, None) => self.resolve_local(local, text, arrival, notices),
+            Written::Civil(local, None) => match &self.zone {
+                Some(zone) => in_zone(local, zone, arrival),
+                None => without_zone(local, clock, message).inspect(|time| check_zone(*time, text, arrival, notices)),
+            },
             Written::Blank => None,
         };
         Ok(match time {
@@ -106,27 +132,53 @@ impl TimeReader {
         let offset = fields.offset.and_then(|seconds| Offset::from_seconds(seconds).ok());
         Ok(Written::Civil(fields.to_datetime().ok_or(invalid)?, offset))
     }
+}
 
-    /// In the hour that occurs twice when the clocks change, returns the time that is closer to the arrival.
-    fn resolve_local(&self, local: DateTime, text: &str, arrival: i64, notices: &mut Notices<'_>) -> Option<i64> {
-        if let Some(zone) = &self.zone {
-            let ambiguous = zone.to_ambiguous_timestamp(local);
-            let candidates = [ambiguous.earlier().ok()?.as_millisecond(), ambiguous.later().ok()?.as_millisecond()];
-            return candidates.into_iter().min_by_key(|time| time.abs_diff(arrival));
-        }
-        let time = Offset::UTC.to_timestamp(local).ok()?.as_millisecond();
-        let distance = time.abs_diff(arrival) + ZONE_TOLERANCE_MS;
-        let hours = distance / HOUR_MS;
-        if (1..=14).contains(&hours) && distance % (HOUR_MS / 2) <= 2 * ZONE_TOLERANCE_MS {
-            // The subject replaces the less specific notice about a time that is ahead.
-            notices.report(if time > arrival { "time:ahead" } else { "time:zone" }, &|| {
-                format!(
-                    "the time {} has no zone and is read as UTC, but it looks like local time; set `timeZone`",
-                    excerpt(text)
-                )
-            });
-        }
-        Some(time)
+/// In the hour that occurs twice when the clocks change, returns the time that is closer to the arrival.
+fn in_zone(local: DateTime, zone: &TimeZone, arrival: i64) -> Option<i64> {
+    let ambiguous = zone.to_ambiguous_timestamp(local);
+    Some(closest([ambiguous.earlier().ok()?.as_millisecond(), ambiguous.later().ok()?.as_millisecond()], arrival))
+}
+
+fn in_utc(local: DateTime) -> Option<i64> {
+    Some(Offset::UTC.to_timestamp(local).ok()?.as_millisecond())
+}
+
+/// Like [`in_zone`], for the site's zone. `in_utc` is the same reading of the clock in UTC.
+fn at_site(in_utc: i64, message: &RawMessage<'_>) -> i64 {
+    closest(site_zone::instants(in_utc, |time| message.host.site_offset(time)), message.time)
+}
+
+fn closest([first, last]: [i64; 2], arrival: i64) -> i64 {
+    if first.abs_diff(arrival) <= last.abs_diff(arrival) { first } else { last }
+}
+
+fn choose_clock(at_site: i64, in_utc: i64, message: &RawMessage<'_>) -> DeviceClock {
+    device_clock::choose(at_site, in_utc, message.time, &mut message.host.state().borrow_mut())
+}
+
+fn without_zone(local: DateTime, clock: Option<DeviceClock>, message: &RawMessage<'_>) -> Option<i64> {
+    let in_utc = in_utc(local)?;
+    let at_site = at_site(in_utc, message);
+    Some(match clock.unwrap_or_else(|| choose_clock(at_site, in_utc, message)) {
+        DeviceClock::Site => at_site,
+        DeviceClock::Utc => in_utc,
+    })
+}
+
+/// Reports a time without a zone that looks like the present in some other zone.
+fn check_zone(time: i64, text: &str, arrival: i64, notices: &mut Notices<'_>) {
+    let distance = time.abs_diff(arrival) + ZONE_TOLERANCE_MS;
+    let hours = distance / HOUR_MS;
+    if (1..=14).contains(&hours) && distance % (HOUR_MS / 2) <= 2 * ZONE_TOLERANCE_MS {
+        // The subject replaces the less specific notice about a time that is ahead.
+        notices.report(if time > arrival { "time:ahead" } else { "time:zone" }, &|| {
+            format!(
+                "the time {} has no zone, and looks like local time in another zone than the site's; set the site's \
+                 time zone, or set `timeZone`",
+                excerpt(text)
+            )
+        });
     }
 }
 

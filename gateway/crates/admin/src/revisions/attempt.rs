@@ -18,7 +18,8 @@ use super::state::{Installation, StoredRevisions, Trial, describe_item, load_pre
 use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
 use crate::site_file::revision_steps::{
-    DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_tables, outline, snapshot,
+    DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_inputs, mark_legacy_tables, outline,
+    snapshot,
 };
 use crate::site_file::source::{SiteFile, TomlFile};
 use crate::site_file::{ItemKind, SiteFileReport, file_hash};
@@ -96,7 +97,7 @@ pub(super) fn parse_manifest(bytes: &[u8]) -> Result<Manifest, Refusal> {
         .map_err(|_| vec!["the revision is unreadable; upgrade this gateway".to_owned()].into())
 }
 
-/// Whether a revision that this version has created keeps the rules by which it read CSV files.
+/// Whether a revision that this version has created keeps how it read CSV files and named series.
 fn is_legacy_version(version: &str) -> bool {
     version.starts_with("0.5.")
 }
@@ -138,9 +139,10 @@ impl Rendered {
 
     fn step(&self, kept: &ItemNames, removed: &ItemNames, data: DataPolicy) -> RevisionStep {
         let mut document = self.file.site.clone();
-        // A revision never changes, so nobody can add an option to its tables.
+        // A revision never changes, so nobody can add an option to its tables and inputs.
         if is_legacy_version(&self.version) {
             mark_legacy_tables(&mut document);
+            mark_legacy_inputs(&mut document);
         }
         RevisionStep { document, file_hash: self.file.hash, kept: kept.clone(), removed: removed.clone(), data }
     }

@@ -168,7 +168,11 @@ impl StoredRevisions {
 }
 
 pub(super) async fn load_previous_setup(app: &AdminState) -> sqlx::Result<Option<Value>> {
-    Ok(read_row(app, "previous").await?.and_then(|body| serde_json::from_slice(&body).ok()))
+    let mut document = read_row(app, "previous").await?.and_then(|body| serde_json::from_slice(&body).ok());
+    if let Some(document) = &mut document {
+        crate::site_file::revision_steps::upgrade_stored(document);
+    }
+    Ok(document)
 }
 
 async fn read_row(app: &AdminState, name: &str) -> sqlx::Result<Option<Vec<u8>>> {

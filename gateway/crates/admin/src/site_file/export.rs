@@ -59,7 +59,7 @@ pub(super) async fn describe(
         (ItemKind::Output, outputs::export(app, tenant, &labels, secrets)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::DeviceSettings, devices::export(app, tenant)),
-        (ItemKind::Input, inputs::export(app, tenant, &labels, secrets)),
+        (ItemKind::Input, inputs::export(app, tenant, &labels, plugin_form, secrets)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
         (ItemKind::Bridge, bridges::export(app, tenant, secrets)),
         (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),

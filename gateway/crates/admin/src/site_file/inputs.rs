@@ -8,16 +8,18 @@ use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
 use tidegate_input::sources::{GeneratedSecret, SpecOrigin};
-use tidegate_input::{Input, InputDefinition, InputEdit, InputSpec, replace_secrets};
+use tidegate_input::{Input, InputDefinition, InputEdit, InputSpec, inherit_naming, replace_secrets};
 use tidegate_plugin::World;
 use tidegate_server::access::Principal;
 use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::input_naming;
 use super::plan::{Planner, SiteFileChange, is_refusal};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
+use super::plugins::PluginForm;
 use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
@@ -47,8 +49,11 @@ pub(super) async fn plan(
         }
         let secrets = take_secrets(planner, &path, &mut fields);
         let (world, decoder) = take_plugin(&mut fields);
-        let named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
-        let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder));
+        let mut named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
+        let mut decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder));
+        for named in named.iter_mut().chain(decoder.as_mut().map(|decoder| &mut decoder.named)) {
+            inherit_naming(named, previous.as_ref().map(|previous| &previous.decoder));
+        }
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
         let mut command_topics = Vec::new();
@@ -145,7 +150,7 @@ fn take_plugin(fields: &mut Fields) -> (World, Option<Value>) {
     let has_driver = fields.contains_key("driver") || fields.contains_key("connect");
     let world = if has_driver { World::Driver } else { World::Decoder };
     let written = fields.get_mut(world.name()).map(|plugin| std::mem::replace(plugin, json!({"plugin": "json"})));
-    (world, written.or_else(|| default_decoder(fields)))
+    (world, written.or_else(|| input_naming::default_decoder(fields)))
 }
 
 /// Removes `driver.secrets`. It stands apart from the settings, because those can be JSON text without references.
@@ -157,10 +162,6 @@ fn take_secrets(planner: &mut Planner<'_>, path: &DocumentPath, fields: &mut Fie
         planner.errors.add(&path.join("driver").join("secrets"), "must be a table of texts or references");
         BTreeMap::new()
     })
-}
-
-fn default_decoder(fields: &Fields) -> Option<Value> {
-    Some(json!(InputSpec::default_decoder_of(&to_text(fields)).ok()??))
 }
 
 fn parse(
@@ -266,14 +267,18 @@ pub(super) fn export(
     app: &AdminState,
     tenant: &Tenant,
     labels: &PluginLabels,
+    form: PluginForm,
     secrets: SecretForm,
 ) -> Vec<(String, Fields)> {
     let schema = tidegate_input::schema();
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);
-        let plugin =
+        let mut plugin =
             if spec.source.has_driver() { labels.render_driver(&spec.decoder) } else { labels.render(&spec.decoder) };
+        if matches!(form, PluginForm::Digest) {
+            input_naming::remove_from(&mut plugin);
+        }
         let is_default = spec.default_decoder().is_some_and(|default| labels.render(&default) == plugin);
         let mut fields = render(app, spec, plugin);
         if is_default {

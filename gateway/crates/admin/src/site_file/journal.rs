@@ -150,6 +150,7 @@ pub(super) async fn load(app: &AdminState, tenant: &Tenant) -> Result<Option<(Jo
         let item = section.and_then(|section| section.get_mut(&file.item)?.as_object_mut());
         item.ok_or_else(|| unreadable("an item is missing"))?.insert(PLUGIN_CONTENT.to_owned(), content.into());
     }
+    super::input_naming::upgrade_stored(&mut entry.document);
     Ok(Some((entry, parts.values().map(|content| content.len() as u64).sum())))
 }
 

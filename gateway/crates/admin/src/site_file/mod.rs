@@ -24,6 +24,7 @@ mod export;
 pub(crate) mod field_errors;
 pub(super) mod handlers;
 mod hash;
+mod input_naming;
 mod inputs;
 mod item_records;
 mod journal;

@@ -12,6 +12,7 @@ use tidegate_server::http::caller::Caller;
 use super::document::{ItemKind, SETTINGS_NAME};
 use super::export::describe;
 use super::field_errors::DocumentError;
+pub(crate) use super::input_naming::{mark_legacy_inputs, upgrade_stored};
 use super::item_records::Occasion;
 use super::journal::ApplyOptions;
 pub(crate) use super::plan::DataPolicy;
@@ -123,6 +124,7 @@ pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
     for fields in tables.filter_map(|(_, table)| table.as_object_mut()) {
         fields.entry("legacy").or_insert(false.into());
     }
+    super::input_naming::prevent_inheritance(&mut document);
     Ok(document)
 }
 

@@ -9,6 +9,7 @@ use tidegate_engine::audit::View;
 use tidegate_engine::subscription_extension::PluginRef;
 
 use super::InputSpec;
+use super::naming::inherit_naming;
 use super::schema_fields::{replace_secrets, retain_configured, retain_readable, writable_text};
 use crate::sources;
 use crate::sources::{GeneratedSecret, InputAddress, KINDS, SourceRequest, SpecOrigin};
@@ -51,6 +52,7 @@ impl InputSpec {
     ) -> Result<(Self, Option<GeneratedSecret>), InvalidInput> {
         let mut spec = Self::parse_unresolved(fields)?;
         spec.decoder = spec.select_plugin(fields)?;
+        inherit_naming(&mut spec.decoder, previous.map(|previous| &previous.decoder));
         if fields.get("topic").is_none() {
             spec.topic = spec.default_topic().unwrap_or_default().to_owned();
         }

@@ -3,6 +3,7 @@
 //! [`InputSpec`] has the fields that all kinds share. It follows the rules for a kind's struct in `sources/kind.rs`.
 
 pub(crate) mod json;
+pub(crate) mod naming;
 pub(crate) mod row;
 pub(crate) mod schema_fields;
 pub(crate) mod secrets;
@@ -239,6 +240,8 @@ impl InputSpec {
 pub struct BuiltInSettings {
     /// The template that names the devices.
     pub device: Option<String>,
+    /// Whether the wildcards name the devices if that template is absent.
+    pub is_device_from_topic: bool,
     /// The type of their external ids, unless it is the default.
     pub(crate) id_type: Option<String>,
     /// Whether the decoder knows the topics of a device family, and names devices and series by them.
@@ -337,7 +340,8 @@ impl ActiveInput {
         let settings: serde_json::Value = serde_json::from_str(self.decoder.settings()).ok()?;
         let device = settings["device"].as_str().map(str::to_owned);
         let id_type = settings["idType"].as_str().map(str::to_owned);
-        Some(BuiltInSettings { device, id_type, has_family: settings["family"].is_string() })
+        let is_device_from_topic = settings["deviceFromTopic"] != false;
+        Some(BuiltInSettings { device, is_device_from_topic, id_type, has_family: settings["family"].is_string() })
     }
 
     /// The source of a message.

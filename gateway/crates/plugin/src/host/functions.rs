@@ -1,12 +1,16 @@
-//! The host side of a guest: the data of its store, time zones, and access to the bodies of the current batch.
+//! The host side of a guest: the data of its store, time zones, units, and access to the bodies of the current batch.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use parking_lot::RwLock;
 use tidegate_base::message::{Message, SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
+use tidegate_base::units::Conversion;
 use wasmtime::Result;
 
 use super::control_call::ControlCall;
@@ -24,7 +28,7 @@ use crate::recent_logs::RecentLogs;
 use crate::sandbox::bindings::decoder::tidegate::plugin::time_zones;
 use crate::sandbox::bindings::filter::tidegate::plugin::{body_access, types};
 use crate::sandbox::bindings::script::tidegate::plugin::device_types;
-use crate::sandbox::bindings::transform::tidegate::plugin::content_type;
+use crate::sandbox::bindings::transform::tidegate::plugin::{content_type, units};
 use crate::sandbox::cpu_time::{CpuBudget, CpuStopwatch};
 use crate::sandbox::memory_limiter::MemoryLimiter;
 use crate::{
@@ -41,6 +45,7 @@ pub(crate) struct HostServices {
     pub(crate) sources: OnceLock<Arc<dyn SourceDirectory>>,
     pub(crate) devices: OnceLock<Arc<dyn DeviceDirectory>>,
     pub(crate) tables: OnceLock<Arc<dyn TableDirectory>>,
+    pub(crate) site_zones: RwLock<HashMap<Tenant, TimeZone>>,
     pub(crate) logs: RecentLogs,
 }
 
@@ -243,6 +248,24 @@ impl time_zones::Host for HostState {
             return Ok(Err("the time must be between the years -9999 and 9999".to_owned()));
         };
         Ok(tidegate_base::time::time_zones::find(truncate(&zone)).map(|zone| zone.to_offset(time).seconds()))
+    }
+
+    fn site_offset(&mut self, time: i64) -> Result<i32> {
+        let time = Timestamp::from_millisecond(time).unwrap_or(if time < 0 { Timestamp::MIN } else { Timestamp::MAX });
+        let zones = self.services.site_zones.read();
+        let zone = zones.get(&self.tenant).unwrap_or_else(|| tidegate_base::time::time_zones::of_machine());
+        Ok(zone.to_offset(time).seconds())
+    }
+}
+
+impl units::Host for HostState {
+    fn convert(&mut self, number: f64, unit: String, target: String) -> Result<Option<f64>> {
+        // For `Conversion`, an empty unit stands for any unit.
+        if unit.is_empty() || target.is_empty() || !number.is_finite() {
+            return Ok(None);
+        }
+        let conversion = Conversion::between(truncate(&unit), truncate(&target));
+        Ok((conversion != Conversion::Impossible).then(|| conversion.apply(number)))
     }
 }
 

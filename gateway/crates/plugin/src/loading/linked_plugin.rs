@@ -30,6 +30,7 @@ use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
 use crate::sandbox::bindings::script::exports::tidegate::plugin::{deciding, driving, encoding};
 use crate::sandbox::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use crate::sandbox::bindings::transform::TransformPre;
+use crate::sandbox::bindings::transform::tidegate::plugin::units;
 use crate::sandbox::guest::{Guest, load_script};
 use crate::{PluginFault, ScriptModule};
 
@@ -173,9 +174,17 @@ impl World {
             Self::Filter => {
                 &["types", "body-access", "source-access", "source-details", "source-state", "keys", "tables", "log"]
             }
-            Self::Transform => {
-                &["types", "source-access", "source-details", "source-state", "keys", "tables", "content-type", "log"]
-            }
+            Self::Transform => &[
+                "types",
+                "source-access",
+                "source-details",
+                "source-state",
+                "keys",
+                "tables",
+                "content-type",
+                "units",
+                "log",
+            ],
             Self::Metadata => &["types", "log"],
             Self::Decoder | Self::Driver => &[
                 "types",
@@ -191,7 +200,9 @@ impl World {
                 "discovery",
                 "control",
             ],
-            Self::Processor => &["types", "source-access", "source-details", "keys", "tables", "log", "time-zones"],
+            Self::Processor => {
+                &["types", "source-access", "source-details", "keys", "tables", "log", "time-zones", "units"]
+            }
             Self::Rule => &["device-types", "log", "time-zones"],
         };
         let further: &[&str] = match self {
@@ -512,6 +523,7 @@ fn link(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<
     Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     measurements::add_to_linker::<_, HasSelf<AddedMeasurements>>(&mut linker, |host| &mut host.measurements)?;
+    units::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     control::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     connection::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;

@@ -12,6 +12,7 @@ use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tokio::sync::OnceCell;
 use wasmtime::Engine;
 use wasmtime::component::Component;
+use wasmtime::component::types::ComponentItem;
 
 use super::code_cache::CodeCache;
 use super::compiler::{CompilePriority, Compiler};
@@ -33,7 +34,9 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
-const VERSION: &str = "1.5.0";
+const VERSION: &str = "1.6.0";
+/// The components of componentize-py import this interface and one of its types. Types need no implementation.
+const PYTHON_TYPES: &str = "componentize-py:init/types";
 
 /// How often a precompilation checks whether the compiler is free.
 const PRECOMPILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -279,12 +282,12 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
         );
     }
     check_version(world.exported_interface(), version, "exports")?;
-    for (name, _) in component.imports(engine) {
+    for (name, import) in component.imports(engine) {
         match parse_interface_name(name) {
             Some((interface, version)) if world.allowed_imports().contains(&interface) => {
                 check_version(interface, version, "imports")?;
             }
-            _ if wasi::is_supported(name) => {}
+            _ if wasi::is_supported(name) || name == PYTHON_TYPES || matches!(import.ty, ComponentItem::Type(_)) => {}
             _ if name.starts_with("wasi:") => {
                 return Err(format!(
                     "it imports {name}, but plugins get only the core interfaces of WASI 0.2: build it for that version, \

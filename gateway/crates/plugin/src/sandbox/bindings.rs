@@ -65,6 +65,7 @@ pub(crate) mod processor {
             "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
             "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
+            "tidegate:plugin/units": super::transform::tidegate::plugin::units,
         },
     });
 }
@@ -107,7 +108,7 @@ pub(crate) mod script {
 pub(crate) mod discovery {
     wasmtime::component::bindgen!({
         path: "wit",
-        interfaces: "import tidegate:plugin/discovery@1.5.0; import tidegate:plugin/control@1.5.0;",
+        interfaces: "import tidegate:plugin/discovery@1.6.0; import tidegate:plugin/control@1.6.0;",
         imports: { default: trappable },
         with: {
             "tidegate:plugin/commands": super::script::tidegate::plugin::commands,
@@ -119,9 +120,9 @@ pub(crate) mod driver {
     wasmtime::component::bindgen!({
         path: "wit",
         interfaces: "
-            import tidegate:plugin/connection@1.5.0;
-            import tidegate:plugin/secrets@1.5.0;
-            import tidegate:plugin/cryptography@1.5.0;
+            import tidegate:plugin/connection@1.6.0;
+            import tidegate:plugin/secrets@1.6.0;
+            import tidegate:plugin/cryptography@1.6.0;
         ",
         imports: { default: trappable },
     });

@@ -49,8 +49,8 @@ async fn errors_say_what_to_change() {
     let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..quick_limits() });
     let filter = component("type-filter");
     let longer = vec![0; (1 << 20) + 1];
-    let wrong_version = replace_name(&filter, "tidegate:plugin/filtering@1.5.0", "tidegate:plugin/filtering@2.0.0");
-    let foreign = replace_name(&filter, "tidegate:plugin/filtering@1.5.0", "somebody:plugin/filtering@1.5.0");
+    let wrong_version = replace_name(&filter, "tidegate:plugin/filtering@1.6.0", "tidegate:plugin/filtering@2.0.0");
+    let foreign = replace_name(&filter, "tidegate:plugin/filtering@1.6.0", "somebody:plugin/filtering@1.6.0");
     // An import section with one function of one type.
     let for_browsers = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x1d\x01\x18__wbindgen_placeholder__\x01f\0\0";
     let cases: [(&[u8], &str); 9] = [
@@ -64,7 +64,7 @@ async fn errors_say_what_to_change() {
             &component_importing("wasi:cli/environment@0.2.0"),
             "exports neither tidegate:plugin/filtering nor tidegate:plugin/transforming",
         ),
-        (&wrong_version, "it exports tidegate:plugin/filtering@2.0.0, and this gateway has version 1.5.0"),
+        (&wrong_version, "it exports tidegate:plugin/filtering@2.0.0, and this gateway has version 1.6.0"),
         (&foreign, "exports neither tidegate:plugin/filtering"),
     ];
     for (wasm, expected) in cases {
@@ -79,10 +79,10 @@ async fn unsupported_import_is_named() {
     let filter = component("type-filter");
     for (import, expected) in [
         ("wasi:filesystem/types@0.3.0", "plugins get only the core interfaces of WASI 0.2"),
-        ("tidegate:plugin/types@2.0.0", "it imports tidegate:plugin/types@2.0.0, and this gateway has version 1.5.0"),
-        ("tidegate:plugin/tides@1.5.0", "a filter may only import tidegate:plugin/{types, body-access, source-access,"),
+        ("tidegate:plugin/types@2.0.0", "it imports tidegate:plugin/types@2.0.0, and this gateway has version 1.6.0"),
+        ("tidegate:plugin/tides@1.6.0", "a filter may only import tidegate:plugin/{types, body-access, source-access,"),
     ] {
-        let reason = load(&plugins, &replace_name(&filter, "tidegate:plugin/types@1.5.0", import)).await.unwrap_err();
+        let reason = load(&plugins, &replace_name(&filter, "tidegate:plugin/types@1.6.0", import)).await.unwrap_err();
         assert!(reason.contains(import) && reason.contains(expected), "{reason}");
     }
 }
@@ -159,7 +159,7 @@ async fn unused_compiled_code_is_deleted() {
     // A plugin that is already loaded keeps working.
     let filter = plugins.configure(&"t1".into(), &loaded, "", 1).await.unwrap();
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
-    let foreign = replace_name(&one, "tidegate:plugin/transforming@1.5.0", "somebody:plugin/transforming@1.5.0");
+    let foreign = replace_name(&one, "tidegate:plugin/transforming@1.6.0", "somebody:plugin/transforming@1.6.0");
     load(&plugins, &foreign).await.unwrap_err();
     assert_eq!(count(), 2, "a rejected component leaves no file behind");
 }

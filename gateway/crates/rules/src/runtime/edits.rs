@@ -89,6 +89,7 @@ impl TenantRules {
         let committed = if result.is_ok() { after } else { before };
         if !self.stop.is_cancelled() {
             self.context.count_rules(self.tenant(), &committed);
+            self.context.app.plugins.set_site_time_zone(self.tenant(), Some(committed.calendar.zone()));
         }
         self.publish(PublishedRules::new(committed, None));
         result

@@ -83,6 +83,7 @@ impl Rules {
     }
 
     fn add_tenant(&self, tenant: &Tenant, site_id: u64, set: RuleSet) -> Arc<TenantRules> {
+        self.context.app.plugins.set_site_time_zone(tenant, Some(set.calendar.zone()));
         let caller = Caller::internal(tenant, &self.base_url);
         let rules = Arc::new(TenantRules::new(self.context.clone(), caller, site_id, set, self.stopping.child_token()));
         self.tenants.write().insert(tenant.clone(), rules.clone());
@@ -147,6 +148,7 @@ impl Rules {
         if let Some(rules) = self.tenants.write().remove(tenant) {
             rules.stop.cancel();
         }
+        self.context.app.plugins.set_site_time_zone(tenant, None);
     }
 
     pub(super) fn of_tenant(&self, tenant: &Tenant) -> Option<Arc<TenantRules>> {

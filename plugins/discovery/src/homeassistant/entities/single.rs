@@ -11,6 +11,8 @@ use crate::state::{StateReader, ValueKind};
 use crate::template::IDENTITY;
 use crate::wit::{AnnouncedEntity, AnnouncedValue, NumberRange, SettableKind};
 
+const DOOR_LABELS: (&str, &str) = ("Open", "Closed");
+
 pub(super) fn entity(
     value: AnnouncedValue,
     topic: Option<String>,
@@ -63,10 +65,19 @@ pub(super) fn binary_sensor(value: AnnouncedValue, options: &Options<'_>) -> Res
     if options.get("off_delay").is_some() {
         return Err("`off_delay` is not supported, so the value would stay on".to_owned());
     }
-    let kind = ValueKind::OnOff(options.text_or("payload_on", "ON")?, options.text_or("payload_off", "OFF")?);
-    let mut entity = read_only(value, options, kind)?;
+    let on_text = options.text_or("payload_on", "ON")?;
+    let off_text = options.text_or("payload_off", "OFF")?;
     let class = display_text(options.get("device_class")).unwrap_or_default();
-    let Some((on, off)) = state_labels(&class) else { return Ok(entity.into()) };
+    let labels = state_labels(&class);
+    // A `contact` is on when it is closed, as in Zigbee2MQTT's messages and so with the decoder `json`. The
+    // announcement of a door has the opposite meaning.
+    let is_door = labels == Some(DOOR_LABELS) || on_text.eq_ignore_ascii_case("false");
+    let is_inverted = value.name == "contact" && is_door && !options.is_contact_on_when_open;
+    let kind = if is_inverted { ValueKind::OnOff(off_text, on_text) } else { ValueKind::OnOff(on_text, off_text) };
+    let mut entity = read_only(value, options, kind)?;
+    let Some((on, off)) = labels.map(|(on, off)| if is_inverted { (off, on) } else { (on, off) }) else {
+        return Ok(entity.into());
+    };
     // Zigbee2MQTT calls a door `contact`, and "Contact: Open" would be a riddle.
     entity.value.label = display_text(options.get("name")).or_else(|| Some(label(&class)));
     Ok(Part::from(entity).with_labels(on, off))
@@ -75,7 +86,7 @@ pub(super) fn binary_sensor(value: AnnouncedValue, options: &Options<'_>) -> Res
 /// The words for on and for off.
 fn state_labels(device_class: &str) -> Option<(&'static str, &'static str)> {
     Some(match device_class {
-        "door" | "garage_door" | "opening" | "window" => ("Open", "Closed"),
+        "door" | "garage_door" | "opening" | "window" => DOOR_LABELS,
         "lock" => ("Unlocked", "Locked"),
         "battery" => ("Low", "Normal"),
         "battery_charging" => ("Charging", "Not charging"),

@@ -98,6 +98,7 @@ async fn update(
     }
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.into_decoder_canary(&before.spec.decoder, app.clock.now_ms())?;
+    tidegate_input::inherit_naming(&mut canary.named, Some(&before.spec.decoder));
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let instance = loader.load_canary(input.queue.id, &mut canary).await?;
     check_shared_state(&before.decoder, &instance)?;

@@ -58,8 +58,16 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
 /// The template that names the devices, if the decoder is a built-in one.
 fn device_template(active: &ActiveInput) -> Option<String> {
     let settings = active.built_in_settings()?;
-    let default = if settings.has_family { "{topic}" } else { "{clientId}" };
-    Some(settings.device.unwrap_or_else(|| default.to_owned()))
+    let wildcards = active.spec.topic.matches(['+', '#']).count();
+    Some(match settings.device {
+        Some(template) => template,
+        None if active.spec.decoder.plugin == "senml" => "{baseName}".to_owned(),
+        None if settings.has_family => "{topic}".to_owned(),
+        None if settings.is_device_from_topic && wildcards > 0 => {
+            (1..=wildcards).map(|number| format!("{{{number}}}")).collect::<Vec<_>>().join("/")
+        }
+        None => "{clientId}".to_owned(),
+    })
 }
 
 /// For each permission that overlaps the input's filter, the numbers of the filter's wildcards that it fixes. Empty if

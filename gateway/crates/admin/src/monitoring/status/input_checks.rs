@@ -87,8 +87,8 @@ fn sees_payloads(input: &Input, viewer: &Principal) -> bool {
         || viewer.allows(Role::TidegateOperator)
 }
 
-/// Finds ordinary inputs that write discovered values. An announcement can give a value the opposite meaning, as with
-/// Zigbee2MQTT's `contact`. Two ordinary inputs can share a value on purpose.
+/// Finds ordinary inputs that write discovered values. An announcement can give a value another unit or meaning.
+/// Two ordinary inputs can share a value on purpose.
 fn check_overlaps(inputs: &[Arc<Input>], viewer: &Principal) -> Vec<StatusProblem> {
     let (discovering, ordinary): (Vec<_>, Vec<_>) =
         inputs.iter().partition(|input| input.active().spec.discovery.is_some());
