@@ -240,7 +240,8 @@ async fn the_setup_is_copied_daily_by_default_and_can_be_restored() {
     gateway.kill9();
     let file = file.to_str().unwrap();
     succeed(&gateway, &["check", file]);
-    succeed(&gateway, &["restore", file, "--data", "data", "--force"]);
+    let output = succeed(&gateway, &["restore", file, "--data", "data", "--force"]);
+    assert!(output.contains("has no history, so keep that directory"), "{output}");
     gateway.start_process().await;
     assert_eq!(measurement_count(&gateway).await, 0);
     assert_eq!(gateway.get("/event/events").await.expect(200).json()["events"], json!([]));

@@ -112,7 +112,7 @@ async fn write(args: BackupArgs, temp_dir: &Path, output: &mut impl Write) -> an
     if installation.files.is_empty() {
         eprint("warning: the database does not record its configuration, so the backup has only the data and the keys");
     }
-    let contents = Contents::collect(&data, &installation, find_references)?;
+    let contents = Contents::collect(&data, &installation, find_references)?.with_scope(scope);
     if let Some(error) = contents.site_errors.first() {
         bail!(
             "{error}\nA restored gateway would not start. Run this command with the gateway's environment variables."

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use tidegate_base::config::list_items;
 use tidegate_base::process::data_dir::KEYS_DIR;
-use tidegate_store::Installation;
+use tidegate_store::{BackupScope, Installation};
 
 use crate::archive::{self, MAX_FILE_BYTES, MAX_FILES};
 use crate::encryption::{self, Recipient};
@@ -190,6 +190,13 @@ impl Contents {
             MAX_FILE_BYTES >> 20
         );
         Ok(())
+    }
+
+    /// Records what the copy of the database has, so that a restore can say what it lacks.
+    #[must_use]
+    pub fn with_scope(mut self, scope: BackupScope) -> Self {
+        self.manifest.lacks_history = scope != BackupScope::Everything;
+        self
     }
 
     /// The size of the files.

@@ -20,6 +20,7 @@ pub(crate) struct Manifest {
     pub(crate) format: u32,
     /// The version of Tidegate that wrote the archive.
     pub(crate) version: String,
+    pub(crate) lacks_history: bool,
     /// See [`tidegate_store::Installation::settings`]. They include those from options and the environment.
     pub(crate) settings: BTreeMap<String, String>,
     /// The file or directory that each setting names.

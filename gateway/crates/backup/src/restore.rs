@@ -213,7 +213,12 @@ impl StagedRestore {
             let _ = fs::remove_dir_all(directory);
         }
         if kept.exists() {
-            self.notes.push(format!("The replaced files are in {}. Delete it when all works.", kept.display()));
+            let advice = if self.manifest.as_ref().is_some_and(|manifest| manifest.lacks_history) {
+                "This backup has no history, so keep that directory: its database has the readings."
+            } else {
+                "Delete it when all works."
+            };
+            self.notes.push(format!("The replaced files are in {}. {advice}", kept.display()));
         }
         Ok(std::mem::take(&mut self.notes))
     }

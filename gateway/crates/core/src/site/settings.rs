@@ -29,7 +29,7 @@ pub struct SiteSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
     /// The zone that applies without `timeZone`. Each start sets it to the machine's, unless that would move the local
-    /// times of a rule. At first `UTC`. Without this field, the setting stays as it is.
+    /// times of a rule. A site that has none uses UTC. Settings that omit this field keep it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_time_zone: Option<String>,
     /// Degrees north, from -90 to 90.

@@ -95,8 +95,9 @@ async fn create_complete(State(app): AdminStateExtractor, caller: Caller, uri: U
     let recipient = recipient.map_err(|error| InvalidInput::new("recipient", error.to_string()))?;
     let own_app = app.clone();
     let contents = in_background(move || own_app.backups.contents()).await;
-    let contents = contents.map_err(|error| ApiError::unprocessable(format!("{error:#}")))?;
-    let copy = open_copy(&app, if has_history { BackupScope::Everything } else { BackupScope::WithoutHistory }).await?;
+    let scope = if has_history { BackupScope::Everything } else { BackupScope::WithoutHistory };
+    let contents = contents.map_err(|error| ApiError::unprocessable(format!("{error:#}")))?.with_scope(scope);
+    let copy = open_copy(&app, scope).await?;
     audit::action("create", "backup", "complete", || json!({"history": has_history, "encrypted": recipient.is_some()}));
     let headers =
         download_headers(&app, if recipient.is_some() { "tar.age" } else { "tar" }, "application/octet-stream");

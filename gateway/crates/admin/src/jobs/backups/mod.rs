@@ -1,7 +1,7 @@
 //! Complete backups of the running gateway: on request, and every day into `backup.directory`.
 //!
-//! Without that setting, the gateway copies only its setup, within the data directory. That helps after a slip or a damaged
-//! database, and takes neither space nor flash wear to speak of.
+//! Without that setting, the gateway copies only its setup, within the data directory. That helps after a mistake or a
+//! damaged database, and costs little space and flash wear.
 
 mod schedule;
 
@@ -173,7 +173,8 @@ pub fn run_daily(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
         let Some(state) = &app.backups.state else { return };
         let polls = async {
             loop {
-                state.lock().busy_since_ms = Some(app.clock.monotonic_ms());
+                // If the gateway's own disk hangs, that is a problem of its own.
+                state.lock().busy_since_ms = (!app.backups.is_local).then(|| app.clock.monotonic_ms());
                 poll(&app, state).await;
                 state.lock().busy_since_ms = None;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -263,15 +264,18 @@ fn back_up(app: &AdminState, directory: &Path, date: &str, runtime: &Handle) -> 
     }
     let recipient = config.recipient.as_deref().map(str::parse::<Recipient>).transpose()?;
     let backups = BackupDirectory::new(directory, runtime.block_on(tidegate_store::backup_series(&app.store))?);
-    let contents = if is_local { app.backups.contents_for_setup_copy()? } else { app.backups.contents()? };
+    let scope = match (is_local, config.history) {
+        (true, _) => BackupScope::Setup { max_bytes: setup_copies_bytes(app) },
+        (false, true) => BackupScope::Everything,
+        (false, false) => BackupScope::WithoutHistory,
+    };
+    let contents = if is_local { app.backups.contents_for_setup_copy() } else { app.backups.contents() };
+    let contents = contents?.with_scope(scope);
     // The copy is not encrypted, so it must stay off a disk that is not trusted.
     let staging_dir = if is_local || recipient.is_none() { Some(backups.staging_dir()?) } else { None };
     let copy = match staging_dir.as_ref().map(tempfile::TempDir::path) {
-        Some(staging_dir) if is_local => runtime.block_on(copy_setup(app, staging_dir))?,
-        spare_dir => {
-            let scope = if config.history { BackupScope::Everything } else { BackupScope::WithoutHistory };
-            runtime.block_on(copy_database(app, scope, spare_dir))?
-        }
+        Some(staging_dir) if is_local => runtime.block_on(copy_setup(app, scope, staging_dir))?,
+        spare_dir => runtime.block_on(copy_database(app, scope, spare_dir))?,
     };
     if let Some(finding) = runtime.block_on(tidegate_store::check(&copy.path()))?.findings.first() {
         // It may be the only backup of the newest data, so it is kept, but outside the rotation.
@@ -296,13 +300,12 @@ fn setup_copies_bytes(app: &AdminState) -> u64 {
 }
 
 /// In a directory of its own, the copy does not keep a user's backup from starting.
-async fn copy_setup(app: &AdminState, staging_dir: &Path) -> anyhow::Result<DatabaseCopy> {
+async fn copy_setup(app: &AdminState, scope: BackupScope, staging_dir: &Path) -> anyhow::Result<DatabaseCopy> {
     save_current_numbers(app).await;
-    let max_bytes = setup_copies_bytes(app);
-    let scope = BackupScope::Setup { max_bytes };
     match tidegate_store::back_up_running(&app.long_reads, scope, staging_dir, app.config.store.reserve_bytes).await {
         Err(BackupError::Full) => {
-            bail!("the disk is full, or the setup has more than {}; set backup.directory", format_bytes(max_bytes))
+            let limit = format_bytes(setup_copies_bytes(app));
+            bail!("the disk is full, or the setup has more than {limit}; set backup.directory")
         }
         result => Ok(result?),
     }
