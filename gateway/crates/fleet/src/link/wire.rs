@@ -70,6 +70,9 @@ pub(super) enum LinkRequest {
         can_wait: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checkpoint: Option<Checkpoint>,
+        /// By the site's clock. It tells the readings of a site with a fast clock from forecasts. Older sites leave it out.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        now_ms: Option<i64>,
     },
     /// New and changed devices. The response is a [`Refusals`].
     Devices(Vec<DeviceProfile>),

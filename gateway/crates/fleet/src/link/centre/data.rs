@@ -7,7 +7,7 @@
 //! ends the wait. Alarms and states are never deferred: they are urgent, and hold the locks of their devices.
 
 use serde_json::json;
-use tidegate_base::reading::StoredReadings;
+use tidegate_base::reading::{MAX_AHEAD_MS, StoredReadings};
 use tidegate_core::alarms::origin::AlarmDelivery;
 use tidegate_core::api::Api;
 use tidegate_core::error::ApiError;
@@ -29,6 +29,8 @@ pub(super) struct DataRequest {
     pub(super) items: Vec<DataItem>,
     pub(super) can_wait: bool,
     pub(super) checkpoint: Option<Checkpoint>,
+    /// The time by the site's clock.
+    pub(super) site_ms: Option<i64>,
     /// How long the request may have been under way.
     pub(super) transit_ms: u64,
 }
@@ -114,10 +116,9 @@ impl Centre {
             }
             let delay_ms = u64::from(parsed.item.waited_seconds) * 1000 + request.transit_ms;
             let max_delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);
-            batch.push(
-                parsed,
-                Arrival { received_ms: now_ms, max_delay_ms, is_late: is_replayed, ..Arrival::default() },
-            );
+            let is_due = request.site_ms.is_some_and(|site_ms| parsed.time_ms - MAX_AHEAD_MS <= site_ms);
+            let arrival = Arrival { received_ms: now_ms, max_delay_ms, is_late: is_replayed, ..Arrival::default() };
+            batch.push(parsed, Arrival { is_current: is_due && !is_replayed, ..arrival });
         }
         self.sites.admit(sender, &batch.objects, &batch.reports).await?;
 

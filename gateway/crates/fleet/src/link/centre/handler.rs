@@ -110,7 +110,7 @@ impl Centre {
         received: Instant,
     ) -> Result<Response, ApiError> {
         match request {
-            LinkRequest::Data { output, items, can_wait, checkpoint } => {
+            LinkRequest::Data { output, items, can_wait, checkpoint, now_ms: site_ms } => {
                 let mut progress = link.data.lock().await;
                 // The site has given this request up, and its messages may be too old to be recognized.
                 if sent_ms < progress.sent_ms {
@@ -122,7 +122,7 @@ impl Centre {
                     // The ids of one gateway say nothing about the messages of another.
                     progress.compared = Compared::default();
                 }
-                let request = DataRequest { output, items, can_wait, checkpoint, transit_ms };
+                let request = DataRequest { output, items, can_wait, checkpoint, site_ms, transit_ms };
                 self.store_data(sender, &mut progress, &request).await?;
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),

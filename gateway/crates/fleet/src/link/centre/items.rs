@@ -127,7 +127,7 @@ impl DataBatch {
         self.previous = states.is_none().then_some((device, time_ms));
         arrival.sequence = self.sequence;
         arrival.is_retained = replay.is_some();
-        arrival.is_current = states.is_some();
+        arrival.is_current |= states.is_some();
         arrival.is_overtaken = is_overtaken;
         if let Some(object) = object {
             self.objects.push((device, object.with_arrival(Arrival { skips_history: states.is_some(), ..arrival })));

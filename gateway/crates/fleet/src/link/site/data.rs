@@ -69,7 +69,8 @@ impl SiteLink {
             let last_id = items.last().map_or(0, |item| item.id);
             let can_wait = is_relaxed && !self.has_work_behind(last_id);
             let checkpoint = self.checkpoint(&batch, last_id).await;
-            let sent = self.client.try_send(&LinkRequest::Data { output, items, can_wait, checkpoint }).await;
+            let now_ms = Some(self.app.clock.now_ms());
+            let sent = self.client.try_send(&LinkRequest::Data { output, items, can_wait, checkpoint, now_ms }).await;
             if sent.as_ref().is_err_and(|failure| {
                 matches!(failure.kind, ClientFailureKind::Timeout | ClientFailureKind::Unreachable)
             }) {
