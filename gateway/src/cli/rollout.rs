@@ -104,6 +104,9 @@ struct OptionArgs {
     /// retention
     #[arg(long)]
     prune: bool,
+    /// Apply it even if a rule loses a target whose device does not confirm that it is switched off
+    #[arg(long)]
+    ignore_unconfirmed: bool,
 }
 
 #[derive(Args, Debug)]
@@ -120,7 +123,7 @@ fn parse_trial(text: &str) -> Result<u32, String> {
 
 impl OptionArgs {
     fn is_given(&self) -> bool {
-        self.trial.is_some() || self.overwrite || self.prune
+        self.trial.is_some() || self.overwrite || self.prune || self.ignore_unconfirmed
     }
 
     fn applied_to(&self, base: RolloutOptions) -> RolloutOptions {
@@ -128,6 +131,7 @@ impl OptionArgs {
             trial_seconds: self.trial.unwrap_or(base.trial_seconds),
             overwrite: self.overwrite || base.overwrite,
             prune: self.prune || base.prune,
+            ignore_unconfirmed: self.ignore_unconfirmed || base.ignore_unconfirmed,
         }
     }
 }
@@ -261,7 +265,7 @@ fn revision_lines(revision: &RevisionContents) -> Vec<String> {
 }
 
 fn describe_rollout(rollout: &Rollout) -> String {
-    let RolloutOptions { trial_seconds, overwrite, prune } = rollout.options;
+    let RolloutOptions { trial_seconds, overwrite, prune, ignore_unconfirmed } = rollout.options;
     let sites = match &rollout.first_sites[..] {
         _ if rollout.is_promoted => "goes to all sites".to_owned(),
         [] => "goes to no site yet".to_owned(),
@@ -274,6 +278,7 @@ fn describe_rollout(rollout: &Rollout) -> String {
     });
     parts.extend(overwrite.then(|| "overwrites local edits".to_owned()));
     parts.extend(prune.then(|| "deletes data".to_owned()));
+    parts.extend(ignore_unconfirmed.then(|| "ignores unconfirmed commands".to_owned()));
     match &rollout.stopped {
         Some(reason) => format!("revision {} is stopped: {reason}", rollout.revision),
         None => format!("revision {} {}", rollout.revision, parts.join(", ")),

@@ -188,7 +188,9 @@ async fn a_revision_that_does_not_fit_changes_nothing_and_the_centre_shows_the_l
     let north = Site::managed(&centre, "north", Gateway::builder()).await;
     let source = with_threshold(50);
     let header = |value: &str| format!("{source}headers.X-Shop = {value}");
+    let sum = "[rules.sum]\nvalues = { w = '*/Heat' }\non = 'w'\nthen = [{ store = 'site/total', compute = 'w' }]";
     for (source, reason) in [
+        (format!("{source}{sum}"), "would overwrite site/total"),
         (source.replace("set_values = true", "set_values = { type = 'boolean' }"), "site.toml:6:"),
         (source.replace("decoder.plugin = \"json\"", "decoder.plugin = \"later\""), "site.toml:14:"),
         (header("{ env = 'UNLISTED' }"), "rollouts.environment"),
@@ -203,6 +205,24 @@ async fn a_revision_that_does_not_fit_changes_nothing_and_the_centre_shows_the_l
     let printed = failing_cli(&centre, &create(&centre, &with_secret, "")).await;
     assert!(printed.contains("secret") && !printed.contains("stopped"), "{printed}");
     cli(&centre, &create(&centre, &header("{ env = 'LISTED' }"), "--trial 0 --wait")).await;
+}
+
+#[tokio::test]
+async fn a_revision_takes_a_target_from_a_dead_device_only_on_request() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let set = |is_on: bool| json!([{"set": "fan/POWER", "to": is_on}]);
+    let rule = json!({"values": {"heat": "fan/Heat"}, "when": "heat > 30", "then": set(true), "else": set(false)});
+    north.gateway.put("/tidegate/v1/rules/cool", &rule).await.expect(201);
+    // The fan never answers the rule's command.
+    north.report(json!({"Heat": 40})).await;
+
+    let source = SITE_FILE.replace("[inputs.plugs]", "[inputs.plugs]\nenabled = false");
+    let printed = failing_cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+    assert!(printed.contains("fan/POWER") && printed.contains("--ignore-unconfirmed"), "{printed}");
+    wait_for_json(&north.gateway, "/tidegate/v1/inputs/plugs", "", &json!({"enabled": true})).await;
+    cli(&centre, &create(&centre, &source, "--trial 0 --wait --ignore-unconfirmed")).await;
+    wait_for_json(&north.gateway, "/tidegate/v1/inputs/plugs", "", &json!({"enabled": false})).await;
 }
 
 #[tokio::test]

@@ -115,6 +115,30 @@ async fn a_kill_before_any_commit_leaves_the_old_site_or_the_new_one() {
 }
 
 #[tokio::test]
+async fn a_file_can_enable_what_an_interrupted_one_has_disabled() {
+    let switches = FaultSwitches::new();
+    let mut gateway = switches.gateway().start().await;
+    let site = |is_enabled: bool| json!({"rules": {"tick": {"enabled": is_enabled, "every": "1h", "then": [{"event": "tick"}]}}});
+    gateway.put(SITE, &site(true)).await.expect(200);
+    for passed in 0.. {
+        switches.hold_after(BEFORE_COMMIT, passed);
+        let request = gateway.put(SITE, &site(false));
+        let response = tokio::spawn(async { request.send().await.is_ok() });
+        let has_stopped = async || (switches.is_reached(BEFORE_COMMIT) || response.is_finished()).then_some(());
+        eventually("the commit or the response", has_stopped).await;
+        let has_finished = response.is_finished();
+        gateway.kill9();
+        switches.release(BEFORE_COMMIT);
+        gateway.start_process().await;
+        gateway.put(SITE, &site(true)).await.expect(200);
+        assert_ne!(get(&gateway, "/tidegate/v1/rules/tick").await["enabled"], false, "killed before commit {passed}");
+        if has_finished {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_failure_of_any_commit_leaves_the_old_site_or_the_new_one_and_rules_see_no_mixture() {
     let fixture = Fixture::start("").await;
     let Fixture { switches, gateway, old, new, .. } = &fixture;

@@ -92,6 +92,22 @@ async fn apply_enables_only_what_a_file_has_disabled() {
 }
 
 #[tokio::test]
+async fn files_of_other_tenants_also_enable_only_what_a_file_has_disabled() {
+    let gateway = Gateway::shared().await;
+    let rule = |is_enabled: bool| json!({"enabled": is_enabled, "every": "1h", "then": [{"event": "tick"}]});
+    let apply = |is_enabled: bool| gateway.put("/tidegate/v1/site", &json!({"rules": {"heat": rule(is_enabled)}}));
+    apply(false).await.expect(200);
+    apply(true).await.expect(200);
+    assert!(is_enabled(&gateway, RULE).await);
+
+    apply(false).await.expect(200);
+    gateway.put(RULE, &rule(true)).await.expect(200);
+    gateway.put(RULE, &rule(false)).await.expect(200);
+    assert!(apply(true).await.expect(200).text().contains("stays disabled"));
+    assert!(!is_enabled(&gateway, RULE).await);
+}
+
+#[tokio::test]
 async fn an_item_that_has_left_the_file_is_a_problem_until_it_is_deleted_or_kept() {
     let mut gateway = start_with(&site("heat", "when = 't < 5'")).await;
     let file = gateway.path("site.toml").to_str().unwrap().to_owned();

@@ -5,6 +5,7 @@ import { fill, h, isolate } from "../../lib/dom.js";
 import { count, number } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
 import { describeUse } from "../../lib/plugins.js";
+import { sendWithRuleConsent } from "../../lib/rule-targets.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import { badge, button, card, notice, stat, timeAgo, toast } from "../../lib/ui.js";
 
@@ -55,8 +56,10 @@ export async function createCanaryCard({ url, place, deployed }, { signal, reloa
   });
   const end = async (/** @type {boolean} */ isPromotion) => {
     isEnding = true;
-    const response = isPromotion ? request("POST", `${url}/canary/promote`) : request("DELETE", `${url}/canary`);
-    await response.finally(() => (isEnding = false));
+    const response = isPromotion
+      ? sendWithRuleConsent((query) => request("POST", `${url}/canary/promote`, { query }))
+      : request("DELETE", `${url}/canary`).then(() => true);
+    if (!(await response.finally(() => (isEnding = false)))) return;
     if (isPromotion && isHere) onPromoted();
     await reload();
     if (!isPromotion) toast("Rolled back the canary.");

@@ -178,6 +178,25 @@ pub enum ObserverNeed {
     Commit,
 }
 
+/// What a change does if rules could no longer set a value afterwards. The names are stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum TargetLossPolicy {
+    /// It is refused, so that the client can ask its user.
+    Ask,
+    /// The rules switch off first, and the change is refused unless the devices confirm that.
+    #[default]
+    RequireConfirmation,
+    /// Like `RequireConfirmation`, for a change that nobody watches. If it may be the repair of a route that no longer
+    /// works, such as a new address, it goes on without a confirmation.
+    Unattended,
+    /// The rules switch off first, and the change goes on whether or not the devices confirm that.
+    IgnoreUnconfirmed,
+}
+
+/// The identifier of the error for a change that was not made, because equipment may still be on.
+pub const TARGET_UNCONFIRMED: &str = "rule/TargetUnconfirmed";
+
 /// See [`ValueObserver::secure_devices`].
 pub type FinishSecuring = Box<dyn FnOnce() + Send>;
 
@@ -213,8 +232,8 @@ pub trait ValueObserver: Send + Sync {
     /// The names of the device's values that commands can set.
     fn settable_names<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Vec<String>, ApiError>>;
 
-    /// Whether any running rule of the tenant sends commands to devices.
-    fn sets_values(&self, tenant: &Tenant) -> bool;
+    /// Whether the tenant has, or has had, rules.
+    fn has_rules(&self, tenant: &Tenant) -> bool;
 
     /// Sends these devices the last commands of their rules, and waits for them. Call the result once they are deleted.
     /// Until then the rules switch nothing on there; if it is dropped instead, they restore their values. The caller
@@ -223,6 +242,7 @@ pub trait ValueObserver: Send + Sync {
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
+        policy: TargetLossPolicy,
     ) -> BoxFuture<'a, Result<FinishSecuring, ApiError>>;
 
     /// Called after a client has acknowledged an alarm of this type.

@@ -79,8 +79,11 @@ impl Inputs {
         };
         let running = existing.as_ref().map(|input| input.active());
         let before = running.as_ref().map(|running| &running.spec);
-        if previous.as_ref().zip(before).is_some_and(|(previous, before)| previous.source.differs_from(&*before.source))
-        {
+        // A site file may have waited for devices since it was planned, and must not undo a maintenance stop.
+        let is_outdated = |(previous, before): (&InputSpec, &InputSpec)| {
+            previous.source.differs_from(&*before.source) || previous.enabled != before.enabled
+        };
+        if previous.as_ref().zip(before).is_some_and(is_outdated) {
             return Err(conflict());
         }
         let mut active = ActiveInput::load_new(self.loader(tenant, LoadMode::Strict), id, spec, before).await?;
@@ -96,15 +99,15 @@ impl Inputs {
         Ok((self.build(queue, active, 0).await?, InputChange::Create { source_position }))
     }
 
-    /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`. `user` is `None` for an
-    /// automatic rollback.
-    pub async fn change_canary(
+    /// Prepares the start, end or promotion of a canary. The commit fails with 409 if the input is no longer `expected`.
+    /// `user` is `None` for an automatic rollback.
+    pub async fn prepare_canary(
         &self,
         user: Option<&Principal>,
         input: &Arc<Input>,
         expected: &Arc<ActiveInput>,
         changed: ActiveInput,
-    ) -> Result<Arc<ActiveInput>, ApiError> {
+    ) -> Result<PreparedInputs<'_>, ApiError> {
         // A canary could announce commands with the rights of the input's author.
         if changed.spec.discovery.is_some() && changed.canary.is_some() {
             return Err(ApiError::unprocessable("An input with discovery cannot have a canary. Update its decoder."));
@@ -114,18 +117,18 @@ impl Inputs {
             let name = &input.queue.name;
             gate::check_change(&self.context.app, user, &expected.powers(name), &changed.powers(name))?;
         }
-        self.replace(input, expected, changed).await
+        Ok(self.prepare_replacement(input, expected, changed).await)
     }
 
-    /// Returns to an earlier decoder or driver, with the rights that saving the input needs. Fails with 409 if the
-    /// input is no longer `expected`.
-    pub fn restore_decoder<'a>(
+    /// Prepares the return to an earlier decoder or driver, with the rights that saving the input needs. The commit fails
+    /// with 409 if the input is no longer `expected`.
+    pub fn prepare_rollback<'a>(
         &'a self,
         user: &'a Principal,
         input: &'a Arc<Input>,
         expected: &'a Arc<ActiveInput>,
         decoder: PluginRef,
-    ) -> BoxFuture<'a, Result<Arc<ActiveInput>, ApiError>> {
+    ) -> BoxFuture<'a, Result<PreparedInputs<'a>, ApiError>> {
         Box::pin(async move {
             input.check_rights(user).await?;
             let before = &expected.spec;
@@ -139,22 +142,20 @@ impl Inputs {
             let mut active = ActiveInput::load_new(loader, queue.id, spec, Some(before)).await?;
             active.check_discovery(Some(before))?;
             active.authorize(&self.context.app, user, &queue.name, Some(expected))?;
-            self.replace(input, expected, active).await
+            Ok(self.prepare_replacement(input, expected, active).await)
         })
     }
 
-    async fn replace(
+    async fn prepare_replacement(
         &self,
         input: &Arc<Input>,
         expected: &Arc<ActiveInput>,
         after: ActiveInput,
-    ) -> Result<Arc<ActiveInput>, ApiError> {
-        let after = Arc::new(after);
+    ) -> PreparedInputs<'_> {
         let mut prepared = PreparedInputs::lock(self, &input.queue.tenant, vec![input.queue.name.clone()]).await;
         let change =
-            InputChange::Replace { expected: Some(expected.clone()), after: after.clone(), source_position: None };
+            InputChange::Replace { expected: Some(expected.clone()), after: Arc::new(after), source_position: None };
         prepared.add(input.clone(), change);
-        prepared.commit().await?;
-        Ok(after)
+        prepared
     }
 }

@@ -89,8 +89,10 @@ impl<'a> PreparedInputs<'a> {
     pub fn route_loss(&self) -> RouteLoss {
         let loss_of = |(input, change): &(Arc<Input>, InputChange)| match change {
             InputChange::Create { .. } => None,
-            InputChange::Replace { after, .. } => InputLoss::of(&input.queue.name, &input.active(), Some(after)),
-            InputChange::Delete => InputLoss::of(&input.queue.name, &input.active(), None),
+            InputChange::Replace { after, .. } => {
+                InputLoss::of_edit(input, &after.spec, after.decoder.default_settables())
+            }
+            InputChange::Delete => InputLoss::of_deletion(input),
         };
         RouteLoss::Inputs(self.waiting.iter().filter_map(loss_of).collect())
     }

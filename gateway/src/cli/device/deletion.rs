@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use clap::Args;
+use hyper::Method;
 use serde_json::json;
 use tidegate_admin::api::devices::Device;
 
@@ -21,15 +22,19 @@ pub(super) struct DeleteArgs {
     /// Delete it; without this, the command only says what it would do
     #[arg(long)]
     yes: bool,
+    /// Delete it even if it does not confirm that its rules have switched it off
+    #[arg(long, requires = "yes")]
+    ignore_unconfirmed: bool,
 }
 
-pub(super) async fn delete(client: &GatewayClient, DeleteArgs { target, yes }: &DeleteArgs) -> anyhow::Result<()> {
+pub(super) async fn delete(client: &GatewayClient, args: &DeleteArgs) -> anyhow::Result<()> {
+    let DeleteArgs { target, yes, ignore_unconfirmed } = args;
     let path = device_path(&target.device);
     if !yes {
         let device: Device = decode(&client.get(&path).await?)?;
         bail!("this would delete {} with its history and alarms{}; add --yes to confirm", device.id, rules_of(&device));
     }
-    RuleConsent { yes: true }.delete(client, &path).await?;
+    RuleConsent { yes: true, ignore_unconfirmed: *ignore_unconfirmed }.send(client, Method::DELETE, &path).await?;
     if target.json {
         return print(&[json!({"deleted": target.device})]);
     }

@@ -202,9 +202,9 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Create(definition) => create(&client, &definition, json).await,
         InputCommand::Update { definition, consent } => update(&client, &definition, &consent, json).await,
         InputCommand::Disable { input, consent } => set_enabled(&client, &input, false, &consent, json).await,
-        InputCommand::Enable(input) => set_enabled(&client, &input, true, &RuleConsent { yes: false }, json).await,
+        InputCommand::Enable(input) => set_enabled(&client, &input, true, &RuleConsent::default(), json).await,
         InputCommand::Delete { input, consent } => {
-            consent.delete(&client, &input.path("")).await?;
+            consent.send(&client, Method::DELETE, &input.path("")).await?;
             if json { Ok(()) } else { print(&[format!("deleted the input {}", input.name)]) }
         }
         InputCommand::Samples(input) => {
@@ -280,7 +280,7 @@ async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
         Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error),
     }
-    let created = store(client, input, options, json!({}), None, &RuleConsent { yes: false }).await?;
+    let created = store(client, input, options, json!({}), None, &RuleConsent::default()).await?;
     warn_of_shared_filters(client).await;
     if json { print(&[created.to_text()]) } else { print(&stored_lines("created", &created)) }
 }

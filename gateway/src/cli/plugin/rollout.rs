@@ -21,6 +21,7 @@ use crate::cli::client::{GatewayClient, decode};
 use crate::cli::plugin::arguments::{
     field_lines, input_path, parse_raw_json, parse_version, subscription_path, versioned_name,
 };
+use crate::cli::rule_targets::{RuleConsent, ask_for_consent};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
@@ -39,13 +40,25 @@ pub(crate) enum RolloutCommand {
         /// Position of the plugin in the subscription, such as filters[0], if it is used more than once
         #[arg(long, conflicts_with = "input")]
         place: Option<String>,
+        #[command(flatten)]
+        consent: RuleConsent,
     },
     /// Compare the canary of a subscription or an input with its current version
     Canary(TargetArgs),
     /// Switch all sources of a subscription or an input to the canary's version
-    Promote(TargetArgs),
+    Promote {
+        #[command(flatten)]
+        target: TargetArgs,
+        #[command(flatten)]
+        consent: RuleConsent,
+    },
     /// Cancel the canary of a subscription or an input, or else undo its last roll or promotion
-    Rollback(TargetArgs),
+    Rollback {
+        #[command(flatten)]
+        target: TargetArgs,
+        #[command(flatten)]
+        consent: RuleConsent,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -112,10 +125,10 @@ impl Target {
         }
     }
 
-    fn rollback_path(&self) -> String {
+    fn rollback_path(&self, consent: &RuleConsent) -> String {
         match self {
             Self::Subscription(id) => format!("{}/rollback", subscription_path(id)),
-            Self::Input(name) => format!("{}/rollback", input_path(name)),
+            Self::Input(name) => consent.path(&format!("{}/rollback", input_path(name))),
         }
     }
 }
@@ -138,14 +151,14 @@ pub(crate) async fn run(
     command: RolloutCommand,
 ) -> anyhow::Result<Option<(Value, Vec<String>)>> {
     match command {
-        RolloutCommand::Roll { selection, share, settings, place } => {
+        RolloutCommand::Roll { selection, share, settings, place, consent } => {
             let (target, plugin, version) = selection.parse().unwrap_or_else(|error| error.exit());
             // An absent version selects the latest one.
             let version = version.parse().ok();
             if let (Target::Input(name), None) = (&target, share)
                 && let Some(input) = DriverInput::fetch(client, name).await?
             {
-                return input.roll(client, plugin, version, settings.as_deref()).await.map(Some);
+                return input.roll(client, plugin, version, settings.as_deref(), &consent).await.map(Some);
             }
             let request = NewCanary { plugin, version, settings, share: share.unwrap_or(1.0), place };
             let created = client.put(&target.canary_path(), &request).await?;
@@ -165,7 +178,13 @@ pub(crate) async fn run(
                         }
                         _ => EndedState::default(),
                     };
-                    promote(client, &target).await?;
+                    if let Err(error) = promote(client, &target, &consent).await {
+                        // The canary was only the means of the roll, and would go on decoding all messages.
+                        if matches!(target, Target::Input(_)) {
+                            let _ = client.delete(&target.canary_path()).await;
+                        }
+                        return Err(error);
+                    }
                     ended_state.print();
                     format!("{target} uses {new} (was {old})")
                 }
@@ -177,20 +196,27 @@ pub(crate) async fn run(
             let rows = field_lines(&canary);
             Ok(Some((canary, rows)))
         }
-        RolloutCommand::Promote(target) => promote(client, &target.into_target()).await.map(|()| None),
-        RolloutCommand::Rollback(target) => roll_back(client, &target.into_target()).await,
+        RolloutCommand::Promote { target, consent } => {
+            promote(client, &target.into_target(), &consent).await.map(|()| None)
+        }
+        RolloutCommand::Rollback { target, consent } => roll_back(client, &target.into_target(), &consent).await,
     }
 }
 
 /// Removes the canary. Without one, it restores the plugin that the last roll or promotion replaced.
-async fn roll_back(client: &GatewayClient, target: &Target) -> anyhow::Result<Option<(Value, Vec<String>)>> {
+async fn roll_back(
+    client: &GatewayClient,
+    target: &Target,
+    consent: &RuleConsent,
+) -> anyhow::Result<Option<(Value, Vec<String>)>> {
     match client.delete(&target.canary_path()).await {
         Ok(()) => return Ok(None),
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error.into()),
     }
     // The gateway may have to compile the earlier version first.
-    let response: Value = client.send_unlimited(Method::POST, &target.rollback_path(), Bytes::new()).await?;
+    let path = target.rollback_path(consent);
+    let response: Value = client.send_unlimited(Method::POST, &path, Bytes::new()).await.map_err(ask_for_consent)?;
     let PluginRollback { current, replaced } = decode(&response)?;
     let new = versioned_name(&current.plugin, current.version);
     let old = versioned_name(&replaced.plugin, replaced.version);
@@ -227,6 +253,7 @@ impl<'a> DriverInput<'a> {
         plugin: String,
         version: Option<u32>,
         settings: Option<&RawValue>,
+        consent: &RuleConsent,
     ) -> anyhow::Result<(Value, Vec<String>)> {
         let Self { name, mut fields, driver } = self;
         let old = versioned_name(&driver.plugin, driver.version);
@@ -234,7 +261,8 @@ impl<'a> DriverInput<'a> {
         let settings = settings.map_or(Ok(driver.settings), |settings| PluginSettings::new(settings.get()))?;
         fields.insert("driver".to_owned(), to_raw_value(&PluginRef { plugin, version, settings })?);
         let body = serde_json::to_vec(&fields)?;
-        let saved: Value = client.send_unlimited(Method::PUT, &input_path(name), body.into()).await?;
+        let path = consent.path(&input_path(name));
+        let saved: Value = client.send_unlimited(Method::PUT, &path, body.into()).await.map_err(ask_for_consent)?;
         let new: PluginUse = decode(&saved["driver"])?;
         let line = format!("input {name} uses {} (was {old})", versioned_name(&new.plugin, new.version));
         Ok((saved, vec![line]))
@@ -245,7 +273,11 @@ pub(crate) fn canary_path(subscription: &str) -> String {
     format!("{}/canary", subscription_path(subscription))
 }
 
-async fn promote(client: &GatewayClient, target: &Target) -> anyhow::Result<()> {
-    client.post(&format!("{}/promote", target.canary_path()), &()).await?;
+async fn promote(client: &GatewayClient, target: &Target, consent: &RuleConsent) -> anyhow::Result<()> {
+    let path = format!("{}/promote", target.canary_path());
+    if matches!(target, Target::Input(_)) {
+        return consent.send(client, Method::POST, &path).await;
+    }
+    client.post(&path, &()).await?;
     Ok(())
 }

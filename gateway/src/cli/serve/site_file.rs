@@ -103,13 +103,12 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
 async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
     let mut file = site.map_err(print_errors)?;
     let for_revisions = app.config.rollouts.accept_from.is_some().then(|| file.site.clone());
-    match apply_at_startup(app, file.site.take(), file.hash).await {
+    let result = apply_at_startup(app, file.site.take(), file.hash).await;
+    if let Some(document) = for_revisions.filter(|_| matches!(result, Ok(_) | Err(SiteFileError::Postponed))) {
+        record_startup_file(app, &document).await.map_err(|error| anyhow!("cannot record the site file: {error}"))?;
+    }
+    match result {
         Ok(report) => {
-            if let Some(document) = for_revisions {
-                record_startup_file(app, &document)
-                    .await
-                    .map_err(|error| anyhow!("cannot record the site file: {error}"))?;
-            }
             let changes = change_lines(&report);
             for change in &changes {
                 tracing::info!(change, "the site file changed the gateway");
@@ -118,6 +117,10 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Resu
                 tracing::warn!(warning, "the site file has a warning");
             }
             tracing::info!(changes = changes.len(), "applied the site file");
+            Ok(())
+        }
+        Err(SiteFileError::Postponed) => {
+            tracing::info!("the site file is applied after the start, because rules must first switch equipment off");
             Ok(())
         }
         Err(SiteFileError::Invalid(errors)) => Err(print_errors(file.report_errors(errors))),

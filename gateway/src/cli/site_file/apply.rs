@@ -13,6 +13,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 use super::print_errors;
 use crate::cli::client::{self, ClientArgs, decode};
 use crate::cli::input_commands::warn_of_shared_filters;
+use crate::cli::rule_targets::ask_for_consent;
 use crate::cli::terminal::{eprint, print};
 
 /// `tidegate apply`
@@ -32,6 +33,9 @@ pub(crate) struct ApplyArgs {
     /// Keep the items that have left the file of `serve --site`, and stop reporting them
     #[arg(long, conflicts_with = "prune")]
     keep: bool,
+    /// Apply it even if a rule loses a target whose device does not confirm that it is switched off
+    #[arg(long)]
+    ignore_unconfirmed: bool,
     /// Print the gateway's response as JSON
     #[arg(long)]
     json: bool,
@@ -47,7 +51,8 @@ pub(crate) async fn run(args: ApplyArgs) -> anyhow::Result<()> {
     apply(args).await.map_err(print_errors)
 }
 
-async fn apply(ApplyArgs { file, variables, dry_run, prune, keep, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
+async fn apply(args: ApplyArgs) -> anyhow::Result<()> {
+    let ApplyArgs { file, variables, dry_run, prune, keep, ignore_unconfirmed, json, gateway } = args;
     let file = SiteFile::read(&file, variables.as_deref())?;
     if file.lacks_variables() {
         return Err(file.report_errors(Vec::new()));
@@ -59,16 +64,17 @@ async fn apply(ApplyArgs { file, variables, dry_run, prune, keep, json, gateway 
     );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
     let hash = file.hash.map(|hash| format!("&fileHash={hash}")).unwrap_or_default();
-    // An earlier gateway refuses this parameter.
+    // An earlier gateway refuses these parameters.
     let keep = if keep { "&keep=true" } else { "" };
-    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{keep}{hash}", dry_run || file.has_errors());
+    let ignore = if ignore_unconfirmed { "&ignoreUnconfirmed=true" } else { "" };
+    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{keep}{ignore}{hash}", dry_run || file.has_errors());
     let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };
     let response: anyhow::Result<Value> = request.await;
     let gateway_errors = response.as_ref().err().and_then(field_errors).unwrap_or_default();
     if file.has_errors() || !gateway_errors.is_empty() {
         return Err(file.report_errors(gateway_errors));
     }
-    let response = response?;
+    let response = response.map_err(ask_for_consent)?;
     let report: SiteFileReport = decode(&response)?;
     for line in file.warning_lines(report.warnings.clone()) {
         eprint(&line);

@@ -8,6 +8,7 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
+use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_engine::audit::{self, Actor};
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionFiles, RevisionOffer};
 use tidegate_server::access::DEFAULT_TENANT;
@@ -97,7 +98,7 @@ pub(super) fn parse_manifest(bytes: &[u8]) -> Result<Manifest, Refusal> {
         .map_err(|_| vec!["the revision is unreadable; upgrade this gateway".to_owned()].into())
 }
 
-/// Whether a revision that this version has created keeps how it read CSV files and named series.
+/// Whether a revision that this version has created keeps how it read CSV files, named series and accepted rules.
 fn is_legacy_version(version: &str) -> bool {
     version.starts_with("0.5.")
 }
@@ -107,6 +108,7 @@ struct Rendered {
     file: SiteFile,
     /// The version of the centre that has created it.
     version: String,
+    target_loss: TargetLossPolicy,
 }
 
 impl Rendered {
@@ -134,22 +136,40 @@ impl Rendered {
             )]
             .into());
         }
-        Ok(Self { file, version })
+        let target_loss = if offer.options.ignore_unconfirmed {
+            TargetLossPolicy::IgnoreUnconfirmed
+        } else {
+            TargetLossPolicy::Unattended
+        };
+        Ok(Self { file, version, target_loss })
     }
 
     fn step(&self, kept: &ItemNames, removed: &ItemNames, data: DataPolicy) -> RevisionStep {
         let mut document = self.file.site.clone();
-        // A revision never changes, so nobody can add an option to its tables and inputs.
-        if is_legacy_version(&self.version) {
+        // A revision never changes, so nobody can add an option to its tables and inputs, or correct its rules.
+        let is_legacy = is_legacy_version(&self.version);
+        if is_legacy {
             mark_legacy_tables(&mut document);
             mark_legacy_inputs(&mut document);
         }
-        RevisionStep { document, file_hash: self.file.hash, kept: kept.clone(), removed: removed.clone(), data }
+        RevisionStep {
+            document,
+            file_hash: self.file.hash,
+            kept: kept.clone(),
+            removed: removed.clone(),
+            data,
+            target_loss: self.target_loss,
+            trusts_rules: is_legacy,
+        }
     }
 
     fn explain(&self, error: DocumentError) -> Refusal {
         let errors = match error {
             DocumentError::Invalid(errors) => errors,
+            DocumentError::Failed(error) if error.identifier == TARGET_UNCONFIRMED && !error.is_temporary() => {
+                return vec![format!("{error} If the device is gone for good, roll it out with --ignore-unconfirmed.")]
+                    .into();
+            }
             DocumentError::Failed(error) => return error.into(),
         };
         let mut lines = self.file.error_lines(errors);
@@ -348,7 +368,16 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
         // The restored items name their plugins by the labels in the document.
         let untouched = trial.earlier_items.iter().filter(|item| item.0 != ItemKind::Plugin && !is_touched(item));
         let kept = trial.kept.iter().chain(untouched).cloned().collect();
-        let step = RevisionStep { document, file_hash: trial.earlier_file, kept, removed: added.clone(), data };
+        let step = RevisionStep {
+            document,
+            file_hash: trial.earlier_file,
+            kept,
+            removed: added.clone(),
+            data,
+            // The failed revision may be the reason why a device does not answer.
+            target_loss: TargetLossPolicy::IgnoreUnconfirmed,
+            trusts_rules: true,
+        };
         step.apply(app).await.map_err(|error| match error {
             DocumentError::Failed(error) => error.into(),
             invalid @ DocumentError::Invalid(_) => Refusal::from(vec![invalid.to_string()]),

@@ -37,12 +37,14 @@ pub struct SiteRevisions {
     /// The file with this gateway's values for the variables.
     variables: Option<PathBuf>,
     state: Mutex<StoredRevisions>,
+    /// The items of a startup file that waits for devices.
+    postponed_file: Mutex<Option<ItemHashes>>,
 }
 
 impl SiteRevisions {
     /// The state is read by [`resume_at_startup`].
     pub fn new(variables: Option<PathBuf>) -> Self {
-        Self { variables, state: Mutex::default() }
+        Self { variables, state: Mutex::default(), postponed_file: Mutex::default() }
     }
 }
 

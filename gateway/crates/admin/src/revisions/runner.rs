@@ -9,6 +9,7 @@ use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_fleet::link::{DownloadError, LinkHandle};
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionOffer};
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_store::DatabaseSize;
 use tokio::time::{Instant, sleep};
 
@@ -67,11 +68,24 @@ pub fn resume_at_startup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiErro
     })
 }
 
-/// Remembers the items of the startup file that has just been applied, which the first revision replaces.
+/// Remembers the items of the startup file, which the first revision replaces. A postponed file is recorded once it is
+/// applied.
 pub async fn record_startup_file(app: &AdminState, document: &Value) -> Result<(), ApiError> {
+    *app.revisions.postponed_file.lock() = Some(ItemHashes::of_file(document));
+    record_applied_file(app).await
+}
+
+async fn record_applied_file(app: &AdminState) -> Result<(), ApiError> {
+    if app.unfinished_site_files.has_journal(&DEFAULT_TENANT.into()) {
+        return Ok(());
+    }
+    let Some(described) = app.revisions.postponed_file.lock().take() else { return Ok(()) };
     let before = state(app);
+    if before.trial.is_some() || before.current.offer.is_some() {
+        return Ok(());
+    }
     let removed = before.current.removed.clone();
-    let mut current = Installation { described: ItemHashes::of_file(document), removed, ..Installation::default() };
+    let mut current = Installation { described, removed, ..Installation::default() };
     current.record(&ItemHashes::of(&outline(app).await?), &ItemNames::new());
     if current == before.current {
         return Ok(());
@@ -92,8 +106,9 @@ pub fn run(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
         if app.config.rollouts.accept_from.is_none() {
             return;
         }
-        let mut runner =
-            Runner { app, faults: FaultCounts::new(), watch: None, refused: None, reapplied: Instant::now() };
+        // The revision may have had to wait for devices, which can connect now.
+        let reapplied = app.site_file_error.lock().is_none().then(Instant::now);
+        let mut runner = Runner { app, faults: FaultCounts::new(), watch: None, refused: None, reapplied };
         let stopping = runner.app.inputs.context.stopping.clone();
         let mut delay = Duration::ZERO;
         while stopping.run_until_cancelled(sleep(delay)).await.is_some() {
@@ -120,12 +135,13 @@ struct Runner {
     watch: Option<(TrialWatch, Instant, Value)>,
     /// The last offer that did not fit, and when it was checked.
     refused: Option<(RevisionOffer, Instant)>,
-    reapplied: Instant,
+    reapplied: Option<Instant>,
 }
 
 impl Runner {
     async fn step(&mut self) -> Result<(), Refusal> {
         let app = self.app.clone();
+        record_applied_file(&app).await?;
         attempt::finish_change(&app).await?;
         let state = state(&app);
         if let Some(trial) = &state.trial {
@@ -139,7 +155,7 @@ impl Runner {
         }
         self.watch = None;
         let has_work = !state.current.removed.is_empty() || app.site_file_error.lock().is_some();
-        if has_work && self.reapplied.elapsed() >= RECHECK_INTERVAL {
+        if has_work && self.reapplied.is_none_or(|time| time.elapsed() >= RECHECK_INTERVAL) {
             self.reapply().await;
         }
         let Some(link) = link(&app) else { return Ok(()) };
@@ -161,7 +177,7 @@ impl Runner {
     }
 
     async fn reapply(&mut self) {
-        self.reapplied = Instant::now();
+        self.reapplied = Some(Instant::now());
         if let Err(refusal) = attempt::reapply(&self.app).await {
             report_unapplied(&self.app, &refusal);
         }

@@ -2,19 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate::{self, Power};
+use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_engine::audit;
-use tidegate_server::access::{DEFAULT_TENANT, Role};
+use tidegate_engine::store_admission::StoreAdmission;
+use tidegate_input::command::RouteLoss;
+use tidegate_rules::runtime::SecuredTargets;
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::record_file;
-use super::item_records::{DescribedItems, ItemRecords, described_items};
+use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
 use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
 use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
@@ -32,6 +37,7 @@ struct Plan<'a> {
     report: SiteFileReport,
     /// In the order in which they run.
     steps: Vec<PlannedStep<'a>>,
+    route_loss: RouteLoss,
     is_one_commit: bool,
     size: PlanSize,
     files: Vec<AttachedFile>,
@@ -84,10 +90,16 @@ pub(super) async fn resume(app: &AdminState, tenant: &Tenant) -> Result<(), Docu
     let caller = entry.caller(app, tenant)?;
     audit::identify(tenant, &caller.principal.user);
     let mut compiled_digests = Vec::new();
+    // The rules have passed their checks. Those depend on the devices, which the file's own steps may have changed.
+    let mut options = ApplyOptions { trusts_rules: true, ..entry.options };
+    if options.target_loss == TargetLossPolicy::RequireConfirmation {
+        options.target_loss = TargetLossPolicy::Unattended;
+    }
     let finishing = async {
-        let plan = Plan::new(app, &caller, entry.document, entry.options, Some(entry.deletions), &mut compiled_digests)
-            .await?;
-        plan.size.admission(journal_bytes).enter(plan.run_and_delete_journal()).await?;
+        let plan =
+            Plan::new(app, &caller, entry.document, options, Some(entry.deletions), &mut compiled_digests).await?;
+        let secured = plan.secure_targets().await?;
+        plan.size.admission(journal_bytes).enter(plan.run_and_delete_journal(secured)).await?;
         tracing::info!(%tenant, "finished an interrupted site file");
         Ok(())
     };
@@ -123,9 +135,10 @@ impl<'a> Plan<'a> {
         app.writer.flush_acknowledgements().await;
         let mut planner = Planner::new(app, caller, options.prune, errors);
         planner.accepted_deletions = accepted_deletions;
-        let records = ItemRecords::load(app).await.map_err(ApiError::from)?;
+        let records = ItemRecords::load(app, &caller.principal.tenant).await.map_err(ApiError::from)?;
         let mut described = described_items(&items);
         records.keep_disabled(&mut planner, options.occasion, &mut items, &mut described);
+        planner.trusts_rules = options.trusts_rules;
         planner.data = options.data;
         if options.data != DataPolicy::Delete {
             planner.stopped = records.stopped_items(app);
@@ -138,6 +151,7 @@ impl<'a> Plan<'a> {
             planner;
         errors.into_result()?;
 
+        let route_loss = RouteLoss::Inputs(std::mem::take(&mut control.input_losses));
         let is_one_commit = steps.is_empty() && control.is_one_commit();
         if !control.changes.is_empty() {
             let order = ChangeOrder::Storing(ItemKind::Input);
@@ -155,30 +169,55 @@ impl<'a> Plan<'a> {
         let deletions = deleted.map(|change| (change.kind, change.name.clone())).collect();
         let changes = changes.into_iter().map(Into::into).collect();
         let report = SiteFileReport { changes, unchanged, not_in_file: undescribed, warnings: warnings.into_vec() };
-        Ok(Self { app, caller, options, report, steps, is_one_commit, size, files, deletions, records, described })
+        Ok(Self {
+            app,
+            caller,
+            options,
+            report,
+            steps,
+            route_loss,
+            is_one_commit,
+            size,
+            files,
+            deletions,
+            records,
+            described,
+        })
+    }
+
+    /// Comes before the first change, so that equipment that cannot be switched off leaves the set-up as it is.
+    fn secure_targets(&self) -> BoxFuture<'_, Result<SecuredTargets, ApiError>> {
+        self.app.rules.secure_before(&self.caller.principal.tenant, &self.route_loss, self.options.target_loss)
     }
 
     /// Runs the plan of a new site file, which replaces an unfinished one.
-    async fn execute(mut self, mut entry: JournalEntry) -> Result<SiteFileReport, ApiError> {
+    async fn execute(mut self, entry: JournalEntry) -> Result<SiteFileReport, ApiError> {
         let app = self.app;
         let tenant = &self.caller.principal.tenant;
         let unfinished = &app.unfinished_site_files;
         if self.steps.is_empty() {
             audit::skip();
         }
-        let report = if self.is_one_commit && !unfinished.has_journal(tenant) {
-            self.run().await.map_err(|error| add_sentence(error, "Nothing was changed."))?
-        } else {
-            if unfinished.has_journal(tenant) {
-                journal::check_replacement(app, self.caller).await?;
+        if unfinished.has_journal(tenant) {
+            journal::check_replacement(app, self.caller).await?;
+        }
+        let secured = self.secure_targets().await;
+        let secured = match secured {
+            Ok(secured) => secured,
+            Err(error) if self.options.occasion == Occasion::Startup && error.identifier == TARGET_UNCONFIRMED => {
+                // The gateway applies it like an interrupted file, once devices can connect.
+                self.store_journal(entry).await?;
+                unfinished.schedule_retry(tenant, &error);
+                return Err(error);
             }
-            entry.files = std::mem::take(&mut self.files);
-            entry.deletions = std::mem::take(&mut self.deletions);
-            let stored = entry.store(app, tenant, self.size).await.map_err(ApiError::from);
-            let admission = stored.map_err(|error| add_sentence(error, "Nothing was changed."))?;
-            drop(entry);
-            admission.enter(self.run_and_delete_journal()).await.map_err(|error| {
-                unfinished.schedule_retry(tenant, error.to_string());
+            Err(error) => return Err(add_sentence(error, "Nothing was changed.")),
+        };
+        let report = if self.is_one_commit && !unfinished.has_journal(tenant) {
+            self.run(secured).await.map_err(|error| add_sentence(error, "Nothing was changed."))?
+        } else {
+            let admission = self.store_journal(entry).await?;
+            admission.enter(self.run_and_delete_journal(secured)).await.map_err(|error| {
+                unfinished.schedule_retry(tenant, &error);
                 let outlook = if error.is_temporary() {
                     "The gateway has stored the site file, and applies the rest as soon as it can."
                 } else {
@@ -191,19 +230,27 @@ impl<'a> Plan<'a> {
         Ok(report)
     }
 
-    async fn run_and_delete_journal(self) -> Result<SiteFileReport, ApiError> {
+    async fn store_journal(&mut self, mut entry: JournalEntry) -> Result<StoreAdmission, ApiError> {
+        entry.files = std::mem::take(&mut self.files);
+        entry.deletions = std::mem::take(&mut self.deletions);
+        let stored = entry.store(self.app, &self.caller.principal.tenant, self.size).await;
+        stored.map_err(|error| add_sentence(error.into(), "Nothing was changed."))
+    }
+
+    async fn run_and_delete_journal(self, secured: SecuredTargets) -> Result<SiteFileReport, ApiError> {
         let app = self.app;
         let tenant = &self.caller.principal.tenant;
-        let report = self.run().await?;
+        let report = self.run(secured).await?;
         fault_points::async_point("site-file-step").await;
         journal::delete(app, tenant).await?;
         Ok(report)
     }
 
-    async fn run(self) -> Result<SiteFileReport, ApiError> {
+    async fn run(mut self, secured: SecuredTargets) -> Result<SiteFileReport, ApiError> {
         let Self { app, caller, options, mut report, .. } = self;
         let tenant = &caller.principal.tenant;
         let user = &*caller.principal.user;
+        self.records.record_disabling(app, &self.described).await?;
         for PlannedStep { changes, work, .. } in self.steps {
             fault_points::async_point("site-file-step").await;
             work.await.map_err(|error| explain_failure(error, &changes))?;
@@ -211,12 +258,11 @@ impl<'a> Plan<'a> {
                 tracing::info!(%tenant, user, change, "applied a change of the site file");
             }
         }
+        secured.finish();
         for change in &mut report.changes {
             change.values.clear();
         }
-        if tenant.as_str() == DEFAULT_TENANT
-            && let Err(error) = self.records.update(app, &self.described, options.occasion).await
-        {
+        if let Err(error) = self.records.update(app, &self.described, options.occasion).await {
             tracing::warn!(%error, "cannot record the items of the site file");
         }
         // Operators are users of the default tenant. Other users must not hide a problem of the gateway.

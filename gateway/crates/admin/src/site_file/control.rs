@@ -1,12 +1,12 @@
 //! The changes of a site file that decide what rules read and do: lookup tables, device settings, inputs, `[site]` and
-//! the rules. They are one commit, so rules never run on half of a file. That includes deletions, except those of inputs
-//! with commands.
+//! the rules. They are one commit, so rules never run on half of a file. That includes deletions.
 
 use tidegate_core::devices::settings::changes::SettingsEdit;
 use tidegate_core::error::ApiError;
 use tidegate_core::prepared_change::PreparedChange;
 use tidegate_core::site::SiteSettings;
 use tidegate_engine::tables::TableEdit;
+use tidegate_input::command::InputLoss;
 use tidegate_input::{InputDefinition, InputEdit};
 use tidegate_rules::runtime::RuleEdit;
 use tidegate_rules::spec::RuleSpec;
@@ -24,7 +24,10 @@ pub(super) struct ControlPlan {
     pub(super) tables: TableEdit,
     pub(super) device_settings: SettingsEdit,
     pub(super) inputs: Vec<(InputDefinition, PlannedPluginRef)>,
+    pub(super) disabled_inputs: Vec<InputDefinition>,
     pub(super) deleted_inputs: Vec<String>,
+    /// What the changes of inputs may take from the rules. It is secured before the first step of the file.
+    pub(super) input_losses: Vec<InputLoss>,
     pub(super) site: Option<SiteSettings>,
     pub(super) rules: Vec<(String, RuleSpec, Option<PlannedPluginRef>)>,
     pub(super) deleted_rules: Vec<String>,
@@ -39,7 +42,7 @@ impl ControlPlan {
     /// Call this once the plugins are stored, and under the setup lock.
     pub(super) async fn commit(self, app: &AdminState, caller: &Caller) -> Result<(), ApiError> {
         let user = &caller.principal;
-        let mut input_edit = InputEdit { puts: Vec::new(), deletions: self.deleted_inputs };
+        let mut input_edit = InputEdit { puts: self.disabled_inputs, deletions: self.deleted_inputs };
         for (mut definition, decoder) in self.inputs {
             definition.spec.decoder = decoder.resolve(app, &user.tenant).await?;
             input_edit.puts.push(definition);
@@ -56,15 +59,12 @@ impl ControlPlan {
         let mut device_settings = self.device_settings.prepare(app, caller).await?;
         let previous_tables = app.tables.loaded().list(&user.tenant);
         let mut tables = app.tables.prepare(&user.tenant, self.tables, app.clock.now_ms()).await?;
-        // The last commands of the rules must leave through the inputs as they are now.
-        let secured = app.rules.secure_before(&user.tenant, &inputs.route_loss()).await?;
         let mut others: [&mut dyn PreparedChange; 3] = [&mut tables, &mut device_settings, &mut inputs];
         let committed = app.rules.edit_with(user, rule_edit, &mut others).await;
         drop(tables);
         retry_after_uploads(app, &user.tenant, &previous_tables);
         inputs.resume().await;
         committed?;
-        secured.finish();
         device_settings.rename_devices().await
     }
 }

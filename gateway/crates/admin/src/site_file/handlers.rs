@@ -33,6 +33,7 @@ use super::journal::ApplyOptions;
 use super::report::SiteFileReport;
 use super::toml_writer::format_site_file;
 use super::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
+use crate::api::support::rule_targets::{IGNORE_UNCONFIRMED, ignore_unconfirmed_parameter, parse_loss_policy};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const TOML: &str = "application/toml";
@@ -159,6 +160,7 @@ fn describe_put() -> Operation {
         .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
         .parameter(Parameter::flag("keep", "Ends the problem of the items that have left the startup file, and keeps them. Needs `ROLE_TIDEGATE_OPERATOR`."))
         .parameter(Parameter::query("fileHash", "12 hexadecimal digits that identify the file to a central gateway."))
+        .parameter(ignore_unconfirmed_parameter())
         .body(schema::<SiteFileOutline>())
         .response(200, "The changes.", schema::<SiteFileReport>())
         .errors(&[404, 409, 507]);
@@ -168,7 +170,7 @@ fn describe_put() -> Operation {
 async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
-    reject_unknown_parameters(&query, &["dryRun", "prune", "keep", "fileHash"])?;
+    reject_unknown_parameters(&query, &["dryRun", "prune", "keep", "fileHash", IGNORE_UNCONFIRMED])?;
     let invalid_hash = || ApiError::unprocessable("fileHash must have 12 hexadecimal digits.");
     let file_hash = query.iter().find(|(name, _)| name == "fileHash");
     let file_hash = file_hash.map(|(_, text)| ShortHash::parse(text).ok_or_else(invalid_hash)).transpose()?;
@@ -179,7 +181,13 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     }
     let occasion = if keeps_leftovers { Occasion::RequestToKeep } else { Occasion::Request };
     let is_dry_run = parse_flag(&query, "dryRun")?;
-    let options = ApplyOptions { prune: parse_flag(&query, "prune")?, file_hash, occasion, ..ApplyOptions::default() };
+    let options = ApplyOptions {
+        prune: parse_flag(&query, "prune")?,
+        file_hash,
+        occasion,
+        target_loss: parse_loss_policy(&uri)?,
+        ..ApplyOptions::default()
+    };
     let (body, _reservation) = read_with_reservation(&app, &headers, body, body_limit(&app, &caller)).await?;
     check_body(&app, &body)?;
     let _tree_permit = app.json_trees.reserve(&body, 0).await?;

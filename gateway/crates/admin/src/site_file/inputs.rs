@@ -7,10 +7,10 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
+use tidegate_input::command::InputLoss;
 use tidegate_input::sources::{GeneratedSecret, SpecOrigin};
-use tidegate_input::{Input, InputDefinition, InputEdit, InputSpec, inherit_naming, replace_secrets};
+use tidegate_input::{Input, InputDefinition, InputSpec, inherit_naming, replace_secrets};
 use tidegate_plugin::World;
-use tidegate_server::access::Principal;
 use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteFileItem};
@@ -57,6 +57,7 @@ pub(super) async fn plan(
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
         let mut command_topics = Vec::new();
+        let mut settables = Vec::new();
         let mut reads_announcements = None;
         let mut secret_names: Vec<_> = previous.iter().flat_map(|previous| previous.secrets.keys().cloned()).collect();
         let is_other_world = previous.as_ref().is_some_and(|previous| previous.world() != world);
@@ -66,6 +67,7 @@ pub(super) async fn plan(
             planner.commands.add_input(&name, spec.as_ref().is_some_and(|spec| spec.discovery.is_some()));
             if let Some((_, instance)) = catalog.check_ref(planner, world, decoder).await? {
                 command_topics = instance.command_topics().to_vec();
+                settables = instance.default_settables().to_vec();
                 secret_names = instance.secret_settings().to_vec();
                 reads_announcements = Some(instance.reads_announcements());
             } else {
@@ -74,6 +76,7 @@ pub(super) async fn plan(
             }
         } else if let Some(active) = existing.as_ref().map(|input| input.active()) {
             command_topics = active.decoder.command_topics().to_vec();
+            settables = active.decoder.default_settables().to_vec();
         }
         let Some(mut spec) = spec else { continue };
         spec.decoder = named.unwrap_or(spec.decoder);
@@ -127,6 +130,10 @@ pub(super) async fn plan(
         if let Some(input) = &existing {
             planner.changing_ids.insert(input.queue.id);
             prepare_update(app, input, &mut spec, &mut change);
+            let mut after = spec.clone();
+            let versions = catalog.stored.get(&decoder.named.plugin).map_or(&[][..], Vec::as_slice);
+            after.decoder = decoder.with_version_from(versions);
+            planner.control.input_losses.extend(InputLoss::of_edit(input, &after, &settables));
         }
         planner.add_to_control(change).inputs.push((InputDefinition { name, spec, previous }, decoder));
     }
@@ -202,15 +209,9 @@ fn prepare_update(app: &AdminState, input: &Input, spec: &mut InputSpec, change:
     }
 }
 
-/// A rule that ends switches its equipment to the safe state, so an input with
-/// commands outlasts the commit of the rules.
 pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
     let user = &planner.caller.principal;
-    let mut later_changes = Vec::new();
-    let mut later_names = Vec::new();
-    let mut disablings = Vec::new();
-    let mut disabled_inputs = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         if planner.described_ids.contains(&input.queue.id) {
             continue;
@@ -222,12 +223,14 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         let Some(mut change) = planner.prune(KIND, &input.queue.name, must_stay) else {
             let spec = input.active().spec.clone();
             if has_data && spec.enabled && planner.prunes(KIND, &input.queue.name) {
-                disablings.push(planner.disable(KIND, &input.queue.name));
+                let change = planner.disable(KIND, &input.queue.name);
                 let previous = Some(spec.clone());
                 let name = input.queue.name.to_string();
                 let mut spec = spec;
                 spec.enabled = false;
-                disabled_inputs.push(InputDefinition { name, spec, previous });
+                let control = planner.add_to_control(change);
+                control.input_losses.extend(InputLoss::of_edit(&input, &spec, &[]));
+                control.disabled_inputs.push(InputDefinition { name, spec, previous });
             }
             continue;
         };
@@ -238,28 +241,11 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         let active = input.active();
         if active.sends_commands() || active.spec.discovery.is_some() {
             change.add_note("rules and users can no longer set values through it");
-            later_changes.push(change);
-            later_names.push(name);
-        } else {
-            planner.add_to_control(change).deleted_inputs.push(name);
         }
+        let control = planner.add_to_control(change);
+        control.input_losses.extend(InputLoss::of_deletion(&input));
+        control.deleted_inputs.push(name);
     }
-    let deletion = InputEdit { puts: Vec::new(), deletions: later_names };
-    planner.add_shared_step(later_changes, edit_after_safe_commands(app, user, deletion));
-    let disabling = InputEdit { puts: disabled_inputs, deletions: Vec::new() };
-    planner.add_late_step(disablings, edit_after_safe_commands(app, user, disabling));
-    Ok(())
-}
-
-async fn edit_after_safe_commands(app: &AdminState, user: &Principal, edit: InputEdit) -> Result<(), ApiError> {
-    let names: Vec<_> = edit.puts.iter().map(|input| &input.name).chain(&edit.deletions).cloned().collect();
-    app.rules.release_commands(&user.tenant).await?;
-    // These are the last commands of the rules that the file has ended. Those that stay send theirs next.
-    app.commands.wait_for_safe_commands(&user.tenant, &names).await;
-    let mut prepared = app.inputs.prepare(user, edit).await?;
-    let secured = app.rules.secure_before(&user.tenant, &prepared.route_loss()).await?;
-    prepared.commit().await?;
-    secured.finish();
     Ok(())
 }
 

@@ -1,6 +1,9 @@
-//! Remembers what site files have said about the items of the default tenant.
+//! Remembers what site files have said about the items of a tenant.
 //!
 //! No file may undo a maintenance stop, so the records tell an item that a file has disabled from one that a person has.
+//! Both write their record before their change, so an interruption leaves at most a record of an enabled item, which
+//! allows nothing.
+//!
 //! Nobody watches a start, so it must also report an item that has left the file: a rule that was renamed there would
 //! otherwise keep running under its old name too.
 
@@ -12,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_engine::audit;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -57,7 +61,7 @@ impl Leftovers {
     /// Names those that still exist, if there are any.
     pub(crate) fn describe(&self, app: &AdminState) -> Option<String> {
         let mut items = self.0.lock().clone();
-        items.retain(|item| exists(app, item));
+        items.retain(|item| exists(app, &DEFAULT_TENANT.into(), item));
         let names =
             items.iter().take(MAX_NAMED_ITEMS).map(|(kind, name)| format!("{} '{name}'", OpenEnum::from(*kind)));
         let mut names: Vec<_> = names.collect();
@@ -68,18 +72,22 @@ impl Leftovers {
     }
 }
 
-/// The table `site_file_item`.
-pub(super) struct ItemRecords(BTreeMap<ItemKey, ItemRecord>);
+/// A tenant's rows of the table `site_file_item`.
+pub(super) struct ItemRecords {
+    tenant: Tenant,
+    records: BTreeMap<ItemKey, ItemRecord>,
+}
 
 impl ItemRecords {
-    pub(super) async fn load(app: &AdminState) -> sqlx::Result<Self> {
-        let sql = "SELECT kind, name, enabled, at_startup FROM site_file_item";
-        let rows: Vec<(String, String, bool, bool)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+    pub(super) async fn load(app: &AdminState, tenant: &Tenant) -> sqlx::Result<Self> {
+        let sql = "SELECT kind, name, enabled, at_startup FROM site_file_item WHERE tenant = ?";
+        let query = sqlx::query_as(sql).bind(tenant.as_str());
+        let rows: Vec<(String, String, bool, bool)> = query.fetch_all(&app.store).await?;
         let records = rows.into_iter().filter_map(|(kind, name, is_enabled, has_been_in_startup_file)| {
             let kind = serde_json::from_value(kind.into()).ok()?;
             Some(((kind, name), ItemRecord { is_enabled, has_been_in_startup_file }))
         });
-        Ok(Self(records.collect()))
+        Ok(Self { tenant: tenant.clone(), records: records.collect() })
     }
 
     /// Disables the items in `items` that a person, and not a file, has disabled on the gateway. They stay on record as
@@ -97,12 +105,7 @@ impl ItemRecords {
             for item in items {
                 let key = (*kind, item.name.clone());
                 let has_field = item.fields.contains_key(field);
-                let may_enable = if planner.tenant.as_str() == DEFAULT_TENANT {
-                    self.0.get(&key).is_some_and(|record| !record.is_enabled)
-                } else {
-                    // Other tenants have no records, so their files must ask for it.
-                    has_field
-                };
+                let may_enable = self.records.get(&key).is_some_and(|record| !record.is_enabled);
                 if may_enable || !is_item_disabled(planner, *kind, item) {
                     if is_revision && *kind == ItemKind::Input {
                         // An earlier revision may have disabled it, and without the field it would stay so.
@@ -128,30 +131,56 @@ impl ItemRecords {
 
     /// The items that a file has enabled, and a person has disabled since.
     pub(super) fn stopped_items(&self, app: &AdminState) -> ItemNames {
-        let tenant = &Tenant::from(DEFAULT_TENANT);
-        let records =
-            self.0.iter().filter(|((kind, name), record)| record.is_enabled && is_disabled(app, tenant, *kind, name));
+        let tenant = &self.tenant;
+        let records = self
+            .records
+            .iter()
+            .filter(|((kind, name), record)| record.is_enabled && is_disabled(app, tenant, *kind, name));
         records.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Records the items that a file is about to disable. The caller holds the setup lock.
+    pub(super) async fn record_disabling(
+        &mut self,
+        app: &AdminState,
+        described: &DescribedItems,
+    ) -> Result<(), ApiError> {
+        let mut records = self.records.clone();
+        for (key, _) in described.iter().filter(|(_, is_enabled)| !**is_enabled) {
+            records.entry(key.clone()).or_default().is_enabled = false;
+        }
+        self.replace(app, records).await
+    }
+
+    async fn replace(&mut self, app: &AdminState, records: BTreeMap<ItemKey, ItemRecord>) -> Result<(), ApiError> {
+        if records != self.records {
+            audit::suspended(app.writer.commit_bookkeeping(replace_statements(&self.tenant, &records))).await?;
+            self.records = records;
+        }
+        Ok(())
     }
 
     /// Records a file that has been applied. The caller holds the setup lock.
     pub(super) async fn update(
-        self,
+        mut self,
         app: &AdminState,
         described: &DescribedItems,
         occasion: Occasion,
     ) -> Result<(), ApiError> {
         let is_request = matches!(occasion, Occasion::Request | Occasion::RequestToKeep);
-        if is_request && self.0.is_empty() && described.values().all(|is_enabled| *is_enabled) {
+        if is_request && self.records.is_empty() && described.values().all(|is_enabled| *is_enabled) {
             return Ok(());
         }
-        let mut records = self.0.clone();
+        let mut records = self.records.clone();
         for (key, is_enabled) in described {
             let record = records.entry(key.clone()).or_default();
             record.is_enabled = *is_enabled;
             record.has_been_in_startup_file |= occasion == Occasion::Startup;
         }
-        records.retain(|key, _| exists(app, key));
+        records.retain(|key, _| exists(app, &self.tenant, key));
+        if self.tenant.as_str() != DEFAULT_TENANT {
+            return self.replace(app, records).await;
+        }
         let mut leftovers = app.leftovers.0.lock().clone();
         match occasion {
             Occasion::Startup => {
@@ -167,31 +196,32 @@ impl ItemRecords {
         }
         leftovers.retain(|key| records.contains_key(key) && !described.contains_key(key));
         *app.leftovers.0.lock() = leftovers;
-        if records != self.0 {
-            app.writer.commit_bookkeeping(replace_statements(&records)).await?;
-        }
-        Ok(())
+        self.replace(app, records).await
     }
 }
 
-/// Call this after a person has changed an item. Once it is enabled, a file's earlier disabling has ended, and must not let
-/// a later file undo the person's next one.
-pub(crate) async fn note_manual_change(app: &AdminState, tenant: &Tenant, kind: ItemKind, name: &str) {
-    if tenant.as_str() != DEFAULT_TENANT || is_disabled(app, tenant, kind, name) {
-        return;
+/// Call this before a person changes an item. If the item is enabled or missing now, a file's earlier disabling has ended,
+/// and must not let a later file undo the person's.
+pub(crate) async fn prepare_manual_change(
+    app: &AdminState,
+    tenant: &Tenant,
+    kind: ItemKind,
+    name: &str,
+) -> Result<(), ApiError> {
+    // Outputs with one name share a record, so a paused one says nothing about the one that is being changed.
+    let is_shared = kind == ItemKind::Output
+        && app.outputs.list(tenant).iter().any(|output| *output.consumer == *name && !output.settings().paused);
+    if is_disabled(app, tenant, kind, name) && !is_shared {
+        return Ok(());
     }
-    if let Err(error) = record_as_enabled(app, OpenEnum::from(kind).to_string(), name).await {
-        tracing::warn!(%error, "cannot record that an item of the site file is enabled");
-    }
-}
-
-async fn record_as_enabled(app: &AdminState, kind: String, name: &str) -> Result<(), ApiError> {
-    let sql = "SELECT EXISTS (SELECT 1 FROM site_file_item WHERE kind = ? AND name = ? AND NOT enabled)";
-    let is_outdated: bool = sqlx::query_scalar(sql).bind(kind.as_str()).bind(name).fetch_one(&app.store).await?;
+    let key = [tenant.to_string(), OpenEnum::from(kind).to_string(), name.to_owned()];
+    let sql = "SELECT EXISTS (SELECT 1 FROM site_file_item WHERE tenant = ? AND kind = ? AND name = ? AND NOT enabled)";
+    let query = sqlx::query_scalar(sql).bind(key[0].as_str()).bind(key[1].as_str()).bind(name);
+    let is_outdated: bool = query.fetch_one(&app.store).await?;
     if is_outdated {
-        let sql = "UPDATE site_file_item SET enabled = 1 WHERE kind = ? AND name = ?";
-        let values = [kind, name.to_owned()].map(tidegate_store::Value::Text).into();
-        app.writer.commit_bookkeeping(vec![Statement { sql, values }]).await?;
+        let sql = "UPDATE site_file_item SET enabled = 1 WHERE tenant = ? AND kind = ? AND name = ?";
+        let values = key.map(tidegate_store::Value::Text).into();
+        audit::suspended(app.writer.commit_bookkeeping(vec![Statement { sql, values }])).await?;
     }
     Ok(())
 }
@@ -249,8 +279,7 @@ fn enable_command(kind: ItemKind, name: &str) -> String {
 }
 
 /// Is `false` for the kinds that do nothing by themselves, such as plugins. These are never leftovers.
-fn exists(app: &AdminState, (kind, name): &ItemKey) -> bool {
-    let tenant = &Tenant::from(DEFAULT_TENANT);
+fn exists(app: &AdminState, tenant: &Tenant, (kind, name): &ItemKey) -> bool {
     match kind {
         ItemKind::Rule => app.rules.get(tenant, name).is_some(),
         ItemKind::Input => app.inputs.get(tenant, name).is_some(),
@@ -263,15 +292,18 @@ fn exists(app: &AdminState, (kind, name): &ItemKey) -> bool {
     }
 }
 
-fn replace_statements(records: &BTreeMap<ItemKey, ItemRecord>) -> Vec<Statement> {
+fn replace_statements(tenant: &Tenant, records: &BTreeMap<ItemKey, ItemRecord>) -> Vec<Statement> {
     let to_row = |((kind, name), record): (&ItemKey, &ItemRecord)| {
         json!([kind, name, record.is_enabled, record.has_been_in_startup_file])
     };
     let rows: Value = records.iter().map(to_row).collect();
-    let sql = "INSERT INTO site_file_item(kind, name, enabled, at_startup)
-               SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?)";
+    // It inserts nothing if the tenant has been removed in the meantime.
+    let sql = "INSERT INTO site_file_item(tenant, kind, name, enabled, at_startup)
+               SELECT tenant.name, value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM tenant, json_each(?2)
+               WHERE tenant.name = ?1 AND removed IS NULL";
+    let values = [tenant.to_string(), rows.to_string()].map(tidegate_store::Value::Text);
     vec![
-        Statement { sql: "DELETE FROM site_file_item", values: Vec::new() },
-        Statement { sql, values: vec![tidegate_store::Value::Text(rows.to_string())] },
+        Statement { sql: "DELETE FROM site_file_item WHERE tenant = ?", values: vec![values[0].clone()] },
+        Statement { sql, values: values.into() },
     ]
 }

@@ -13,6 +13,7 @@ use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate::{self, Power};
+use tidegate_core::reported::TargetLossPolicy;
 use tidegate_engine::audit;
 use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_engine::writer::{Change, WriteError};
@@ -43,6 +44,11 @@ pub(super) struct ApplyOptions {
     pub(super) occasion: Occasion,
     #[serde(default)]
     pub(super) data: DataPolicy,
+    #[serde(default)]
+    pub(super) target_loss: TargetLossPolicy,
+    /// Whether the rules are stored without the checks that new rules get, because they have been accepted before.
+    #[serde(skip)]
+    pub(super) trusts_rules: bool,
 }
 
 /// A request to apply a site file. Later releases must be able to read it.

@@ -2,7 +2,7 @@
 //! streams, MQTT permissions, bridges, device settings and rules. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
-//! document ─▶ plan: validate, compare with the current state ─▶ store the journal ─▶ run the steps ─▶ delete it
+//! document ─▶ plan: validate, compare ─▶ secure lost targets ─▶ store the journal ─▶ run the steps ─▶ delete it
 //! ```
 //!
 //! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
@@ -60,6 +60,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
+use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_engine::audit::Actor;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
@@ -72,7 +73,7 @@ pub use self::hash::ShortHash;
 pub(crate) use self::hash::{file_hash, setup_hash};
 pub use self::item_records::Leftovers;
 use self::item_records::Occasion;
-pub(crate) use self::item_records::note_manual_change;
+pub(crate) use self::item_records::prepare_manual_change;
 use self::journal::ApplyOptions;
 pub use self::references::{can_be_reference, is_in_plugin_settings};
 pub use self::report::{ChangeAction, ReportedChange, SiteFileReport, UndescribedItem};
@@ -93,6 +94,8 @@ pub enum SiteFileError {
     Invalid(Vec<FieldError>),
     /// The text says whether nothing was changed, or the gateway will finish the file.
     Failed(String),
+    /// Rules must first switch equipment off. The gateway has stored the file, and applies it once devices can connect.
+    Postponed,
 }
 
 /// Applies a site file to the default tenant, with all roles and without pruning.
@@ -109,11 +112,17 @@ pub fn apply_at_startup(
             app,
             &caller,
             document,
-            ApplyOptions { file_hash, occasion: Occasion::Startup, ..ApplyOptions::default() },
+            ApplyOptions {
+                file_hash,
+                occasion: Occasion::Startup,
+                target_loss: TargetLossPolicy::Unattended,
+                ..ApplyOptions::default()
+            },
             None,
         );
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
+            DocumentError::Failed(error) if error.identifier == TARGET_UNCONFIRMED => SiteFileError::Postponed,
             DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),
         })
     })

@@ -142,6 +142,8 @@ pub(super) struct Planner<'a> {
     pub(super) prune: bool,
     /// The only items that may be deleted: those that a revision drops, or those of the first plan of an interrupted file.
     pub(super) accepted_deletions: Option<ItemNames>,
+    /// See [`super::journal::ApplyOptions::trusts_rules`].
+    pub(super) trusts_rules: bool,
     pub(super) data: DataPolicy,
     /// The ids of the items with stored plugin state. Empty if `data` allows deleting it.
     pub(super) state_owners: Vec<u64>,
@@ -187,6 +189,7 @@ impl<'a> Planner<'a> {
             tenant: &caller.principal.tenant,
             prune,
             accepted_deletions: None,
+            trusts_rules: false,
             data: DataPolicy::Delete,
             state_owners: Vec::new(),
             stopped: ItemNames::new(),
@@ -284,30 +287,9 @@ impl<'a> Planner<'a> {
         change: SiteFileChange,
         work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
     ) {
-        self.add_shared_step(vec![change], work);
-    }
-
-    /// Adds one step for several changes of the same kind, unless there are none.
-    pub(super) fn add_shared_step(
-        &mut self,
-        changes: Vec<SiteFileChange>,
-        work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
-    ) {
-        let Some(order) = changes.first().map(|change| ChangeOrder::of(change.action, change.kind)) else { return };
-        let descriptions = changes.iter().map(SiteFileChange::describe).collect();
-        self.steps.push(PlannedStep { order, changes: descriptions, work: Box::pin(work) });
-        self.changes.extend(changes);
-    }
-
-    /// Adds a step that must run with the deletions, although its changes are updates.
-    pub(super) fn add_late_step(
-        &mut self,
-        changes: Vec<SiteFileChange>,
-        work: impl Future<Output = Result<(), ApiError>> + Send + 'a,
-    ) {
-        let Some(kind) = changes.first().map(|change| change.kind) else { return };
-        self.add_shared_step(changes, work);
-        self.steps.last_mut().expect("invariant: it has just been added").order = ChangeOrder::Deleting(Reverse(kind));
+        let order = ChangeOrder::of(change.action, change.kind);
+        self.steps.push(PlannedStep { order, changes: vec![change.describe()], work: Box::pin(work) });
+        self.changes.push(change);
     }
 
     /// Lists a change, and returns the plan to which the caller adds it.

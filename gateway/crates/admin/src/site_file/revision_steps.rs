@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::reported::TargetLossPolicy;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
@@ -137,6 +138,9 @@ pub(crate) struct RevisionStep {
     /// The items to delete, unless the document describes them.
     pub(crate) removed: ItemNames,
     pub(crate) data: DataPolicy,
+    pub(crate) target_loss: TargetLossPolicy,
+    /// See [`ApplyOptions::trusts_rules`].
+    pub(crate) trusts_rules: bool,
 }
 
 impl RevisionStep {
@@ -152,7 +156,7 @@ impl RevisionStep {
     }
 
     fn into_request(self) -> (Value, ApplyOptions, ItemNames) {
-        let Self { mut document, file_hash, kept, removed, data } = self;
+        let Self { mut document, file_hash, kept, removed, data, target_loss, trusts_rules } = self;
         for (kind, name) in &kept {
             let mut path = kind.section().to_vec();
             path.extend((!kind.is_single_table()).then_some(name.as_str()));
@@ -174,6 +178,7 @@ impl RevisionStep {
             _ => (*kind, name.clone()),
         };
         let deletable = removed.difference(&kept).map(to_deletable).collect();
-        (document, ApplyOptions { prune: true, file_hash, occasion: Occasion::Revision, data }, deletable)
+        let occasion = Occasion::Revision;
+        (document, ApplyOptions { prune: true, file_hash, occasion, data, target_loss, trusts_rules }, deletable)
     }
 }

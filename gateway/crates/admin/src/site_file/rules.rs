@@ -55,8 +55,7 @@ pub(super) async fn plan_and_prune(
         running.iter().map(Arc::as_ref).filter(|rule| plan.remaining.contains_key(&rule.name)).collect();
     let has_rules = !plan.candidates.is_empty() || !plan.remaining.is_empty();
     let calendar = settings::plan_and_prune(planner, settings_item, &kept, has_rules)?;
-    // An interrupted file has passed these checks. They depend on the devices, which its own steps may have changed.
-    if let Some(calendar) = calendar.as_ref().filter(|_| planner.accepted_deletions.is_none()) {
+    if let Some(calendar) = calendar.as_ref().filter(|_| !planner.trusts_rules) {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
         validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;

@@ -1,4 +1,4 @@
-//! Finishes the site files that a kill or a failed write has interrupted.
+//! Finishes the site files that a kill or a failed write has interrupted, or that must wait for devices.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_core::error::ApiError;
+use tidegate_core::reported::TARGET_UNCONFIRMED;
 use tidegate_engine::audit::Actor;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -29,13 +31,28 @@ pub struct UnfinishedSiteFiles {
 
 struct Interruption {
     reason: String,
-    /// False if the file is no longer valid, and its journal has been deleted.
-    is_retried: bool,
+    outlook: Outlook,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outlook {
+    Retried,
+    /// It is retried until the rules have switched off what it takes from them.
+    AwaitsDevices,
+    /// The file is no longer valid, and its journal has been deleted.
+    Abandoned,
+}
+
+impl Interruption {
+    fn is_retried(&self) -> bool {
+        self.outlook != Outlook::Abandoned
+    }
 }
 
 impl UnfinishedSiteFiles {
-    pub(super) fn schedule_retry(&self, tenant: &Tenant, reason: String) {
-        self.by_tenant.lock().insert(tenant.clone(), Interruption { reason, is_retried: true });
+    pub(super) fn schedule_retry(&self, tenant: &Tenant, error: &ApiError) {
+        let outlook = if error.identifier == TARGET_UNCONFIRMED { Outlook::AwaitsDevices } else { Outlook::Retried };
+        self.by_tenant.lock().insert(tenant.clone(), Interruption { reason: error.to_string(), outlook });
         self.retry.notify_one();
     }
 
@@ -45,14 +62,20 @@ impl UnfinishedSiteFiles {
 
     /// Whether the gateway is still trying to finish a file of the tenant.
     pub fn has_journal(&self, tenant: &Tenant) -> bool {
-        self.by_tenant.lock().get(tenant).is_some_and(|interruption| interruption.is_retried)
+        self.by_tenant.lock().get(tenant).is_some_and(Interruption::is_retried)
     }
 
     /// The details of the problems of one tenant, or of all.
     pub(crate) fn describe(&self, only: Option<&Tenant>) -> Vec<String> {
-        let describe = |(tenant, Interruption { reason, is_retried }): (&Tenant, &Interruption)| {
-            let outlook = if *is_retried { "and the gateway keeps trying" } else { "so apply it again" };
-            format!("the site file of the tenant '{tenant}' is applied only in part, {outlook}: {reason}")
+        let describe = |(tenant, Interruption { reason, outlook }): (&Tenant, &Interruption)| {
+            let state = match outlook {
+                Outlook::Retried => "is applied only in part, and the gateway keeps trying",
+                Outlook::AwaitsDevices => {
+                    "waits for a device; if that is gone for good, apply the file with --ignore-unconfirmed"
+                }
+                Outlook::Abandoned => "is applied only in part, so apply it again",
+            };
+            format!("the site file of the tenant '{tenant}' {state}: {reason}")
         };
         self.by_tenant
             .lock()
@@ -64,7 +87,11 @@ impl UnfinishedSiteFiles {
 
     fn to_retry(&self) -> Vec<Tenant> {
         let by_tenant = self.by_tenant.lock();
-        by_tenant.iter().filter(|(_, interruption)| interruption.is_retried).map(|(tenant, _)| tenant.clone()).collect()
+        by_tenant
+            .iter()
+            .filter(|(_, interruption)| interruption.is_retried())
+            .map(|(tenant, _)| tenant.clone())
+            .collect()
     }
 }
 
@@ -101,14 +128,15 @@ async fn finish(app: &AdminState, tenant: &Tenant) {
     let Err(error) = app.audited(Actor::gateway(tenant), resume(app, tenant)).await else {
         return files.forget(tenant);
     };
-    let reason = error.to_string();
-    let is_temporary = matches!(&error, DocumentError::Failed(error) if error.is_temporary());
-    if is_temporary {
-        return files.schedule_retry(tenant, reason);
+    if let DocumentError::Failed(error) = &error
+        && (error.is_temporary() || error.identifier == TARGET_UNCONFIRMED)
+    {
+        return files.schedule_retry(tenant, error);
     }
     if let Err(error) = journal::delete(app, tenant).await {
-        return files.schedule_retry(tenant, error.to_string());
+        return files.schedule_retry(tenant, &error.into());
     }
+    let reason = error.to_string();
     tracing::error!(%tenant, reason, "cannot finish an interrupted site file");
-    files.by_tenant.lock().insert(tenant.clone(), Interruption { reason, is_retried: false });
+    files.by_tenant.lock().insert(tenant.clone(), Interruption { reason, outlook: Outlook::Abandoned });
 }

@@ -21,7 +21,7 @@ use crate::error::ApiError;
 use crate::fields::deletion_body;
 use crate::output_powers::check_readers;
 use crate::processing_mode::ProcessingOptions;
-use crate::reported::FinishSecuring;
+use crate::reported::{FinishSecuring, TargetLossPolicy};
 use crate::subscriptions::subscription_changes::deactivate_for_sources;
 use crate::{App, ownership};
 
@@ -45,11 +45,12 @@ pub async fn delete_with_descendants(
     mode: ProcessingOptions,
     id: u64,
     options: CascadeOptions,
+    policy: TargetLossPolicy,
 ) -> Result<(), ApiError> {
     let tenant = &caller.principal.tenant;
     app.deferred_data.commit(tenant).await;
     let mut locked = BTreeSet::from([id]);
-    let mut rules = app.observer().filter(|rules| mode.stores() && rules.sets_values(tenant));
+    let mut rules = app.observer().filter(|rules| mode.stores() && rules.has_rules(tenant));
     let mut finish_securing: Option<FinishSecuring> = None;
     for _ in 0..MAX_DELETE_ATTEMPTS {
         let lock = app.object_locks.lock_all(locked.clone()).await;
@@ -62,7 +63,7 @@ pub async fn delete_with_descendants(
             if let Some(rules) = rules.take() {
                 // The devices confirm their commands with reports, which need the locks.
                 drop(lock);
-                finish_securing = Some(rules.secure_devices(tenant, to_delete).await?);
+                finish_securing = Some(rules.secure_devices(tenant, to_delete, policy).await?);
                 app.deferred_data.commit(tenant).await;
                 continue;
             }

@@ -17,6 +17,7 @@ use tidegate_core::devices::update::{UpdateOutcome, update_object};
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
 use tidegate_core::parameters::flag;
+use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::{App, AppState, ownership};
 use tidegate_server::access::Role;
@@ -188,8 +189,18 @@ pub(crate) async fn delete(
     let query = query(&uri);
     let options = CascadeOptions { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
     let id = id.ok_or_else(not_found)?;
-    delete_with_descendants(&app, &caller, mode, id, options).await?;
+    let deleted = delete_with_descendants(&app, &caller, mode, id, options, TargetLossPolicy::default()).await;
+    deleted.map_err(explain_unconfirmed)?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// This API has no parameter for deleting a device that does not answer.
+fn explain_unconfirmed(error: ApiError) -> ApiError {
+    if error.identifier != TARGET_UNCONFIRMED {
+        return error;
+    }
+    let message = format!("{error} To delete it anyway, use DELETE /tidegate/v1/devices/ID?ignoreUnconfirmed=true.");
+    error.with_message(message)
 }
 
 /// The 422 error for an invalid list filter, in Cumulocity's wording.

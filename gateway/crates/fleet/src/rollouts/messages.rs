@@ -20,11 +20,14 @@ pub struct RolloutOptions {
     pub overwrite: bool,
     /// Whether it may delete history, plugin state, dead letters and messages, once its trial has ended.
     pub prune: bool,
+    /// Whether a site applies it even if a rule loses a target whose device does not confirm that it is switched off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_unconfirmed: bool,
 }
 
 impl Default for RolloutOptions {
     fn default() -> Self {
-        Self { trial_seconds: DEFAULT_TRIAL_SECONDS, overwrite: false, prune: false }
+        Self { trial_seconds: DEFAULT_TRIAL_SECONDS, overwrite: false, prune: false, ignore_unconfirmed: false }
     }
 }
 

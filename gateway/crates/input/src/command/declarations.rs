@@ -11,7 +11,7 @@ use tidegate_core::App;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::operations::executor::executor;
 use tidegate_plugin::{
-    CommandAcknowledgement, PluginError, SettableDeclaration, StatefulEvent, StatefulOutcome, Verdict,
+    CommandAcknowledgement, PluginError, Settable, SettableDeclaration, StatefulEvent, StatefulOutcome, Verdict,
 };
 use tidegate_server::mqtt::topics::filters_overlap;
 use tokio::time::timeout;
@@ -88,6 +88,9 @@ impl DeclarationRecorder<'_> {
         }
         let values = declared.and_then(|declared| declared.values.clone());
         let settables = values.as_deref().unwrap_or(self.active.decoder.default_settables());
+        if known.as_ref().is_some_and(|known| self.is_dropped_by_canary(id, known, settables)) {
+            return;
+        }
         let required = settables.iter().filter_map(|settable| settable.requires.clone());
         // The values of this message are not stored yet.
         let has_values = required.filter(|name| has_value(outcome, external_id, name)).collect();
@@ -107,6 +110,15 @@ impl DeclarationRecorder<'_> {
             declared.values == known.values && Some(&declared.context) == known.context.as_ref()
         };
         !known.is_outdated && declared.is_none_or(is_same) && is_still_named(self.app, self.queue, id, known)
+    }
+
+    /// The current version still encodes the commands, so a canary must not take one from the rules that use it.
+    fn is_dropped_by_canary(&self, id: u64, known: &ServedDevice, settables: &[Settable]) -> bool {
+        let previous = known.values.as_deref().unwrap_or(self.active.decoder.default_settables());
+        self.active.canary.is_some()
+            && !known.is_outdated
+            && previous.iter().any(|old| settables.iter().all(|new| new.name != old.name))
+            && is_still_named(self.app, self.queue, id, known)
     }
 
     fn put(&self, id: u64, device: ServedDevice) {

@@ -50,7 +50,6 @@ mod values;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
@@ -63,10 +62,9 @@ use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::caller::Caller;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
 
 use self::limits::CommandLimits;
-use self::model::{Command, CommandOutcome};
+use self::model::CommandOutcome;
 pub use self::model::{
     CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult,
     delete_statements,
@@ -74,12 +72,10 @@ pub use self::model::{
 pub use self::operations::parse_set_request;
 use self::outbox::Outbox;
 pub use self::record::{CommandView, PendingValue};
-pub use self::route_loss::{ClosedTargets, CommandTarget, InputLoss, RouteLoss};
+pub use self::route_loss::{ClosedTargets, CommandTarget, InputLoss, RouteLoss, RouteOutlook};
 pub use self::staging::{StagedCommands, convert_value};
 use crate::Inputs;
 
-/// How long a change of the setup waits for safe commands. A device that is away must not hold it up for ever.
-const SAFE_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const TENANT_DELETED: &str = "the tenant was deleted";
 const DEVICE_REPLACED: &str = "its device was replaced";
 const RULE_CHANGED: &str = "its rule was changed or deleted";
@@ -173,27 +169,6 @@ impl Commands {
                 }
             }
         });
-    }
-
-    /// Waits, for a limited time, until these inputs have no pending command for a safe state.
-    pub async fn wait_for_safe_commands(&self, tenant: &Tenant, inputs: &[String]) {
-        self.wait_for_safe(tenant, |command| command.body.input.as_ref().is_some_and(|name| inputs.contains(name)))
-            .await;
-    }
-
-    async fn wait_for_safe(&self, tenant: &Tenant, select: impl Fn(&Command) -> bool + Sync) {
-        let mut new_results = self.outbox.new_results.subscribe();
-        let has_pending = || {
-            let mut outbox = self.outbox.state.lock();
-            outbox.pending_ids(tenant).into_iter().any(|id| {
-                let Some(pending) = outbox.get_mut(id) else { return false };
-                pending.command.body.policy.is_safe && select(&pending.command)
-            })
-        };
-        let finished = async { while has_pending() && new_results.changed().await.is_ok() {} };
-        if timeout(SAFE_COMMAND_TIMEOUT, finished).await.is_err() {
-            tracing::warn!(%tenant, "a device has not confirmed its safe command, and may stay on");
-        }
     }
 
     /// The values whose device has refused to start its timer, each with the id of that device. It covers all tenants.

@@ -235,7 +235,10 @@ impl InstanceStep<'_> {
             let text = "will not repeat a safe publication, because too many others are undelivered";
             self.record_incident("action", text.to_owned());
         }
-        admission != Admission::Superseded
+        if admission == Admission::Closed {
+            self.ask_again_later(effect);
+        }
+        matches!(admission, Admission::Accepted | Admission::Untracked)
     }
 
     pub(super) fn run_delayed(&mut self) {

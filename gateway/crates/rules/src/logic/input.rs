@@ -1,6 +1,7 @@
 //! What the engine reacts to.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::reading::MAX_AHEAD_MS;
@@ -42,9 +43,9 @@ pub(crate) enum Event {
         /// For each existing device that the rule sets: all its addresses, the usual one first.
         devices: Vec<Vec<Name>>,
     },
-    /// Commands will soon no longer reach these targets.
-    TargetsClosing(BTreeSet<ValueRef>),
-    /// The change that has closed targets was refused.
+    /// Commands may soon no longer reach these targets. While the sender keeps the set, they get only safe values.
+    TargetsClosing(Arc<BTreeSet<ValueRef>>),
+    /// The change that has closed targets was refused, or may have left their routes.
     TargetsReopened,
     AlarmCleared(ClearedAlarm),
     /// A user has acknowledged the rule's alarm.

@@ -2,10 +2,11 @@
 //! no longer reach.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::actions::{is_constant_off, is_stateless_with_off_action};
 use super::engine::RuleEngine;
-use super::firing::{Cause, Effect, RULE_TYPE};
+use super::firing::{Cause, Effect, RULE_TYPE, Target};
 use super::index::InstanceKey;
 use super::reconciler::{DesiredValue, Lifetime};
 use super::state::DelayedAction;
@@ -13,7 +14,7 @@ use super::step::InstanceStep;
 use crate::spec::{Action, Branch, Name, Rule, Upkeep, ValueRef};
 
 impl RuleEngine {
-    /// The target of each `set` of each instance, with the name of its rule.
+    /// The target of each `set` of each instance, and of each unfinished last command, with the name of its rule.
     pub(crate) fn set_targets(&self) -> BTreeSet<(ValueRef, Name)> {
         let mut targets = BTreeSet::new();
         for running in self.rules.values() {
@@ -22,7 +23,29 @@ impl RuleEngine {
                 targets.extend(instances.map(|name| (target.for_instance(name), running.rule.name.clone())));
             }
         }
+        let table = &self.environment.reconciler.table;
+        for (target, desired) in table.owners().flat_map(|owner| table.of_owner(owner)) {
+            if let Target::Value(value) = target
+                && desired.is_orphan()
+            {
+                targets.insert((value.clone(), desired.owner.rule.clone()));
+            }
+        }
         targets
+    }
+
+    /// Whether the device has not confirmed the last value that a rule has asked for.
+    pub(crate) fn is_unconfirmed(&self, target: &ValueRef) -> bool {
+        self.desired_value(target).is_some_and(DesiredValue::is_unconfirmed)
+    }
+
+    /// Whether the last value that a rule has asked for is neither safe nor "off".
+    pub(crate) fn is_running(&self, target: &ValueRef) -> bool {
+        self.desired_value(target).is_some_and(|desired| is_running(&desired.command))
+    }
+
+    fn desired_value(&self, target: &ValueRef) -> Option<&DesiredValue> {
+        self.environment.reconciler.table.get(&Target::Value(target.clone()))
     }
 
     /// The instances that have yet to ask again for a value that [`RuleEngine::secure_targets`] has changed.
@@ -31,7 +54,8 @@ impl RuleEngine {
     }
 
     /// Sends these targets the commands that deleting their rules would send.
-    pub(super) fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
+    pub(super) fn secure_targets(&mut self, targets: &Arc<BTreeSet<ValueRef>>) {
+        self.environment.reconciler.close(targets);
         let keys = self.select_instances(|key| {
             self.rules[&key.rule].rule.set_targets().any(|target| targets.contains(&target.for_instance(&key.instance)))
         });
@@ -65,17 +89,21 @@ impl InstanceStep<'_> {
         let offs = self.plan_offs(|desired| is_selected(&desired.command));
         effects.extend(offs.into_iter().filter_map(|off| self.perform(off)));
         changed.extend(effects.iter().cloned());
-        let state = &mut self.instance.state;
-        for effect in changed {
-            if let Effect::Set { target, .. } = effect
-                && state.since_ms.is_some()
-                && targets.contains(&target)
-                && !state.secured.contains(&target)
-            {
-                state.secured.push(target);
-            }
+        for effect in changed.iter().filter(|effect| is_selected(effect)) {
+            self.ask_again_later(effect);
         }
         self.record_removal(effects);
+    }
+
+    /// Makes an instance with a state set the target of `effect` again at its next evaluation.
+    pub(super) fn ask_again_later(&mut self, effect: &Effect) {
+        let state = &mut self.instance.state;
+        if let Effect::Set { target, .. } = effect
+            && state.since_ms.is_some()
+            && !state.secured.contains(target)
+        {
+            state.secured.push(target.clone());
+        }
     }
 
     /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.

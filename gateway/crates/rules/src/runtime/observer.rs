@@ -9,7 +9,7 @@ use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate::Power;
 use tidegate_core::reported::{
-    FinishSecuring, ObserverNeed, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport,
+    FinishSecuring, ObserverNeed, Reaction, ReportedIter, ReportedValues, TargetLossPolicy, ValueObserver, ValueReport,
 };
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_input::command::RouteLoss;
@@ -136,17 +136,18 @@ impl ValueObserver for Rules {
         })
     }
 
-    fn sets_values(&self, tenant: &Tenant) -> bool {
-        self.of_tenant(tenant).is_some_and(|rules| rules.sets_values())
+    fn has_rules(&self, tenant: &Tenant) -> bool {
+        self.of_tenant(tenant).is_some()
     }
 
     fn secure_devices<'a>(
         &'a self,
         tenant: &'a Tenant,
         devices: BTreeSet<u64>,
+        policy: TargetLossPolicy,
     ) -> BoxFuture<'a, Result<FinishSecuring, ApiError>> {
         Box::pin(async move {
-            let secured = self.secure_before(tenant, &RouteLoss::Devices(devices)).await?;
+            let secured = self.secure_before(tenant, &RouteLoss::Devices(devices), policy).await?;
             let finish: FinishSecuring = Box::new(move || secured.finish());
             Ok(finish)
         })

@@ -20,7 +20,6 @@ use tidegate_input::command::{Commands, delete_statements};
 use tidegate_plugin::PluginId;
 use tidegate_server::access::{AuthError, Principal};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::problem::Problem;
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -131,16 +130,9 @@ impl Rules {
         }
     }
 
-    /// Waits until the tenant's steps so far have passed on their commands. Fails before the start, when no device can
-    /// receive one.
-    pub async fn release_commands(&self, tenant: &Tenant) -> Result<(), ApiError> {
-        if !self.started.initialized() {
-            return Err(Problem::unavailable("the gateway is still starting").into());
-        }
-        if let Some(rules) = self.of_tenant(tenant) {
-            rules.settle().await;
-        }
-        Ok(())
+    /// Before the start, no device can receive a command.
+    pub(super) fn has_started(&self) -> bool {
+        self.started.initialized()
     }
 
     /// Call this under the subscription lock, after the tenant's removal has deleted its rows.

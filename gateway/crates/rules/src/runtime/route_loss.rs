@@ -1,27 +1,44 @@
-//! Leaves equipment in a safe state before its device, its command or its input is deleted or disabled.
+//! Leaves equipment in a safe state before a change takes away the route of its commands.
+//!
+//! A route outlives the last safe command that needs it: the change is made only once the devices have confirmed those
+//! commands. Otherwise it is refused, and the rules go on as before. [`TargetLossPolicy`] has the exceptions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use hyper::StatusCode;
 use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 use tidegate_core::devices::address::candidates;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
-use tidegate_input::command::{ClosedTargets, CommandTarget, RouteLoss};
+use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
+use tidegate_input::command::{ClosedTargets, CommandTarget, RouteLoss, RouteOutlook};
+use tidegate_server::http::problem::Problem;
+use tokio::time::{Instant, sleep};
 
 use super::registry::Rules;
 use super::tenant::{Notification, TenantRules, own_request};
-use crate::logic::Event;
+use crate::logic::{Event, RuleEngine};
 use crate::spec::{Name, ValueRef};
 
-/// The values that rules set, and that a change takes from them.
-#[derive(Default)]
-struct LostTargets {
+/// How long a request waits for the devices.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a start, the devices must first connect again.
+const UNATTENDED_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_NAMES_CHARS: usize = 300;
+
+/// The values that a change may take from the rules, as the rules name them.
+type LostTargets = BTreeMap<ValueRef, LostTarget>;
+
+#[derive(Clone)]
+struct LostTarget {
+    target: CommandTarget,
+    outlook: RouteOutlook,
     rules: BTreeSet<Name>,
-    /// As the rules name them.
-    values: BTreeSet<ValueRef>,
-    targets: BTreeSet<CommandTarget>,
 }
 
 /// Keeps rules from switching the secured targets on. If it is dropped without [`SecuredTargets::finish`], the change
@@ -29,20 +46,38 @@ struct LostTargets {
 #[derive(Default)]
 #[must_use]
 pub struct SecuredTargets {
-    closed: ClosedTargets,
+    /// The reconciler refuses new requests, and the outbox the repetitions of earlier ones.
+    closed: Vec<(Arc<BTreeSet<ValueRef>>, ClosedTargets)>,
     rules: Option<Arc<TenantRules>>,
+    may_keep_routes: bool,
 }
 
 impl SecuredTargets {
     /// Call this once the change is active.
     pub fn finish(mut self) {
-        self.rules = None;
+        if !self.may_keep_routes {
+            self.rules = None;
+        }
+    }
+
+    /// Sends the safe commands, and returns the targets that have yet to confirm one.
+    async fn switch_off(&mut self, rules: &Arc<TenantRules>, mut lost: LostTargets) -> Result<LostTargets, ApiError> {
+        let values: Arc<BTreeSet<_>> = Arc::new(lost.keys().cloned().collect());
+        let targets = lost.values().map(|lost| lost.target.clone()).collect();
+        self.rules = Some(rules.clone());
+        self.closed.push((values.clone(), rules.context.commands.close_targets(rules.tenant(), targets)));
+        rules.secure(values).await?;
+        rules.settle().await;
+        // A setpoint has no "off", and stays.
+        rules.inspect(|engine| lost.retain(|value, _| !engine.is_running(value))).await?;
+        rules.retain_unconfirmed(&mut lost).await?;
+        Ok(lost)
     }
 }
 
 impl Drop for SecuredTargets {
     fn drop(&mut self) {
-        drop(std::mem::take(&mut self.closed));
+        self.closed.clear();
         if let Some(rules) = &self.rules {
             rules.notify(Notification::Event(Event::TargetsReopened));
         }
@@ -50,67 +85,93 @@ impl Drop for SecuredTargets {
 }
 
 impl Rules {
-    /// The running rules that could no longer set a value after the change.
-    pub async fn affected_by(&self, tenant: &Tenant, loss: &RouteLoss) -> Result<BTreeSet<Name>, ApiError> {
-        match self.of_tenant(tenant) {
-            Some(rules) => Ok(rules.lost_targets(loss).await?.rules),
-            None => Ok(BTreeSet::new()),
-        }
-    }
-
-    /// Switches off the targets that rules lose by the change, as deleting those rules would, and waits for the devices.
-    /// The caller must hold no object lock, and must run to completion.
+    /// Switches off the targets that rules may lose by the change, as deleting those rules would, and waits for the
+    /// devices. After an error, the change must not be made. The caller must hold no object lock, and must run to
+    /// completion.
     pub fn secure_before<'a>(
         &'a self,
         tenant: &'a Tenant,
         loss: &'a RouteLoss,
+        policy: TargetLossPolicy,
     ) -> BoxFuture<'a, Result<SecuredTargets, ApiError>> {
         Box::pin(async move {
-            let Some(rules) = self.of_tenant(tenant) else { return Ok(SecuredTargets::default()) };
-            let LostTargets { values, targets, .. } = rules.lost_targets(loss).await?;
-            if targets.is_empty() {
-                return Ok(SecuredTargets::default());
+            let mut secured = SecuredTargets::default();
+            let Some(rules) = self.of_tenant(tenant) else { return Ok(secured) };
+            let lost = rules.lost_targets(loss).await?;
+            if lost.is_empty() {
+                return Ok(secured);
             }
-            let closed = self.context.commands.close_targets(tenant, targets);
-            let secured = SecuredTargets { closed, rules: Some(rules.clone()) };
-            rules.secure(values).await?;
-            // This fails only during the start, when no device can answer. The rules then report the unsent commands.
-            if self.release_commands(tenant).await.is_ok() {
-                self.context.commands.wait_until_safe(tenant, &secured.closed).await;
+            if policy == TargetLossPolicy::Ask {
+                return Err(in_use_error(&lost));
             }
+            secured.may_keep_routes = lost.values().any(|lost| lost.outlook == RouteOutlook::Uncertain);
+            if !self.has_started() {
+                let needs_device = |engine: &RuleEngine| {
+                    lost.keys().any(|value| engine.is_running(value) || engine.is_unconfirmed(value))
+                };
+                if rules.inspect(needs_device).await? || !secured.switch_off(&rules, lost).await?.is_empty() {
+                    let message = "Rules must first switch equipment off, and devices cannot connect yet.";
+                    return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TARGET_UNCONFIRMED, message));
+                }
+                return Ok(secured);
+            }
+
+            // The devices that already owe an answer come first, so that repeating a change that one of them holds up
+            // does not switch the others off and on each time. Without a person, they get no further command either.
+            let is_unattended = policy == TargetLossPolicy::Unattended;
+            let mut silent = lost.clone();
+            silent.retain(|_, lost| lost.needs_confirmation(policy));
+            rules.retain_unconfirmed(&mut silent).await?;
+            if !silent.is_empty() && !is_unattended {
+                silent = secured.switch_off(&rules, silent).await?;
+            }
+            rules.await_confirmation(silent, policy, CONFIRMATION_TIMEOUT).await?;
+
+            let awaited = secured.switch_off(&rules, lost).await?;
+            let timeout = if is_unattended { UNATTENDED_TIMEOUT } else { CONFIRMATION_TIMEOUT };
+            rules.await_confirmation(awaited, policy, timeout).await?;
             Ok(secured)
         })
     }
 }
 
+impl LostTarget {
+    fn needs_confirmation(&self, policy: TargetLossPolicy) -> bool {
+        match policy {
+            TargetLossPolicy::Ask | TargetLossPolicy::RequireConfirmation => true,
+            TargetLossPolicy::Unattended => self.outlook == RouteOutlook::Lost,
+            TargetLossPolicy::IgnoreUnconfirmed => false,
+        }
+    }
+}
+
 impl TenantRules {
-    /// Whether any running rule has a `set`.
-    pub(super) fn sets_values(&self) -> bool {
-        self.committed().active().any(|rule| rule.set_targets().next().is_some())
+    async fn inspect<T>(&self, read: impl FnOnce(&RuleEngine) -> T) -> Result<T, ApiError> {
+        let mut steps = self.steps.lock().await;
+        let live = self.begin_step(&mut steps).await?;
+        let result = read(&live.engine);
+        steps.live = Some(live);
+        Ok(result)
     }
 
     async fn lost_targets(&self, loss: &RouteLoss) -> Result<LostTargets, ApiError> {
-        let mut lost = LostTargets::default();
-        if loss.is_empty() || !self.sets_values() {
+        let mut lost = LostTargets::new();
+        if loss.is_empty() {
             return Ok(lost);
         }
-        let mut steps = self.steps.lock().await;
-        let live = self.begin_step(&mut steps).await?;
-        let set_targets = live.engine.set_targets();
-        steps.live = Some(live);
-        drop(steps);
-        for (value, rule) in set_targets {
+        for (value, rule) in self.inspect(RuleEngine::set_targets).await? {
             let [device] = candidates(&self.context.app, self.tenant(), &value.device).await?[..] else { continue };
-            if self.context.inputs.loses_route(self.tenant(), loss, device, &value.value).await? {
-                lost.rules.insert(rule);
-                lost.targets.insert((device, value.value.to_string()));
-                lost.values.insert(value);
+            let outlook = self.context.inputs.route_outlook(self.tenant(), loss, device, &value.value).await?;
+            if outlook != RouteOutlook::Kept {
+                let target = (device, value.value.to_string());
+                let entry = lost.entry(value).or_insert_with(|| LostTarget { target, outlook, rules: BTreeSet::new() });
+                entry.rules.insert(rule);
             }
         }
         Ok(lost)
     }
 
-    async fn secure(&self, values: BTreeSet<ValueRef>) -> Result<(), ApiError> {
+    async fn secure(&self, values: Arc<BTreeSet<ValueRef>>) -> Result<(), ApiError> {
         let mut steps = self.steps.clone().lock_owned().await;
         let mut live = self.begin_step(&mut steps).await?;
         live.events.push(Event::TargetsClosing(values));
@@ -123,4 +184,60 @@ impl TenantRules {
         }
         Ok(())
     }
+
+    /// A periodic report can settle an "off" that has yet to follow an "on" to the device, so the outbox counts too.
+    async fn retain_unconfirmed(&self, targets: &mut LostTargets) -> Result<(), ApiError> {
+        let pending = self.context.commands.pending_safe_targets(self.tenant());
+        self.inspect(|engine| {
+            targets.retain(|value, lost| engine.is_unconfirmed(value) || pending.contains(&lost.target));
+        })
+        .await
+    }
+
+    async fn await_confirmation(
+        &self,
+        mut awaited: LostTargets,
+        policy: TargetLossPolicy,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        let deadline = Instant::now() + timeout;
+        while !awaited.is_empty() && Instant::now() < deadline {
+            if self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+                return Err(Problem::unavailable("The gateway is stopping.").into());
+            }
+            self.retain_unconfirmed(&mut awaited).await?;
+        }
+        if awaited.is_empty() {
+            return Ok(());
+        }
+        let values = list(awaited.keys());
+        if awaited.values().any(|lost| lost.needs_confirmation(policy)) {
+            let message = format!("The equipment may still be on, because no device has confirmed switching {values}.");
+            return Err(ApiError::new(StatusCode::CONFLICT, TARGET_UNCONFIRMED, message));
+        }
+        tracing::warn!(tenant = %self.tenant(), values, "a device has not confirmed its safe command, and may stay on");
+        Ok(())
+    }
+}
+
+fn in_use_error(lost: &LostTargets) -> ApiError {
+    let rules: BTreeSet<_> = lost.values().flat_map(|lost| &lost.rules).collect();
+    let rules = list(rules);
+    let message = if lost.values().any(|lost| lost.outlook == RouteOutlook::Lost) {
+        format!(
+            "These rules could no longer set their values: {rules}. What they have switched on is switched off first, \
+             if they have an action for that."
+        )
+    } else {
+        format!(
+            "These rules might no longer reach their devices: {rules}. What they have switched on is switched off \
+             first, if they have an action for that. They take over again if the changed input works."
+        )
+    };
+    ApiError::new(StatusCode::CONFLICT, "rule/TargetInUse", message)
+}
+
+fn list(names: impl IntoIterator<Item = impl ToString>) -> String {
+    let names: Vec<_> = names.into_iter().map(|name| name.to_string()).collect();
+    shorten(&names.join(", "), MAX_NAMES_CHARS).into_owned()
 }

@@ -20,7 +20,6 @@ use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::{flag, parse_flag};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_cumulocity::inventory::search::parse_ids;
-use tidegate_input::command::RouteLoss;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
@@ -31,7 +30,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::desired_values::DesiredValues;
 use super::{DEVICES_PATH, Device, TAG, device_address, settings};
-use crate::api::support::rule_targets::{check_rules, check_rules_parameter};
+use crate::api::support::rule_targets::{check_rules_parameter, ignore_unconfirmed_parameter, parse_loss_policy};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const VALUES_NOTE: &str = "`values` also requires `ROLE_MEASUREMENT_READ`, unless the caller owns the device.";
@@ -173,6 +172,7 @@ fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a device")
         .description("Has the same effect as deleting the managed object without parameters. Its settings stay.")
         .parameter(check_rules_parameter())
+        .parameter(ignore_unconfirmed_parameter())
         .empty_response(204, "The device was deleted. Its child devices stay.")
         .errors(&[404, 409, 413, 422, 507])
 }
@@ -184,9 +184,9 @@ async fn delete(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let entry = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?;
-    check_rules(&app, &caller.principal.tenant, &uri, &RouteLoss::Devices([entry.id].into())).await?;
+    let policy = parse_loss_policy(&uri)?;
     let options = CascadeOptions { cascade: false, force: false };
-    delete_with_descendants(&app, &caller, ProcessingOptions::persistent(), entry.id, options).await?;
+    delete_with_descendants(&app, &caller, ProcessingOptions::persistent(), entry.id, options, policy).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -28,8 +28,8 @@ use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name, no_such_input};
 use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
-use crate::api::support::rule_targets::{check_rules, check_rules_parameter};
-use crate::site_file::{ItemKind, note_manual_change};
+use crate::api::support::rule_targets::{check_rules_parameter, commit_inputs, ignore_unconfirmed_parameter};
+use crate::site_file::{ItemKind, prepare_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// Raw messages of an input.
@@ -119,6 +119,7 @@ fn describe_put() -> Operation {
              `quotaBytes` above `backlog.quota_bytes` also require `ROLE_TIDEGATE_OPERATOR`.",
         )
         .parameter(check_rules_parameter())
+        .parameter(ignore_unconfirmed_parameter())
         .body(component("NewInput"))
         .response(200, "The input was replaced.", schema::<InputResponse>())
         .response(201, "The input was created.", schema::<InputResponse>())
@@ -148,8 +149,8 @@ async fn put(
     }
     let definition = InputDefinition { name: name.clone(), spec, previous: previous.cloned() };
     let edit = InputEdit { puts: vec![definition], deletions: Vec::new() };
+    prepare_manual_change(&app, &principal.tenant, ItemKind::Input, &name).await?;
     let is_new = !commit_edit(&app, &caller, &uri, &name, edit).await?;
-    note_manual_change(&app, &principal.tenant, ItemKind::Input, &name).await;
     let input = find_input(&app, &caller, &name)?;
     let mut rendered = InputResponse::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
@@ -159,8 +160,7 @@ async fn put(
     Ok(([(CACHE_CONTROL, "no-store")], response).into_response())
 }
 
-/// Changes the input `name`, once the rules have secured the values that it will no longer set. Returns whether the input
-/// has existed before.
+/// Changes the input `name`, and returns whether it has existed before.
 async fn commit_edit(
     app: &AdminState,
     caller: &Caller,
@@ -169,13 +169,9 @@ async fn commit_edit(
     edit: InputEdit,
 ) -> Result<bool, ApiError> {
     let tenant = &caller.principal.tenant;
-    let mut prepared = app.inputs.prepare(&caller.principal, edit).await?;
+    let prepared = app.inputs.prepare(&caller.principal, edit).await?;
     let existed = app.inputs.get(tenant, name).is_some();
-    let loss = prepared.route_loss();
-    check_rules(app, tenant, uri, &loss).await?;
-    let secured = app.rules.secure_before(tenant, &loss).await?;
-    prepared.commit().await?;
-    secured.finish();
+    commit_inputs(app, tenant, uri, prepared).await?;
     Ok(existed)
 }
 
@@ -204,6 +200,7 @@ pub(crate) fn check_quota(
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete an input with its messages and state")
         .parameter(check_rules_parameter())
+        .parameter(ignore_unconfirmed_parameter())
         .empty_response(204, "The input was deleted. The devices that it created stay.")
         .errors(&[404, 409, 422, 507])
 }

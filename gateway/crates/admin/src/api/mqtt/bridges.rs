@@ -26,7 +26,7 @@ use tidegate_store::StoreError;
 use super::{ROLE, TAG};
 use crate::api::support::read_only::visible_json;
 use crate::api::support::request_body::read_object;
-use crate::site_file::{ItemKind, note_manual_change};
+use crate::site_file::{ItemKind, prepare_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of bridges.
@@ -136,8 +136,8 @@ async fn put(
     {
         return Err(error.into());
     }
+    prepare_manual_change(&app, &caller.principal.tenant, ItemKind::Bridge, &name).await?;
     store(&app, &caller.principal, definition).await?;
-    note_manual_change(&app, &caller.principal.tenant, ItemKind::Bridge, &name).await;
     let bridge = find(&app, tenant, &name)?;
     if previous.is_some() {
         return Ok(ok(&bridge));

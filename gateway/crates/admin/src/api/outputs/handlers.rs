@@ -38,7 +38,7 @@ use super::{OUTPUTS_PATH, ROLE};
 use crate::api::support::pagination::paginate;
 use crate::api::support::read_only::visible_json;
 use crate::site_file::queue_policy::protect_backlog;
-use crate::site_file::{ItemKind, note_manual_change};
+use crate::site_file::{ItemKind, prepare_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(crate) const TAG: &str = "Notifications 2.0";
@@ -225,8 +225,8 @@ async fn update(
         None
     };
     let definition = OutputDefinition { target, paused, own_queue };
+    prepare_manual_change(&app, &caller.principal.tenant, ItemKind::Output, &output.consumer).await?;
     changes::update(&app, &caller.principal, &output, definition, parse_discard_state(&uri)?).await?;
-    note_manual_change(&app, &caller.principal.tenant, ItemKind::Output, &output.consumer).await;
     Ok((JSON, render(&app, &caller, &output)).into_response())
 }
 

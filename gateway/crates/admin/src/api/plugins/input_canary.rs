@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use hyper::StatusCode;
 use hyper::http::request::Parts;
+use hyper::{StatusCode, Uri};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::telemetry::canaries_rolled_back;
 use tidegate_core::error::ApiError;
@@ -26,6 +26,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::canary_json::{Canary, CanaryView, NewCanary, PluginRollback};
 use super::rollback::RolloutState;
 use crate::api::inputs::{INPUTS_PATH, TAG, find_input, input_name};
+use crate::api::support::rule_targets::{check_rules_parameter, commit_inputs, ignore_unconfirmed_parameter};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -106,10 +107,8 @@ async fn update(
     if before.spec.decoder == canary.named {
         return Err(InvalidInput::new("version", "is already the input's version, with the same settings").into());
     }
-    let after = app
-        .inputs
-        .change_canary(Some(&caller.principal), &input, &before, before.with_canary(canary, instance))
-        .await?;
+    let after = before.with_canary(canary, instance);
+    app.inputs.prepare_canary(Some(&caller.principal), &input, &before, after.clone()).await?.commit().await?;
     Ok(canary_response(&app, &caller, &name, &after, before.spec.canary.as_ref()))
 }
 
@@ -129,13 +128,16 @@ async fn delete(
     if before.canary.is_none() {
         return Err(no_canary());
     }
-    app.inputs.change_canary(Some(&caller.principal), &input, &before, before.without_canary(None)).await?;
+    let after = before.without_canary(None);
+    app.inputs.prepare_canary(Some(&caller.principal), &input, &before, after).await?.commit().await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 fn describe_promote() -> Operation {
     Operation::new(TAG, "Promote the canary to the active version for all sources")
         .description("The switch happens between two messages. Held messages are decoded again.")
+        .parameter(check_rules_parameter())
+        .parameter(ignore_unconfirmed_parameter())
         .empty_response(204, "The input now uses the new version.")
         .errors(&[404, 409, 507])
 }
@@ -144,11 +146,13 @@ async fn promote(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
+    uri: Uri,
 ) -> Result<Response, ApiError> {
     let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     let promoted = before.with_canary_promoted().ok_or_else(no_canary)?;
-    app.inputs.change_canary(Some(&caller.principal), &input, &before, promoted).await?;
+    let prepared = app.inputs.prepare_canary(Some(&caller.principal), &input, &before, promoted).await?;
+    commit_inputs(&app, &caller.principal.tenant, &uri, prepared).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -159,6 +163,8 @@ fn describe_undo_promotion() -> Operation {
              the same roles as saving the input. Returns 404 if there is nothing to undo, and 409 if a canary is \
              running, the gateway has rolled back a later canary, or the earlier version has been deleted.",
         )
+        .parameter(check_rules_parameter())
+        .parameter(ignore_unconfirmed_parameter())
         .response(200, "The restored plugin and the one that it replaced.", schema::<PluginRollback>())
         .errors(&[404, 409, 507])
 }
@@ -167,6 +173,7 @@ async fn undo_promotion(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
+    uri: Uri,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
     let input = find_loaded_input(&app, &caller, &name).await?;
@@ -180,8 +187,10 @@ async fn undo_promotion(
     state.check_no_canary()?;
     let previous = before.spec.previous_decoder.clone().ok_or_else(|| state.nothing_to_undo())?;
     state.check_exists(&app, &principal.tenant, &previous).await?;
-    let after = app.inputs.restore_decoder(principal, &input, &before, previous).await?;
-    Ok(ok(&PluginRollback { current: (&after.spec.decoder).into(), replaced: (&before.spec.decoder).into() }))
+    let response = PluginRollback { current: (&previous).into(), replaced: (&before.spec.decoder).into() };
+    let prepared = app.inputs.prepare_rollback(principal, &input, &before, previous).await?;
+    commit_inputs(&app, &principal.tenant, &uri, prepared).await?;
+    Ok(ok(&response))
 }
 
 /// Removes the canary of `failing`, unless the input has changed in the meantime.
@@ -189,9 +198,10 @@ pub(super) async fn roll_back(app: Arc<AdminState>, input: Arc<Input>, failing: 
     let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.spec.canary else { return };
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    let rollback = app.inputs.change_canary(None, &input, &failing, failing.without_canary(Some(rolled_back)));
+    let after = failing.without_canary(Some(rolled_back));
+    let rollback = async { app.inputs.prepare_canary(None, &input, &failing, after).await?.commit().await };
     match app.audited(Actor::gateway(&input.queue.tenant), rollback).await {
-        Ok(_) => {
+        Ok(()) => {
             canaries_rolled_back().increment(1);
             let (tenant, input) = (&input.queue.tenant, &input.queue.name);
             tracing::error!(%tenant, %input, plugin, version, reason, "canary rolled back");

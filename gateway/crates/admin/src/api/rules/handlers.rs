@@ -35,7 +35,7 @@ use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_rule_json;
 use crate::api::support::request_body::read_object;
 use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
-use crate::site_file::{ItemKind, note_manual_change};
+use crate::site_file::{ItemKind, prepare_manual_change};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A rule's definition and its status.
@@ -226,8 +226,8 @@ async fn put(
         audit::skip();
         return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings, safe })));
     }
+    prepare_manual_change(&app, &principal.tenant, ItemKind::Rule, &name).await?;
     app.rules.edit(principal, RuleEdit { puts: vec![(name.clone(), spec)], ..RuleEdit::default() }).await?;
-    note_manual_change(&app, &principal.tenant, ItemKind::Rule, &name).await;
     let mut rule = find(&app, &caller, &name).await?;
     rule.warnings = Some(warnings);
     if stored.is_some() {

@@ -1,46 +1,53 @@
-//! Lets a client ask its user before a change takes a target away from a rule.
+//! Lets a client say what happens if its change takes a target away from a rule.
 
-use hyper::{StatusCode, Uri};
+use hyper::Uri;
 use tidegate_base::message::Tenant;
-use tidegate_base::text::shorten;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
-use tidegate_input::command::RouteLoss;
+use tidegate_core::reported::TargetLossPolicy;
+use tidegate_input::PreparedInputs;
 use tidegate_server::http::openapi::Parameter;
 use tidegate_server::http::request::query;
 
 use crate::AdminState;
 
 const CHECK_RULES: &str = "checkRules";
-const MAX_NAMES_CHARS: usize = 300;
+pub(crate) const IGNORE_UNCONFIRMED: &str = "ignoreUnconfirmed";
 
 pub(crate) fn check_rules_parameter() -> Parameter {
     Parameter::flag(
         CHECK_RULES,
-        "If a rule could no longer set a value afterwards, changes nothing and responds with 409 and the error \
-         `rule/TargetInUse`. Without it, such rules first switch off what they have switched on, which can take 10 \
-         seconds.",
+        "If a rule might no longer be able to set a value afterwards, changes nothing and responds with 409 and the \
+         error `rule/TargetInUse`. Without it, such rules first switch off what they have switched on.",
     )
 }
 
-/// Fails if the request has `checkRules`, and the change takes a target away from a rule.
-pub(crate) async fn check_rules(
+pub(crate) fn ignore_unconfirmed_parameter() -> Parameter {
+    Parameter::flag(
+        IGNORE_UNCONFIRMED,
+        "Makes the change even if a rule must first switch equipment off, and the device does not confirm that within \
+         10 seconds. Without it, the response is then 409 with the error `rule/TargetUnconfirmed`.",
+    )
+}
+
+pub(crate) fn parse_loss_policy(uri: &Uri) -> Result<TargetLossPolicy, ApiError> {
+    let query = query(uri);
+    Ok(match (parse_flag(&query, CHECK_RULES)?, parse_flag(&query, IGNORE_UNCONFIRMED)?) {
+        (true, _) => TargetLossPolicy::Ask,
+        (false, true) => TargetLossPolicy::IgnoreUnconfirmed,
+        (false, false) => TargetLossPolicy::RequireConfirmation,
+    })
+}
+
+/// Commits a change of inputs, once the rules have secured the values that it may take from them.
+pub(crate) async fn commit_inputs(
     app: &AdminState,
     tenant: &Tenant,
     uri: &Uri,
-    loss: &RouteLoss,
+    mut prepared: PreparedInputs<'_>,
 ) -> Result<(), ApiError> {
-    if !parse_flag(&query(uri), CHECK_RULES)? {
-        return Ok(());
-    }
-    let rules = Vec::from_iter(app.rules.affected_by(tenant, loss).await?);
-    if rules.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "These rules could no longer set their values: {}. What they have switched on is switched off first, if they \
-         have an action for that and the device answers.",
-        shorten(&rules.join(", "), MAX_NAMES_CHARS)
-    );
-    Err(ApiError::new(StatusCode::CONFLICT, "rule/TargetInUse", message))
+    let secured = app.rules.secure_before(tenant, &prepared.route_loss(), parse_loss_policy(uri)?).await?;
+    prepared.commit().await?;
+    secured.finish();
+    Ok(())
 }

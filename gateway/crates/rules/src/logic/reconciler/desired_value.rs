@@ -261,6 +261,15 @@ impl DesiredValue {
         !matches!(self.phase, Phase::Settled | Phase::Ended)
     }
 
+    /// Whether the device has yet to confirm its command, or has never confirmed an "off" that cannot be repeated.
+    pub(in crate::logic) fn is_unconfirmed(&self) -> bool {
+        match self.phase {
+            Phase::Sent | Phase::Failed | Phase::Due => true,
+            Phase::Ended => self.is_failing && self.command.switches_off(),
+            Phase::Settled | Phase::AwaitsReading => false,
+        }
+    }
+
     /// Whether the gateway still wants the device to have it.
     pub(super) fn is_wanted(&self) -> bool {
         self.is_held() || self.is_unsettled()

@@ -20,6 +20,9 @@ mod status;
 mod table;
 mod timers;
 
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
 use tidegate_plugin::DeviceValue;
 
 pub(crate) use self::desired_value::Doubt;
@@ -51,6 +54,8 @@ pub(super) enum Admission {
     Superseded,
     /// The command may be sent, but there is no space to remember it.
     Untracked,
+    /// It is not safe, and its target is about to lose its route.
+    Closed,
 }
 
 /// The desired values of one engine.
@@ -60,9 +65,22 @@ pub(super) struct Reconciler {
     pub(super) interventions: Vec<Intervention>,
     /// The instances that have stopped enforcing a value, each with an explanation.
     pub(super) displaced: Vec<(InstanceKey, String)>,
+    /// The targets that take only safe values, for as long as their set exists.
+    closed: Vec<Weak<BTreeSet<ValueRef>>>,
 }
 
 impl Reconciler {
+    /// Keeps rules from replacing the safe values of these targets, whose confirmation a change of the set-up awaits.
+    pub(super) fn close(&mut self, targets: &Arc<BTreeSet<ValueRef>>) {
+        self.closed.retain(|earlier| earlier.strong_count() > 0);
+        self.closed.push(Arc::downgrade(targets));
+    }
+
+    fn is_closed(&self, target: &Target) -> bool {
+        let Target::Value(value) = target else { return false };
+        self.closed.iter().filter_map(Weak::upgrade).any(|targets| targets.contains(value))
+    }
+
     /// Makes `desired` the value of its target. `is_stored` says whether its command will be in the store, and
     /// `may_need_off` whether the end of its rule may have to switch the target off.
     pub(super) fn request(
@@ -73,6 +91,9 @@ impl Reconciler {
         now_ms: i64,
     ) -> Admission {
         let target = desired.command.target().expect("invariant: only commands are requested");
+        if !desired.is_safe() && self.is_closed(&target) {
+            return Admission::Closed;
+        }
         let is_topic = matches!(target, Target::Topic(_));
         desired.progress.differs_ms = Some(desired.requested_ms);
         if let Some(previous) = self.table.get(&target) {

@@ -1,5 +1,7 @@
 //! Failures, edits and deletions leave no heater on, and a rule does not switch on against a user.
 
+use std::sync::Arc;
+
 use super::faults::{CONFIRMED, failure, unconfirmed};
 use super::site::{DAY, LIMITS, Site, ms, report};
 use crate::logic::{CommandResult, Effect, Event, Freshness, Limits, StoreCondition};
@@ -323,9 +325,10 @@ fn an_edit_from_any_trigger_to_any_other_leaves_no_heater_on() {
 
 #[test]
 fn closing_targets_get_what_a_deletion_would_send_them() {
-    let close = |site: &mut Site| site.send(1, Event::TargetsClosing([ValueRef::new("plug", "POWER")].into()));
+    let close =
+        |site: &mut Site| site.send(1, Event::TargetsClosing(Arc::new([ValueRef::new("plug", "POWER")].into())));
     let mut site = heating(HEAT);
-    site.send(1, Event::TargetsClosing([ValueRef::new("other", "POWER")].into()));
+    site.send(1, Event::TargetsClosing(Arc::new([ValueRef::new("other", "POWER")].into())));
     close(&mut site);
     site.read("room/t", &[(2, 18)]);
     site.expect(2, &["1 plug off", "2 plug on"]);
@@ -342,6 +345,18 @@ fn closing_targets_get_what_a_deletion_would_send_them() {
 }
 
 #[test]
+fn a_closed_target_keeps_its_off_until_it_is_reopened() {
+    let mut site = heating(HEAT);
+    let closed = Arc::new([ValueRef::new("plug", "POWER")].into());
+    site.send(1, Event::TargetsClosing(Arc::clone(&closed)));
+    site.read("room/t", &[(2, 18), (3, 25), (4, 18)]);
+    site.expect(4, &["1 plug off", "3 plug off"]);
+    drop(closed);
+    site.send(5, Event::TargetsReopened);
+    site.expect(5, &["5 plug on"]);
+}
+
+#[test]
 fn only_the_closed_target_is_restored() {
     let both = |is_on: bool| format!("[{{ set = 'plug/POWER', to = {is_on} }}, {{ set = 'fan/POWER', to = {is_on} }}]");
     let mut site =
@@ -349,7 +364,7 @@ fn only_the_closed_target_is_restored() {
     site.put(0, "cutout", &fields("values.x = 'a/x'; when = 'x'; then = [{ set = 'plug/POWER', to = false }]"));
     site.read("room/t", &[(0, 18)]);
     site.read("a/x", &[(1, true)]);
-    site.send(2, Event::TargetsClosing([ValueRef::new("fan", "POWER")].into()));
+    site.send(2, Event::TargetsClosing(Arc::new([ValueRef::new("fan", "POWER")].into())));
     site.send(3, Event::TargetsReopened);
     site.read("room/t", &[(4, 18)]);
     site.expect(4, &["0 plug on", "0 fan on", "1 plug off", "2 fan off", "3 fan on"]);
@@ -361,6 +376,6 @@ fn a_closed_target_ends_its_whole_sequence() {
     let pump = "{ set = 'pump/POWER', to = true, after = '2m' }, { set = 'pump/POWER', to = false, after = '8m' }";
     let mut site = Site::with(&format!("values.x = 'a/x'; on = 'x'; then = [{valve}, {pump}]"));
     site.read("a/x", &[(0, true)]);
-    site.send(1, Event::TargetsClosing([ValueRef::new("valve", "POWER")].into()));
+    site.send(1, Event::TargetsClosing(Arc::new([ValueRef::new("valve", "POWER")].into())));
     site.expect(DAY, &["0 valve on", "1 pump off", "1 valve off"]);
 }
