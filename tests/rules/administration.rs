@@ -180,7 +180,8 @@ async fn site_file_brings_commands_and_their_rule_together() {
 
     // A file that was applied once can be applied again, although its rule has lost its target.
     let without_commands = format!("{INPUT}{VENTILATE}");
-    assert_contains(&apply(&gateway, &without_commands, &["--prune"]).unwrap(), &["in use or shared: site settings"]);
+    let removed = apply(&gateway, &without_commands, &["--prune", "--ignore-unconfirmed"]).unwrap();
+    assert_contains(&removed, &["in use or shared: site settings"]);
     assert_contains(&apply(&gateway, &without_commands, &[]).unwrap(), &["warning: site.toml:9:"]);
     assert_contains(&apply(&gateway, INPUT, &["--prune"]).unwrap(), &["delete rule ventilate\ndelete site settings\n"]);
     assert_eq!(gateway.get(RULES).await.json()["rules"], json!([]));

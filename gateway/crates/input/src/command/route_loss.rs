@@ -93,8 +93,8 @@ impl InputLoss {
         // Announced commands are stored, and outlast a new version.
         let plugin = (before.decoder != after.decoder && before.discovery.is_none()).then(|| PluginDifference {
             is_other_version: before.decoder.version != after.decoder.version,
-            old_settings: serde_json::from_str(before.decoder.settings.as_str()).unwrap_or_default(),
-            new_settings: serde_json::from_str(after.decoder.settings.as_str()).unwrap_or_default(),
+            old_settings: without_timing(before.decoder.settings.as_str()),
+            new_settings: without_timing(after.decoder.settings.as_str()),
             offered: offered.iter().map(|settable| settable.name.clone()).collect(),
         });
         if !is_moved && plugin.is_none() {
@@ -129,10 +129,9 @@ impl PluginDifference {
         if !is_offered && (was_offered || has_left_driver) {
             return RouteOutlook::Lost;
         }
-        let has_same_settings = match old_part {
-            Some(_) => old_part == new_part && (!has_driver || self.keeps_other_lists(name)),
-            None => self.old_settings == self.new_settings,
-        };
+        let has_same_settings = old_part == new_part
+            && plain_fields(&self.old_settings).eq(plain_fields(&self.new_settings))
+            && (!has_driver || self.keeps_other_lists(name));
         if has_same_settings && (is_offered || !self.is_other_version) {
             RouteOutlook::Kept
         } else {
@@ -148,6 +147,20 @@ impl PluginDifference {
             (old, new) => old == new,
         })
     }
+}
+
+/// Parses a plugin's settings without its own intervals and timeouts, which cannot send a command elsewhere.
+fn without_timing(settings: &str) -> Value {
+    let mut fields: Map<String, Value> = serde_json::from_str(settings).unwrap_or_default();
+    fields.retain(|key, _| key != "seconds" && !key.ends_with("Seconds") && !key.ends_with("Ms"));
+    Value::Object(fields)
+}
+
+/// The fields that hold no list or table.
+fn plain_fields(settings: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let is_csv = |field: &Value| field.as_str().is_some_and(|text| text.contains('\n'));
+    let fields = settings.as_object().into_iter().flatten();
+    fields.filter(move |(_, field)| !field.is_array() && !field.is_object() && !is_csv(field))
 }
 
 /// The part of a plugin's settings that concerns the value `name`: the entries that name it, and the plain fields of the
@@ -169,13 +182,7 @@ fn settings_about(settings: &Value, name: &str) -> Option<Value> {
             if part.is_empty() {
                 return None;
             }
-            for (key, field) in fields {
-                let is_table =
-                    field.is_array() || field.is_object() || field.as_str().is_some_and(|it| it.contains('\n'));
-                if !is_table {
-                    part.insert(key.clone(), field.clone());
-                }
-            }
+            part.extend(plain_fields(settings).map(|(key, field)| (key.clone(), field.clone())));
             Some(Value::Object(part))
         }
         // A register map can be a table in CSV.
@@ -335,6 +342,17 @@ mod tests {
         assert_eq!(outlook("/commands/power/topic", json!("dwon/{device}"), &["power"]), RouteOutlook::Uncertain);
         assert_eq!(outlook("/device", json!("{2}"), &["power"]), RouteOutlook::Uncertain);
         assert_eq!(outlook("/commands", json!({}), &[]), RouteOutlook::Lost);
+    }
+
+    #[test]
+    fn timing_and_unrelated_lists_keep_a_value_that_the_settings_do_not_name() {
+        let outlook = |after: &str| {
+            let before = without_timing(r#"{"family":"a","seconds":5}"#);
+            edit(before, without_timing(after), &[]).outlook("state", false, false)
+        };
+        assert_eq!(outlook(r#"{"family":"a","timeoutMs":9,"exclude":["voltage"]}"#), RouteOutlook::Kept);
+        assert_eq!(outlook(r#"{"family":"a","exclude":["state"]}"#), RouteOutlook::Uncertain);
+        assert_eq!(outlook(r#"{"family":"b"}"#), RouteOutlook::Uncertain);
     }
 
     #[test]
