@@ -44,6 +44,18 @@ async fn the_centre_gets_what_precedes_the_link_and_what_it_has_lost() {
     let good = json!({"Mode": {"quality": null}, "Heat": {"quality": null}, "White": {"value": 3, "unit": "%"}});
     site.wait_for(&centre, json!({"values": good, "descriptions": {"Mode": {"maxAgeSeconds": null}}})).await;
 
+    // The site also says when a regular sensor has died, because a filter can hide its interval from the centre.
+    for minutes in [2; 20].into_iter().chain([40]) {
+        site.report(json!({"Count": 1})).await;
+        central_clock.advance(minutes * MINUTE_MS);
+        clock.advance(minutes * MINUTE_MS);
+    }
+    let dead = json!({"values": {"Count": {"quality": "stale"}}, "descriptions": {"Count": {"maxAgeSeconds": 1800}}});
+    site.wait_for(&centre, dead).await;
+    site.report(json!({"Count": 1})).await;
+    let alive = json!({"values": {"Count": {"quality": null}}, "descriptions": {"Count": {"maxAgeSeconds": null}}});
+    site.wait_for(&centre, alive).await;
+
     // A device that is deleted at the site still delivers its backlog, and can no longer be set.
     site.network.set(Condition::Down);
     site.report(json!({"Count": 2})).await;

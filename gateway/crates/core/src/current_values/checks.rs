@@ -29,7 +29,7 @@ pub struct DegradedValue {
     pub since_ms: i64,
 }
 
-/// Leaves out hidden values, and devices that are offline. The result is sorted by device.
+/// Leaves out hidden values, and devices that are offline other than to sleep. The result is sorted by device.
 pub fn degraded_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Result<Vec<DegradedValue>, ApiError>> {
     Box::pin(async move {
         let mut devices = quality::devices_to_check(&mut *app.long_reads.begin_step().await?).await?;

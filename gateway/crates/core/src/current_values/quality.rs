@@ -145,6 +145,11 @@ impl Staleness {
         (time_ms == value.time_ms).then_some(max_silence_ms)
     }
 
+    /// The names of the device's values that have become stale by silence, at any time.
+    pub(super) fn silent_names(&self, device: u64) -> impl Iterator<Item = &String> {
+        self.silent.get(&device).into_iter().flat_map(BTreeMap::keys)
+    }
+
     /// Whether the device is offline only because it sleeps, and is not overdue.
     #[must_use]
     pub fn is_asleep(&self, device: u64, clock: &Clock) -> bool {

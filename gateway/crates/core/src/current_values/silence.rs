@@ -4,6 +4,7 @@
 //! silent for that long costs a search of its history, once. The table `silent_value` is written when a number becomes
 //! stale, so it stays stale after a restart, and after its history has expired.
 
+use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,18 +102,18 @@ impl WatchedDevice {
     /// Records the numbers that have become stale. Returns the time until the next one can.
     async fn visit(&mut self, app: &App, id: u64, running_ms: i64) -> Result<i64, ApiError> {
         let mut numbers = get(app, &[id]).await?.swap_remove(0);
+        let known = Staleness::load(app, &[id], &[]).await?;
+        let recorded = numbers.extract_if(.., |value| known.learned_max_age_ms(id, value).is_some());
+        let recorded: BTreeSet<String> = recorded.map(|value| value.name().to_string()).collect();
+        let outdated = known.silent_names(id).filter(|name| !recorded.contains(*name));
+        let mut statements: Vec<_> = outdated.map(|name| delete_statement(id, name)).collect();
         numbers.retain(|value| {
             matches!(value.data, ValueData::Number(_)) && value.quality == Quality::Good && !value.is_retained
         });
         let is_silent = |value: &CurrentValue| time_left_ms(value.time_ms, MIN_SILENCE_MS, &app.clock) < 0;
-        if numbers.iter().any(is_silent) {
-            let known = Staleness::load(app, &[id], &[]).await?;
-            numbers.retain(|value| known.learned_max_age_ms(id, value).is_none());
-        }
         self.learn_limits(app, id, numbers.iter().filter(|value| is_silent(value)).collect()).await?;
 
         let mut delay_ms = MIN_SILENCE_MS;
-        let mut statements = Vec::new();
         for value in &numbers {
             let learned = self.limits.get(&key_of(value)).copied();
             let Some(limit_ms) = learned.unwrap_or(Some(MIN_SILENCE_MS)) else { continue };
@@ -164,6 +165,11 @@ impl WatchedDevice {
         }
         Ok(())
     }
+}
+
+fn delete_statement(device: u64, name: &str) -> Statement {
+    let sql = "DELETE FROM silent_value WHERE device = ? AND name = ?";
+    Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())] }
 }
 
 fn record_statement(device: u64, value: &CurrentValue, max_silence_ms: i64) -> Statement {

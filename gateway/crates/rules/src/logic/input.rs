@@ -10,7 +10,6 @@ use tidegate_plugin::DeviceValue;
 
 use super::firing::Effect;
 use super::index::{InstanceKey, RuleIndex};
-use super::quality::QualityReport;
 use super::reconciler::Doubt;
 use crate::spec::{Name, Rule, ValueRef};
 
@@ -258,6 +257,28 @@ impl Report {
 
     fn is_about(&self, address: &ValueRef, instance: &str) -> bool {
         if address.is_wildcard() { &*self.device == instance } else { self.is_from(&address.device) }
+    }
+}
+
+/// Says whether a value is stale. Repeating it is harmless.
+#[derive(Clone, Debug)]
+pub(crate) struct QualityReport {
+    /// All addresses of the device, the usual one first.
+    pub(crate) addresses: Vec<Name>,
+    pub(crate) value: Name,
+    /// The time until which its reading counts in an integral. `None` if the value is no longer stale.
+    pub(crate) stale_since_ms: Option<i64>,
+    /// The report says nothing about a reading that has arrived after this time.
+    pub(crate) known_until_ms: i64,
+    /// Whether it belongs to the stored values with which rules start.
+    pub(crate) is_stored: bool,
+}
+
+impl QualityReport {
+    /// Whether it is about the value at `address`, in which `*` stands for `instance`.
+    pub(super) fn is_about(&self, address: &ValueRef, instance: &str) -> bool {
+        let device = if address.is_wildcard() { instance } else { &address.device };
+        address.value == self.value && self.addresses.iter().any(|own| &**own == device)
     }
 }
 

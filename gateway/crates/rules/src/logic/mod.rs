@@ -47,9 +47,8 @@ pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owne
 pub(crate) use self::index::InstanceKey;
 pub(crate) use self::input::{
     ClearedAlarm, CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness,
-    MAX_CURRENT_DELAY_MS, Report, TargetTraits, TimedEvent,
+    MAX_CURRENT_DELAY_MS, QualityReport, Report, TargetTraits, TimedEvent,
 };
-pub(crate) use self::quality::QualityReport;
 pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::{Doubt, HardwareSwap};
 pub(crate) use self::status::RuleState;

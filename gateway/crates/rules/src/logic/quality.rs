@@ -4,31 +4,9 @@ use std::collections::BTreeSet;
 
 use super::engine::RuleEngine;
 use super::index::InstanceKey;
+use super::input::QualityReport;
 use super::step::InstanceStep;
 use super::triggers::Stimulus;
-use crate::spec::{Name, ValueRef};
-
-/// Says whether a value is stale. Repeating it is harmless.
-#[derive(Clone, Debug)]
-pub(crate) struct QualityReport {
-    /// All addresses of the device, the usual one first.
-    pub(crate) addresses: Vec<Name>,
-    pub(crate) value: Name,
-    /// The time until which its reading counts in an integral. `None` if the value is no longer stale.
-    pub(crate) stale_since_ms: Option<i64>,
-    /// The report says nothing about a reading that has arrived after this time.
-    pub(crate) known_until_ms: i64,
-    /// Whether it belongs to the stored values with which rules start.
-    pub(crate) is_stored: bool,
-}
-
-impl QualityReport {
-    /// Whether it is about the value at `address`, in which `*` stands for `instance`.
-    pub(super) fn is_about(&self, address: &ValueRef, instance: &str) -> bool {
-        let device = if address.is_wildcard() { instance } else { &address.device };
-        address.value == self.value && self.addresses.iter().any(|own| &**own == device)
-    }
-}
 
 impl RuleEngine {
     /// Updates the values with which new instances start, and returns the instances that the report concerns.

@@ -15,7 +15,7 @@ use super::input::WrongClock;
 use super::instance::Instance;
 use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{Name, Rule, Trigger, ValueSource};
+use crate::spec::{Action, Name, Rule, Trigger, ValueSource};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
@@ -195,7 +195,8 @@ impl RuleEngine {
             ))
         };
         let problems = running.instances.values().filter_map(|instance| {
-            let text = undecided_problem(rule, instance, now_ms).or_else(|| changed_target(instance));
+            let text = outage_problem(rule, instance).or_else(|| undecided_problem(rule, instance, now_ms));
+            let text = text.or_else(|| changed_target(instance));
             Some(with_instance(instance, text.or_else(|| clock_problem(instance))?))
         });
         problems.min()
@@ -209,10 +210,12 @@ impl RuleEngine {
         if running.refused_ms.is_some_and(is_recent) {
             return Some("ignores some devices, because there are too many instances (rules.max_instances)".to_owned());
         }
+        // A rule that only watches all devices has not failed because one of them has, which has its own alarm.
+        let is_survey = running.rule.has_wildcard() && !running.rule.actions.iter().any(Action::is_command);
         let problems = running.instances.values().filter_map(|instance| {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
-            let text = text.or_else(|| outage_problem(&running.rule, instance));
+            let text = text.or_else(|| outage_problem(&running.rule, instance).filter(|_| !is_survey));
             let text = text.or_else(|| lost_value_problem(&running.rule, instance));
             let text = text.or_else(|| counter_problem(instance));
             let text =

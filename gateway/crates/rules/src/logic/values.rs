@@ -6,8 +6,7 @@ use tidegate_base::reading::Quality;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
-use super::input::{DeletedReadings, Freshness, Report};
-use super::quality::QualityReport;
+use super::input::{DeletedReadings, Freshness, QualityReport, Report};
 use super::totals::{DailyTotal, TotalReading};
 use crate::spec::{Derivation, Rule, Trigger, ValueRef, ValueSource};
 

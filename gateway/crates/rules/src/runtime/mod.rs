@@ -35,6 +35,7 @@ mod missing_alarms;
 mod names;
 mod observer;
 mod quality;
+mod quality_poll;
 mod registry;
 mod replacement;
 pub(crate) mod results;

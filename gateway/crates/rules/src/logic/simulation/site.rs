@@ -184,7 +184,7 @@ impl Site {
         }
     }
 
-    /// Mirrors `runtime/quality.rs`, and the job that looks for silent sensors.
+    /// Mirrors `runtime/quality_poll.rs`, and the job that looks for silent sensors.
     fn follow_quality(&mut self, circuit: usize) {
         let world = &mut self.world;
         let now_ms = world.clock.true_ms;
