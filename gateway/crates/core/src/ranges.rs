@@ -4,7 +4,6 @@
 
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::{DiscreteValue, NamedValue, ReadingValue, is_historical};
-use tidegate_base::units::Conversion;
 
 use crate::App;
 use crate::device_data::object::{NewObject, with_braces};
@@ -67,7 +66,7 @@ pub(crate) fn enforce(
 fn check(device: u64, time_ms: i64, value: &NamedValue<'_>, settings: &DeviceSettings) -> Option<CheckedReading> {
     let name = value.name.displayed();
     let settings = settings.values.get(&*name).filter(|settings| settings.has_range())?;
-    let number = Conversion::between(&value.unit, settings.unit.as_deref().unwrap_or_default()).apply(value.number);
+    let (number, _) = settings.to_shown(value.number, &value.unit);
     Some(CheckedReading { device, name: name.into_owned(), number, time_ms, range: (settings.min, settings.max) })
 }
 

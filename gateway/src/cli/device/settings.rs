@@ -12,7 +12,8 @@ use crate::cli::client::{GatewayClient, decode, has_status};
 use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
 
 const DEVICE_FIELDS: [&str; 3] = ["name", "area", "hidden"];
-const VALUE_FIELDS: [&str; 8] = ["label", "class", "unit", "min", "max", "maxAge", "hidden", "fromInflux"];
+const VALUE_FIELDS: [&str; 10] =
+    ["label", "class", "unit", "min", "max", "maxAge", "hidden", "fromInflux", "assumedUnit", "ignoredUnit"];
 
 /// `tidegate device settings`
 #[derive(Args, Debug)]
@@ -47,6 +48,12 @@ pub(super) struct UpdateArgs {
     /// The unit to show; convertible readings are converted
     #[arg(long, requires = "value")]
     unit: Option<String>,
+    /// The unit of readings that have none; corrects a wrong --unit, also in the history
+    #[arg(long, requires = "value", value_name = "UNIT")]
+    assumed_unit: Option<String>,
+    /// A unit that readings have by mistake; they count as readings without one
+    #[arg(long, requires = "value", value_name = "UNIT")]
+    ignored_unit: Option<String>,
     /// Leave out readings below this
     #[arg(long, requires = "value", value_name = "NUMBER", allow_negative_numbers = true, value_parser = parse_bound)]
     min: Option<f64>,
@@ -98,7 +105,12 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs) -> anyhow:
         None => &mut settings,
     };
     let mut fields = edited.as_object().filter(|_| !args.unsets_all()).cloned().unwrap_or_default();
+    let unsets_assumed_unit = changes.get("assumedUnit").is_some_and(Value::is_null) || args.unsets_all();
     fields.extend(changes);
+    // The gateway keeps an `assumedUnit` that is left out, so its default is written instead.
+    if unsets_assumed_unit && edited.get("assumedUnit").is_some() && args.assumed_unit.is_none() {
+        fields.insert("assumedUnit".to_owned(), fields.get("unit").cloned().unwrap_or_default());
+    }
     fields.retain(|_, value| !value.is_null());
     *edited = fields.into();
     if is_empty(&settings) {
@@ -109,7 +121,7 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs) -> anyhow:
             format!("{device} has no settings")
         }]);
     }
-    let response = client.put(&path, &settings).await?;
+    let response = client.put(&format!("{path}?convertRange=true"), &settings).await?;
     for warning in decode::<StoredDeviceSettings>(&response)?.warnings {
         eprint(&format!("warning: {warning}"));
     }
@@ -131,7 +143,8 @@ impl UpdateArgs {
         let known: &[&str] = if self.value.is_some() { &VALUE_FIELDS } else { &DEVICE_FIELDS };
         let mut changes = Map::new();
         for field in self.unset.iter().filter(|field| *field != "all") {
-            let field = field.replace("max-age", "maxAge").replace("from-influx", "fromInflux");
+            let field =
+                field.replace("max-age", "maxAge").replace("from-influx", "fromInflux").replace("-unit", "Unit");
             ensure!(
                 known.contains(&field.as_str()),
                 "--unset takes all, {}; or after the name of a value: all, {}",
@@ -146,6 +159,8 @@ impl UpdateArgs {
             ("label", json!(self.label)),
             ("class", json!(self.class)),
             ("unit", json!(self.unit)),
+            ("assumedUnit", json!(self.assumed_unit)),
+            ("ignoredUnit", json!(self.ignored_unit)),
             ("min", json!(self.min)),
             ("max", json!(self.max)),
             ("maxAge", json!(self.max_age)),
@@ -188,7 +203,19 @@ fn settings_table(all: &[StoredDeviceSettings]) -> Vec<String> {
 }
 
 fn describe(stored: &StoredDeviceSettings) -> Vec<String> {
-    const HEADERS: &[&str] = &["VALUE", "LABEL", "CLASS", "UNIT", "MIN", "MAX", "MAX AGE", "HIDDEN", "FROM INFLUX"];
+    const HEADERS: &[&str] = &[
+        "VALUE",
+        "LABEL",
+        "CLASS",
+        "UNIT",
+        "MIN",
+        "MAX",
+        "MAX AGE",
+        "HIDDEN",
+        "FROM INFLUX",
+        "ASSUMED UNIT",
+        "IGNORED UNIT",
+    ];
     let note = if stored.object_id.is_some() { "" } else { " (has not appeared yet)" };
     let mut lines = vec![
         format!("device:  {}{note}", stored.device),

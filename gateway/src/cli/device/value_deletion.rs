@@ -48,7 +48,7 @@ pub(super) struct DeleteReadingsArgs {
     /// End of the period, which is not included (default: no end)
     #[arg(long, value_name = "TIME", group = "filter", allow_hyphen_values = true)]
     to: Option<String>,
-    /// Only numbers above this
+    /// Only numbers above this, in the unit that `tidegate device show` prints
     #[arg(long, value_name = "NUMBER", group = "filter", allow_hyphen_values = true)]
     above: Option<String>,
     /// Only numbers below this; with --above, those between the two, or else those outside them

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::devices::settings::changes::{self, SettingsTarget, check_address};
+use tidegate_core::devices::settings::unit_changes::UnchangedRange;
 use tidegate_core::devices::settings::{DeviceSettings, SettingsUsage};
 use tidegate_core::error::ApiError;
 use tokio::task::coop::consume_budget;
@@ -18,7 +19,7 @@ use super::field_errors::{DocumentPath, FieldError, Fields, into_fields, to_text
 use super::plan::{Planner, is_refusal};
 use super::toml_writer::format_key;
 use crate::AdminState;
-use crate::api::devices::settings_checks::{rule_conflicts, unreported_values};
+use crate::api::devices::settings_checks::{inconvertible_units, rule_conflicts, unreported_values};
 use crate::api::rules::range_checks::ValueRanges;
 
 const KIND: ItemKind = ItemKind::DeviceSettings;
@@ -64,8 +65,9 @@ impl DevicePlan {
         let caller = planner.caller;
         let tenant = planner.tenant;
         self.remaining.remove(&item.name);
-        let Some(settings) = parse(planner, &item) else { return Ok(()) };
+        let Some(mut settings) = parse(planner, &item) else { return Ok(()) };
         let Some(target) = self.find_target(planner, &item).await? else { return Ok(()) };
+        let inconvertible = target.carry_over_units(app, tenant, &mut settings, UnchangedRange::AsWritten).await?;
         for address in target.replaced.iter().chain([&target.address]) {
             self.remaining.remove(address);
         }
@@ -85,7 +87,8 @@ impl DevicePlan {
         if let Err(reason) = target.count(app, tenant, &settings, &mut self.usage) {
             planner.errors.add(&item.path, reason);
         }
-        for warning in unreported_values(app, &caller.principal, target.device, &settings).await? {
+        let unreported = unreported_values(app, &caller.principal, target.device, &settings).await?;
+        for warning in unreported.into_iter().chain(inconvertible_units(&caller.principal, &inconvertible)) {
             warn(planner, &item.path, warning);
         }
         planner.add_to_control(change).device_settings.puts.push((target, settings));

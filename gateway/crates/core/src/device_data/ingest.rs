@@ -3,7 +3,7 @@
 use std::{mem, slice};
 
 use bytes::Bytes;
-use tidegate_base::message::{Message, RecordRef, Tenant};
+use tidegate_base::message::{RecordRef, Tenant};
 use tidegate_base::reading::MAX_AHEAD_MS;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_server::http::caller::Caller;
@@ -77,8 +77,7 @@ pub async fn prepare<T: Ingestible>(
         }
     };
     let created_objects = (first_id..).zip(new).map(|(id, object)| {
-        let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
-        (id, message.body.clone())
+        (id, add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request))
     });
     let created_objects = created_objects.collect();
     Ok((IngestRequest { engine_request, observed }, created_objects))
@@ -140,15 +139,15 @@ async fn check_access<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObjec
     Ok(())
 }
 
-/// Adds a new object's message to a request, and its row if the processing mode stores it.
-pub(crate) fn add_to_request<'a, T: Ingestible>(
+/// Adds a new object's message to a request, and its row if the processing mode stores it. Returns its JSON.
+pub(crate) fn add_to_request<T: Ingestible>(
     app: &App,
     caller: &Caller,
     mode: &ProcessingOptions,
     (id, now_ms): (u64, i64),
     mut new: NewObject,
-    engine_request: &'a mut PipelineRequest,
-) -> &'a Message {
+    engine_request: &mut PipelineRequest,
+) -> Bytes {
     // These can be moved out, because the body also contains the type and the time.
     let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
     let (tenant, source) = (&caller.principal.tenant, new.source);
@@ -171,5 +170,9 @@ pub(crate) fn add_to_request<'a, T: Ingestible>(
     }
     let record = mode.stores().then_some(RecordRef { id, time_ms: new.time_ms });
     let body = T::from_new(id, new, now_ms).to_json(app, caller);
-    engine_request.messages.push_mut(T::KIND.creation_message(tenant, source, kind, time, body, record))
+    let is_measurement = T::KIND.api == Measurement::KIND.api;
+    let sent =
+        if is_measurement { app.device_settings.label_numbers(tenant, source, body.clone()) } else { body.clone() };
+    engine_request.messages.push(T::KIND.creation_message(tenant, source, kind, time, sent, record));
+    body
 }

@@ -12,7 +12,6 @@ use serde_json::Number;
 use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueClass;
-use tidegate_base::units::Conversion;
 use tidegate_store::{Statement, Value};
 
 use super::settings::ValueSettings;
@@ -75,7 +74,7 @@ impl ValueDescription {
     fn apply(&mut self, settings: &ValueSettings) {
         let max_age_seconds = settings.max_age_ms.and_then(|ms| u32::try_from(ms.unsigned_abs().div_ceil(1000)).ok());
         self.label = settings.label.clone().or(self.label.take());
-        self.unit = settings.unit.clone().or(self.unit.take());
+        self.unit = settings.unit.clone().or_else(|| settings.assumed_unit.clone()).or(self.unit.take());
         self.class = settings.class.or(self.class);
         self.max_age_seconds = max_age_seconds.or(self.max_age_seconds);
         self.min = settings.min.or(self.min);
@@ -139,18 +138,19 @@ pub async fn load(app: &App, tenant: &Tenant, devices: &[u64]) -> Result<BTreeMa
     Ok(described)
 }
 
-/// Gives numbers the units that the user has set. A number in another unit of the same quantity is converted.
+/// Converts numbers to the units in which they are shown.
 pub fn apply_units(app: &App, tenant: &Tenant, device: u64, values: &mut [CurrentValue]) {
     let Some(settings) = app.device_settings.of_device(tenant, device) else { return };
     for value in values {
-        let unit = settings.values.get(&*value.name().displayed()).and_then(|found| found.unit.as_ref());
-        let (Some(unit), ValueData::Number(number)) = (unit, &mut value.data) else { continue };
-        if let conversion @ Conversion::Linear { .. } = Conversion::between(&value.unit, unit)
-            && let Some(converted) = number.as_f64().and_then(|number| Number::from_f64(conversion.apply(number)))
-        {
+        let settings = settings.value(&value.name().displayed());
+        let ValueData::Number(number) = &mut value.data else { continue };
+        let Some(stored) = number.as_f64() else { continue };
+        let (shown, unit) = settings.to_shown(stored, &value.unit);
+        // An integer that needs no conversion keeps all its digits.
+        if let Some(converted) = Number::from_f64(shown).filter(|_| shown != stored) {
             *number = converted;
         }
-        value.unit.clone_from(unit);
+        value.unit = unit.to_owned();
     }
 }
 

@@ -1,10 +1,12 @@
 //! Selects readings of one series, and cuts them out of their measurements.
 
 use tidegate_base::reading::ValueName;
+use tidegate_base::units::Conversion;
 use tidegate_store::chunk::{Chunk, ChunkError, Position};
 
 use super::rows::MeasurementRef;
 use super::selection::Selection;
+use crate::devices::settings::ValueSettings;
 use crate::measurements::cutting::{Remainder, cut_values};
 
 /// Selects numbers by their size. The default selects all. Neither limit is included.
@@ -33,6 +35,10 @@ pub struct ReadingFilter {
     pub(crate) fragment: String,
     pub(crate) series: String,
     pub(crate) bounds: NumberBounds,
+    /// The unit of the bounds, and of the readings that are visited. It is empty if the value has none.
+    pub(crate) unit: String,
+    /// They say which unit a reading is in.
+    pub(crate) settings: Box<ValueSettings>,
     /// Measurements from this id on are not selected.
     pub(crate) before_id: u64,
 }
@@ -45,8 +51,20 @@ impl ReadingFilter {
         ValueName { fragment: &self.fragment, series: &self.series }
     }
 
-    fn includes(&self, position: Position, number: f64) -> bool {
-        self.range.includes(position) && position.id < self.before_id && self.bounds.includes(number)
+    /// Visits a reading if it is selected, and returns whether it is.
+    fn select(&self, position: Position, number: f64, declared: &str, visit: &mut ReadingVisitor<'_>) -> bool {
+        if !self.range.includes(position) || position.id >= self.before_id {
+            return false;
+        }
+        let actual = self.settings.unit_of(declared);
+        let conversion = Conversion::between(actual, &self.unit);
+        let number = conversion.apply(number);
+        let is_comparable = conversion != Conversion::Impossible;
+        let is_selected = self.bounds == NumberBounds::default() || (is_comparable && self.bounds.includes(number));
+        if is_selected {
+            visit(position, number, if matches!(conversion, Conversion::Linear { .. }) { &self.unit } else { actual });
+        }
+        is_selected
     }
 
     /// Visits the selected readings of a chunk, and returns for each of its rows whether it has one.
@@ -57,10 +75,7 @@ impl ReadingFilter {
         for index in 0..readings.len() {
             let row = readings.row(index);
             let number = readings.point(index).number;
-            if self.includes(positions[row], number) {
-                is_selected[row] = true;
-                visit(positions[row], number, readings.unit(index));
-            }
+            is_selected[row] |= self.select(positions[row], number, readings.unit(index), visit);
         }
         Ok(is_selected)
     }
@@ -68,11 +83,7 @@ impl ReadingFilter {
     /// Visits the selected readings of a measurement, and returns the rest of it.
     pub(crate) fn cut(&self, measurement: &MeasurementRef<'_>, visit: &mut ReadingVisitor<'_>) -> Remainder {
         cut_values(&measurement.json(), |value| {
-            let is_selected = value.name == self.name() && self.includes(measurement.position, value.number);
-            if is_selected {
-                visit(measurement.position, value.number, &value.unit);
-            }
-            is_selected
+            value.name == self.name() && self.select(measurement.position, value.number, &value.unit, visit)
         })
     }
 }
@@ -87,6 +98,8 @@ mod tests {
             fragment: "a".to_owned(),
             series: "T".to_owned(),
             bounds: NumberBounds { above: Some(5.0), below: None },
+            unit: String::new(),
+            settings: Box::default(),
             before_id: 2,
         };
         let position = Position { time_ms: 0, id: 1 };

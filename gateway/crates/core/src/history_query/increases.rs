@@ -21,7 +21,7 @@ use tidegate_store::{Snapshot, StoreError};
 
 use super::aggregate::Increase;
 use super::latest::LatestSearch;
-use super::numbers::{Grouping, NumberCursor};
+use super::numbers::{Grouping, NumberCursor, SeriesUnits};
 use super::page::{EntryData, HistoryEntry, HistoryPage, Notice};
 use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
@@ -68,7 +68,7 @@ pub(super) struct IncreaseCursor {
     device: u64,
     name: SeriesName,
     value: usize,
-    unit: Option<String>,
+    units: SeriesUnits,
     period: Range<i64>,
     steps: Steps,
     context: Option<ContextSearch>,
@@ -95,19 +95,19 @@ impl IncreaseCursor {
         device: u64,
         name: SeriesName,
         value: usize,
-        unit: Option<String>,
+        units: SeriesUnits,
         period: &Range<i64>,
         steps: &Steps,
         page_bytes: usize,
     ) -> Self {
         let search = LatestSearch::for_counter(device, SeriesSet::of(name.clone(), value), period.start, 0.0);
         let mut readings = NumberCursor::new(device, &(0..period.start), Grouping::Runs(steps.clone()));
-        readings.add_series(name.clone(), value, unit.clone(), None);
+        readings.add_series(name.clone(), value, units.clone(), None);
         Self {
             device,
             name,
             value,
-            unit,
+            units,
             period: period.clone(),
             steps: steps.clone(),
             context: (period.start > 0).then_some(ContextSearch { search, changes: 0 }),
@@ -270,7 +270,7 @@ impl IncreaseCursor {
     fn decode(&mut self, run: &Run, snapshot: &Snapshot, page: &mut HistoryPage) -> Result<(), StoreError> {
         let period = run.position.time_ms..run.statistics.last.time_ms + 1;
         let mut cursor = NumberCursor::new(self.device, &period, Grouping::None);
-        cursor.add_series(self.name.clone(), self.value, self.unit.clone(), None);
+        cursor.add_series(self.name.clone(), self.value, self.units.clone(), None);
         let mut decoded = HistoryPage::new(RUN_BYTES);
         cursor.start_at(run.position);
         cursor.read(snapshot, &mut decoded, Instant::now() + RUN_TIME)?;

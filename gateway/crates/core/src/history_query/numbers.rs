@@ -19,6 +19,7 @@ use super::series_set::{SeriesName, SeriesSet};
 use super::silence::SilenceWatch;
 use super::steps::Steps;
 use crate::current_values::cadence::MIN_SILENCE_MS;
+use crate::devices::settings::ValueSettings;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::rows::{MeasurementRef, for_each_row};
 use crate::history::selection::Selection;
@@ -32,15 +33,26 @@ pub(super) enum Grouping {
     Runs(Steps),
 }
 
+/// How the readings of one value are converted.
+#[derive(Clone)]
+pub(super) struct SeriesUnits {
+    /// See [`SeriesOptions::unit`].
+    pub(super) target: Option<String>,
+    pub(super) settings: ValueSettings,
+}
+
 /// How the readings of one value are treated.
 struct SeriesOptions {
     /// The unit of the results, or `None` to convert nothing. An empty one becomes the first that a reading has.
     unit: Option<String>,
-    /// The last unit that a reading had, and its conversion.
+    /// They say which unit a reading is in.
+    settings: ValueSettings,
+    /// The last unit that a reading was in, and its conversion.
     stored_unit: String,
     conversion: Conversion,
-    /// Whether there have been readings, and none had a unit.
+    /// Whether there have been readings, and none has declared a unit.
     lacks_unit: bool,
+    has_declared_unit: bool,
     holding: Option<Holding>,
     silence: Option<SilenceWatch>,
 }
@@ -51,6 +63,8 @@ impl SeriesOptions {
         if self.note_unit(unit) {
             page.push(position, value, EntryData::Notice(Box::new(Notice::FirstUnit)));
         }
+        self.has_declared_unit |= !unit.is_empty();
+        let unit = self.settings.unit_of(unit);
         let Some(target) = self.unit.as_mut().filter(|_| !unit.is_empty()) else { return number };
         if self.stored_unit != unit {
             if target.is_empty() {
@@ -69,15 +83,16 @@ impl SeriesOptions {
     /// Returns whether this is the first unit after readings without one.
     fn note_unit(&mut self, unit: &str) -> bool {
         let is_first = self.lacks_unit && !unit.is_empty();
-        self.lacks_unit = self.unit.is_some() && unit.is_empty() && self.stored_unit.is_empty();
+        self.lacks_unit = self.unit.is_some() && unit.is_empty() && !self.has_declared_unit;
         is_first
     }
 
     /// Whether a chunk's statistics say all that its readings would.
     fn accepts(&self, summary: &SeriesSummary, has_break: bool) -> bool {
-        let keeps_unit = *summary.unit == *self.stored_unit && self.conversion == Conversion::Identity;
+        let unit = self.settings.unit_of(&summary.unit);
+        let keeps_unit = unit == self.stored_unit && self.conversion == Conversion::Identity;
         let has_right_unit = self.unit.as_deref().is_none_or(|target| match summary.has_one_unit {
-            Some(true) => keeps_unit || (self.stored_unit.is_empty() && *summary.unit == *target),
+            Some(true) => keeps_unit || (self.stored_unit.is_empty() && unit == target),
             Some(false) => false,
             // An older chunk has only its last unit, which is taken for that of all readings if it has not changed.
             None => keeps_unit,
@@ -127,21 +142,17 @@ impl NumberCursor {
         }
     }
 
-    pub(super) fn add_series(
-        &mut self,
-        name: SeriesName,
-        value: usize,
-        unit: Option<String>,
-        holding: Option<Holding>,
-    ) {
+    pub(super) fn add_series(&mut self, name: SeriesName, value: usize, units: SeriesUnits, holding: Option<Holding>) {
         if let Some(holding) = holding {
             self.averaged.push((name.borrowed().to_string(), holding));
         }
         let options = SeriesOptions {
-            unit,
+            unit: units.target,
+            settings: units.settings,
             stored_unit: String::new(),
             conversion: Conversion::Identity,
             lacks_unit: false,
+            has_declared_unit: false,
             holding,
             silence: holding.filter(|it| it.learns_interval).map(|_| SilenceWatch::new(self.device, name.clone())),
         };

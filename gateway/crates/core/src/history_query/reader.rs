@@ -12,10 +12,11 @@ use super::average::Holding;
 use super::changes::{ChangeCursor, ChangeRole};
 use super::increases::IncreaseCursor;
 use super::latest::LatestSearch;
-use super::numbers::{Grouping, NumberCursor};
+use super::numbers::{Grouping, NumberCursor, SeriesUnits};
 use super::page::{HistoryEntry, HistoryPage};
 use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
+use crate::devices::settings::ValueSettings;
 use crate::discrete::ONLINE;
 
 /// For how long to use one snapshot. Well below the time after which a read that blocks the WAL is interrupted.
@@ -70,6 +71,8 @@ pub struct NumberNeeds {
     pub skips_empty_steps: bool,
     /// The unit to convert readings to, if any. An empty one stands for the first that a reading has.
     pub unit: Option<String>,
+    /// They say which unit a reading is in, before it is converted.
+    pub settings: Box<ValueSettings>,
 }
 
 impl StoredValue {
@@ -139,17 +142,11 @@ impl HistoryReader {
                 let outages = changes(name.borrowed().to_string(), ChangeRole::Outages);
                 add_cursor(outages, bytes_per_value / GAP_PAGE_DIVISOR);
             }
+            let units = SeriesUnits { target: needs.unit, settings: *needs.settings };
             if let Some(steps) = steps.filter(|_| needs.increase) {
-                let cursor = IncreaseCursor::new(
-                    device,
-                    name.clone(),
-                    index,
-                    needs.unit.clone(),
-                    period,
-                    steps,
-                    bytes_per_value,
-                )
-                .with_hardware_changes(&needs.hardware_changes);
+                let cursor =
+                    IncreaseCursor::new(device, name.clone(), index, units.clone(), period, steps, bytes_per_value)
+                        .with_hardware_changes(&needs.hardware_changes);
                 add_cursor(ValueCursor::Increases(Box::new(cursor)), bytes_per_value);
             }
             if needs.previous && period.start > 0 {
@@ -159,7 +156,7 @@ impl HistoryReader {
                 let grouping = || steps.cloned().map_or(Grouping::None, Grouping::Steps);
                 let new_cursor = || (NumberCursor::new(device, period, grouping()), 0);
                 let (cursor, page_bytes) = numbers.entry(device).or_insert_with(new_cursor);
-                cursor.add_series(name, index, needs.unit, needs.holding);
+                cursor.add_series(name, index, units, needs.holding);
                 *page_bytes += bytes_per_value;
             }
         }

@@ -177,7 +177,7 @@ fn measurement_message(
     record: Option<RecordRef>,
 ) -> Arc<Message> {
     let Measurement { source, kind, body, .. } = measurement;
-    let json = measurement.to_json(app, caller);
+    let json = app.device_settings.label_numbers(&caller.principal.tenant, *source, measurement.to_json(app, caller));
     Measurement::KIND.creation_message(&caller.principal.tenant, *source, kind.clone(), stored_time(body), json, record)
 }
 

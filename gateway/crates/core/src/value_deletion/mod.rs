@@ -23,8 +23,9 @@ use self::changes::ChangeDeletion;
 use self::numbers::NumberDeletion;
 use self::tally::DeletionTally;
 use crate::App;
-use crate::current_values::{retained, value_names};
+use crate::current_values::{self, retained, value_names};
 use crate::devices::descriptions::forget_statement;
+use crate::devices::settings::ValueSettings;
 use crate::devices::site_deletions::{DeletedKind, SiteDeletion};
 use crate::discrete::rows::end_outage_statement;
 use crate::error::ApiError;
@@ -43,6 +44,9 @@ pub enum DeletionScope {
         times: Range<i64>,
         /// Which numbers.
         bounds: NumberBounds,
+        /// The unit of the bounds, if it is not the one in which the current value is shown. A reading that cannot be
+        /// converted to it is not compared, and stays.
+        unit: Option<String>,
     },
     /// Its whole history, its current and retained value, the mark that it is unavailable, and its pin.
     Value {
@@ -118,7 +122,7 @@ impl ValueDeletion {
         Box::pin(async move {
             let StoredName { device, name, series, is_shared } = &self.value;
             let (times, bounds) = match &self.scope {
-                DeletionScope::Readings { times, bounds } => (times.clone(), *bounds),
+                DeletionScope::Readings { times, bounds, .. } => (times.clone(), *bounds),
                 DeletionScope::Value { .. } => (i64::MIN..i64::MAX, NumberBounds::default()),
             };
             let range = Selection::of_source(*device).between(times.start, times.end - 1);
@@ -134,7 +138,10 @@ impl ValueDeletion {
             }
 
             if let Some(SeriesName { fragment, series }) = series.clone() {
-                let filter = ReadingFilter { range: range.clone(), fragment, series, bounds, before_id };
+                let settings = Box::new(app.device_settings.of_value(&self.tenant, *device, name));
+                let unit = self.find_unit(app, &settings, ValueName { fragment: &fragment, series: &series }).await?;
+                let filter =
+                    ReadingFilter { range: range.clone(), fragment, series, bounds, unit, settings, before_id };
                 let mut numbers = NumberDeletion {
                     tenant: self.tenant.clone(),
                     device: *device,
@@ -171,6 +178,16 @@ impl ValueDeletion {
             }
             Ok(())
         })
+    }
+
+    /// The unit of the bounds and of the examples.
+    async fn find_unit(&self, app: &App, settings: &ValueSettings, name: ValueName<'_>) -> Result<String, ApiError> {
+        if let DeletionScope::Readings { unit: Some(unit), .. } = &self.scope {
+            return Ok(unit.clone());
+        }
+        let values = current_values::get(app, &[self.value.device]).await?;
+        let current = values.iter().flatten().find(|value| value.name() == name);
+        Ok(settings.shown_unit(current.map_or("", |value| &value.unit)).to_owned())
     }
 
     /// Deletes what a removed value has besides its history.

@@ -10,17 +10,19 @@ use tidegate_base::message::Tenant;
 use tidegate_core::devices::address::{address_of, candidates};
 use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_core::devices::settings::changes::{SettingsEdit, SettingsTarget};
+use tidegate_core::devices::settings::unit_changes::UnchangedRange;
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
+use tidegate_core::parameters::parse_flag;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::openapi::{Operation, component, schema};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, query};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::settings_checks::{rule_conflicts, unreported_values};
+use super::settings_checks::{inconvertible_units, rule_conflicts, unreported_values};
 use super::{DEVICE_SETTINGS_PATH, TAG, device_address};
 use crate::api::rules::range_checks::ValueRanges;
 use crate::api::support::pagination::{page_response, paginate};
@@ -116,8 +118,9 @@ fn describe_put() -> Operation {
     Operation::new(TAG, "Create or replace the settings of a device")
         .description(
             "The device need not exist yet, unless the address has the form `id:42`. Changing `min`, `max` or \
-             `fromInflux` also needs the rights for the rules that use the value.",
+             `fromInflux`, or correcting a unit, also needs the rights for the rules that use the value.",
         )
+        .parameter(Parameter::flag("convertRange", "If `unit` changes, converts a `min` or `max` that does not."))
         .body(component("NewDeviceSettings"))
         .response(200, "The settings.", schema::<StoredDeviceSettings>())
         .errors(&[404, 409, 507])
@@ -130,12 +133,18 @@ async fn put(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let settings = DeviceSettings::parse(&read_object(&app, request, &RESPONSE_FIELDS).await?)?;
+    let converts_range = parse_flag(&query(request.uri()), "convertRange")?;
+    let range = if converts_range { UnchangedRange::Converted } else { UnchangedRange::AsWritten };
+    let mut settings = DeviceSettings::parse(&read_object(&app, request, &RESPONSE_FIELDS).await?)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
     let target = SettingsTarget::find(&app, tenant, &address).await?;
+    let inconvertible = target.carry_over_units(&app, tenant, &mut settings, range).await?;
+    // A converted `min` can exceed a new `max`.
+    let settings = DeviceSettings::parse(&settings.to_json())?;
 
     let mut warnings = unreported_values(&app, &caller.principal, target.device, &settings).await?;
+    warnings.extend(inconvertible_units(&caller.principal, &inconvertible));
     let ranges = ValueRanges::new([(address.as_str(), &settings)]);
     let conflicts = rule_conflicts(&app, &caller.principal, &app.rules.compiled(tenant), &ranges).await?;
     warnings.extend(conflicts.into_iter().map(|(_, warning)| warning));

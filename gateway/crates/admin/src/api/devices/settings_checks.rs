@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_base::text::suggestion;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::devices::settings::unit_changes::InconvertibleValue;
 use tidegate_rules::spec::Rule;
 use tidegate_server::access::{Principal, Role};
 
@@ -30,6 +31,17 @@ pub(crate) async fn unreported_values(
         value_warning(name, format!("the device has not reported '{name}' yet{}", suggestion(name, names())))
     };
     Ok(settings.values.keys().filter(is_unreported).take(MAX_WARNINGS).map(warning).collect())
+}
+
+/// Warns of each `unit` that has no effect.
+pub(crate) fn inconvertible_units(principal: &Principal, values: &[InconvertibleValue]) -> Vec<FieldError> {
+    let warning = |InconvertibleValue { name, unit }: &InconvertibleValue| {
+        let message = format!(
+            "its readings are in {unit}, which cannot be converted to `unit`; if {unit} is wrong, set `ignoredUnit` to it"
+        );
+        value_warning(name, message)
+    };
+    values.iter().filter(|_| principal.allows(Role::MeasurementRead)).take(MAX_WARNINGS).map(warning).collect()
 }
 
 /// Warns of ranges that keep one of the rules from working. Each warning comes with the address of its settings.

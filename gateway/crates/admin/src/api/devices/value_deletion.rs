@@ -115,6 +115,7 @@ fn describe_delete_readings() -> Operation {
         .parameter(Parameter::query("to", "The end, which is not included."))
         .parameter(number("above", "Only larger numbers."))
         .parameter(number("below", "Only smaller numbers. Unless it exceeds `above`, a number must pass only one."))
+        .parameter(Parameter::query("unit", "The unit of `above` and `below`. Default: that of the current value."))
 }
 
 async fn delete_readings(
@@ -125,7 +126,7 @@ async fn delete_readings(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let query = query(&uri);
-    check_parameters(&query, &[&FILTERS[..], &OPTIONS].concat())?;
+    check_parameters(&query, &[&FILTERS[..], &OPTIONS, &["unit"]].concat())?;
     let device = listing::resolve(&app, &caller, Role::MeasurementAdmin, &address).await?;
     let zone = site::time_zone(&app, tenant).await?;
     let scope = parse_scope(&query, &zone, app.clock.now_ms())?;
@@ -188,7 +189,9 @@ fn parse_scope(query: &QueryParameters<'_>, zone: &TimeZone, now_ms: i64) -> Res
     if times.is_empty() {
         return Err(InvalidInput::new("to", "must be after from; for a single reading, use at"));
     }
-    Ok(DeletionScope::Readings { times, bounds: NumberBounds { above: number("above")?, below: number("below")? } })
+    let bounds = NumberBounds { above: number("above")?, below: number("below")? };
+    let unit = parameter(query, "unit").filter(|unit| !unit.is_empty()).map(str::to_owned);
+    Ok(DeletionScope::Readings { times, bounds, unit })
 }
 
 async fn start(app: Arc<AdminState>, caller: &Caller, deletion: ValueDeletion) -> Result<Response, ApiError> {

@@ -6,7 +6,6 @@ use hyper::StatusCode;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueName;
 use tidegate_base::text::{join_with_or, suggestion};
-use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::value_address;
@@ -78,13 +77,16 @@ pub(super) async fn resolve(
                 && !app.settable_names(tenant, candidates.device).await?.contains(&candidates.name);
             holding = Some(Holding { max_age_ms, learns_interval, now_ms });
         }
-        let settings = app.device_settings.of_device(tenant, candidates.device);
-        let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
+        let settings = app.device_settings.of_value(tenant, candidates.device, &candidates.name);
         let (mut stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;
         if requested.aggregates.contains(&Increase) {
             add_increase(app, tenant, &mut stored).await?;
         }
-        let unit = unit.filter(|_| kind == ValueKind::Number).unwrap_or_default();
+        let mut unit = String::new();
+        if let StoredValue::Number { needs, .. } = &mut stored {
+            unit.push_str(settings.shown_unit(""));
+            *needs.settings = settings;
+        }
         let columns = match request.steps {
             Some(_) => aggregate_columns(&address, kind, &requested.aggregates)?,
             None => vec![(address.clone(), None)],
@@ -251,7 +253,7 @@ fn aggregate_columns(
     })
 }
 
-/// Chooses the unit of its last reading before `end_ms` for each number. A unit that the user has set only labels it.
+/// Gives each number the unit in which its last reading before `end_ms` is shown.
 async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Result<(), ApiError> {
     let mut all_series: BTreeMap<u64, SeriesSet> = BTreeMap::new();
     for (index, value) in values.iter().enumerate() {
@@ -263,13 +265,9 @@ async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Resu
         let search = read_to_end(app, LatestSearch::new(device, series, end_ms), LatestSearch::advance).await?;
         for (index, reading) in search.found.by_value {
             let ResolvedValue { stored, unit, .. } = &mut values[index];
-            if unit.is_empty() {
-                unit.clone_from(&reading.unit);
-            }
             if let StoredValue::Number { needs, .. } = stored {
-                // A setting that the readings cannot be converted to is only a label.
-                let is_converted = matches!(Conversion::between(&reading.unit, unit), Conversion::Linear { .. });
-                needs.unit = Some(if is_converted { unit.clone() } else { reading.unit });
+                needs.settings.shown_unit(&reading.unit).clone_into(unit);
+                needs.unit = Some(unit.clone());
             }
         }
     }

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::units::Conversion;
 use tidegate_engine::audit::{self, View};
 use tidegate_engine::writer::Change;
 use tidegate_server::access::{Principal, Role};
@@ -14,7 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
 use super::index::SettingsUsage;
-use super::spec::DeviceSettings;
+use super::spec::{DeviceSettings, ValueSettings};
 use crate::App;
 use crate::devices::address::{ambiguous_address, candidates, no_such_device, value_address};
 use crate::devices::external_id::ExternalId;
@@ -77,7 +78,8 @@ impl SettingsTarget {
         usage.check()
     }
 
-    /// Checks that the user may give the device these settings. Ranges and `fromInflux` decide which readings rules get.
+    /// Checks that the user may give the device these settings. Ranges, corrections of units and `fromInflux` decide
+    /// which readings rules get.
     pub async fn check_rights(&self, app: &App, user: &Principal, after: &DeviceSettings) -> Result<(), ApiError> {
         let tenant = &user.tenant;
         let stored =
@@ -95,7 +97,7 @@ impl SettingsTarget {
                     let effect = format!("writing readings of '{value}' with fromInflux");
                     gate::check_use(app, user, &[Power::of_role(effect, Role::MeasurementAdmin)])?;
                 }
-                if source != old_source || range != old_range {
+                if source != old_source || range != old_range || changes_units(before.value(name), after.value(name)) {
                     let action = format!("changing the readings of '{value}'");
                     gate::check_use(app, user, &addresses.powers_over_value(app, tenant, &action, name))?;
                 }
@@ -212,6 +214,13 @@ impl PreparedChange for PreparedSettings<'_> {
 /// The range of a value, and its `fromInflux`.
 fn origin_of<'a>(settings: &'a DeviceSettings, name: &str) -> ([Option<f64>; 2], Option<&'a str>) {
     settings.values.get(name).map(|value| ([value.min, value.max], value.from_influx.as_deref())).unwrap_or_default()
+}
+
+/// Whether readings, or the range that they are checked against, come to mean other quantities.
+fn changes_units(before: &ValueSettings, after: &ValueSettings) -> bool {
+    before.ignored_unit != after.ignored_unit
+        || Conversion::between(before.unit_of(""), after.unit_of("")) != Conversion::Identity
+        || (after.has_range() && before.unit != after.unit)
 }
 
 /// Checks that the user may delete the settings under this address.

@@ -11,6 +11,8 @@
 pub mod changes;
 mod index;
 mod spec;
+pub mod unit_changes;
+mod units;
 
 pub use self::index::{SettingsIndex, SettingsUsage};
 pub use self::spec::{DeviceSettings, ValueSettings};

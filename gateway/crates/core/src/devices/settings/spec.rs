@@ -8,6 +8,7 @@ use tidegate_base::json::{InvalidInput, MAX_NAME_CHARS, is_too_long};
 use tidegate_base::reading::ValueClass;
 use tidegate_base::spec;
 use tidegate_base::time::duration;
+use tidegate_base::units::Conversion;
 
 /// Ages are announced and shown in whole seconds.
 const MIN_MAX_AGE_MS: i64 = 1000;
@@ -45,6 +46,15 @@ pub struct ValueSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub unit: Option<String>,
+    /// The unit of readings that have none. Default: `unit`. When `unit` changes, the gateway stores the earlier one
+    /// here, so that these readings are converted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    pub assumed_unit: Option<String>,
+    /// A unit that readings have by mistake. They count as readings without a unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    pub ignored_unit: Option<String>,
     /// A title to show in place of the value's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 100))]
@@ -107,6 +117,14 @@ impl ValueSettings {
 
     fn validate(&mut self) -> Result<(), InvalidInput> {
         check_text("unit", self.unit.as_deref())?;
+        check_text("assumedUnit", self.assumed_unit.as_deref())?;
+        check_text("ignoredUnit", self.ignored_unit.as_deref())?;
+        if let (Some(assumed), Some(unit)) = (&self.assumed_unit, &self.unit)
+            && Conversion::between(assumed, unit) == Conversion::Impossible
+        {
+            let reason = format!("is {assumed}, which cannot be converted to `unit` ({unit}); change or remove it");
+            return Err(InvalidInput::new("assumedUnit", reason));
+        }
         check_text("label", self.label.as_deref())?;
         if self.from_influx.as_deref().is_some_and(|address| !address.contains('/')) {
             let reason = "must be DEVICE/VALUE, such as telegraf:mem,host=pi/mem.used";
@@ -170,6 +188,10 @@ mod tests {
             (json!({"values": {"": {}}}), "values: the name of a value must have 1 to 256 characters"),
             (json!({"values": {"t.t": {}}}), "values: devices show 't.t' as 't'"),
             (value(json!({"min": 80, "max": -40})), "values.t.min: is 80, which is above `max` (-40)"),
+            (
+                value(json!({"unit": "W", "assumedUnit": "°C"})),
+                "values.t.assumedUnit: is °C, which cannot be converted",
+            ),
             (value(json!({"min": "low"})), "values.t.min: must be a number"),
             (value(json!({"class": "meter"})), "values.t.class: must be 'gauge', 'counter' or 'state'"),
             (value(json!({"maxAge": "2"})), "values.t.maxAge: \"2\" is not a duration"),

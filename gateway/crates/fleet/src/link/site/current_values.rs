@@ -25,7 +25,6 @@ use tidegate_engine::state_message::STATES;
 use tidegate_server::http::json_response::to_json;
 
 use super::client::local_failure;
-use super::data::with_units;
 use super::state::SiteLink;
 use crate::link::wire::{CurrentValueSource, DataItem, LinkRequest, MAX_ITEMS, SPLIT_BYTES, StatesBody};
 
@@ -199,10 +198,11 @@ fn to_measurement(values: &[&CurrentValue], settings: &DeviceSettings) -> Option
         let split = value.series.split_once('.').filter(|_| value.is_retained);
         let (fragment, series) = split.unwrap_or((&value.fragment, &value.series));
         measurement[fragment][series]["value"] = json!(number);
-        if !value.unit.is_empty() {
-            measurement[fragment][series]["unit"] = json!(value.unit);
+        let unit = settings.value(&value.name().displayed()).unit_of(&value.unit);
+        if !unit.is_empty() {
+            measurement[fragment][series]["unit"] = json!(unit);
         }
     }
     measurement.as_object_mut()?.insert("type".to_owned(), "current".into());
-    RawValue::from_string(with_units(&measurement.to_string(), settings)).ok()
+    to_raw_value(&measurement).ok()
 }

@@ -5,11 +5,9 @@ use std::collections::hash_map::Entry;
 
 use serde_json::value::RawValue;
 use tidegate_base::json::{self, JsonFields, JsonLimits};
-use tidegate_base::reading::for_each_value;
 use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::with_braces;
-use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::transport::OutgoingMessage;
 
@@ -110,12 +108,7 @@ impl SiteLink {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.address_of(device).await.map_err(local_failure)?),
             };
-            let mut body = portable_body(api, &message.body).ok_or_else(invalid)?;
-            if api == Api::Measurements
-                && let Some(settings) = self.app.device_settings.of_device(&self.tenant, device)
-            {
-                body = with_units(&body, &settings);
-            }
+            let body = portable_body(api, &message.body).ok_or_else(invalid)?;
             let body = RawValue::from_string(body).map_err(|_| invalid())?;
             let waited_ms = self.app.topics.message_age_ms(id);
             items.push(DataItem {
@@ -154,37 +147,9 @@ pub(super) fn portable_body(api: Api, body: &[u8]) -> Option<String> {
     String::from_utf8(with_braces(&portable)).ok()
 }
 
-/// Gives the numbers without a unit the one that the user has set. No number is converted, so rules at both ends see
-/// the same ones.
-pub(super) fn with_units(measurement: &str, settings: &DeviceSettings) -> String {
-    let mut result = String::new();
-    let mut copied = 0;
-    // The centre explains what is wrong with an invalid measurement.
-    let _ = for_each_value(measurement, |number| {
-        let unit = settings.values.get(&*number.name.displayed()).and_then(|value| value.unit.as_ref());
-        if let Some(unit) = unit.filter(|_| number.unit.is_empty()) {
-            let closing_brace = number.raw.as_ptr().addr() - measurement.as_ptr().addr() + number.raw.len() - 1;
-            result.push_str(&measurement[copied..closing_brace]);
-            result.push_str(&format!(",\"unit\":{}", serde_json::json!(unit)));
-            copied = closing_brace;
-        }
-        Ok(())
-    });
-    result + &measurement[copied..]
-}
-
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
     use super::*;
-
-    #[test]
-    fn only_missing_units_are_added_and_digits_are_kept() {
-        let settings = DeviceSettings::parse(r#"{"values":{"m.gas":{"unit":"m³"},"m.e":{"unit":"kWh"}}}"#).unwrap();
-        let sent = with_units(r#"{"m":{"gas": {"value":1.50 } ,"e":{"value":2,"unit":"Wh"}}}"#, &settings);
-        assert_eq!(sent, r#"{"m":{"gas": {"value":1.50 ,"unit":"m³"} ,"e":{"value":2,"unit":"Wh"}}}"#);
-    }
 
     #[test]
     fn a_batch_ends_at_its_size_but_is_never_empty() {
