@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tidegate_core::current_values::{self, CurrentValue};
 use tidegate_core::error::ApiError;
 use tidegate_core::site;
 use tidegate_engine::audit::Actor;
+use tidegate_engine::output::formats::influx::names::measurement_name;
 use tidegate_influxql::{
     BlockCursor, DatabaseChange, FieldKey, FieldType, PolicyNames, QueryError, ScanRequest, SeriesKey, Storage,
     TimeZone,
@@ -18,8 +20,12 @@ use tokio::runtime::Handle;
 use super::own::view::{OwnView, SeriesSources, required_role};
 use super::reader::QueryReader;
 use super::scan::source::{self, PointSource};
+use super::scan::units::{DeviceUnits, UnitsByDevice};
 use crate::catalog::Catalog;
 use crate::state::InfluxApp;
+
+/// For how many series the current values are read together.
+const SERIES_PER_UNIT_READ: usize = 16;
 
 pub(super) struct UserStorage<'a> {
     app: &'a InfluxApp,
@@ -30,6 +36,8 @@ pub(super) struct UserStorage<'a> {
     own: OwnView<'a>,
     /// The result of the last call of [`UserStorage::combined_series`].
     last_combined: RefCell<Option<(String, Rc<SeriesSources>)>>,
+    /// The measurement that was scanned last, with the units of its last device and of some that follow.
+    units: RefCell<(String, UnitsByDevice)>,
 }
 
 impl<'a> UserStorage<'a> {
@@ -41,7 +49,16 @@ impl<'a> UserStorage<'a> {
         reader: &'a QueryReader<'a>,
     ) -> Self {
         let own = OwnView::new(&app.core, &app.queries.own_indexes, &caller.principal.tenant, reader);
-        Self { app, caller, actor, catalog: RefCell::new(catalog), reader, own, last_combined: RefCell::default() }
+        Self {
+            app,
+            caller,
+            actor,
+            catalog: RefCell::new(catalog),
+            reader,
+            own,
+            last_combined: RefCell::default(),
+            units: RefCell::default(),
+        }
     }
 
     /// Whether a measurement can have own values. Fails if the user may not read them.
@@ -73,6 +90,26 @@ impl<'a> UserStorage<'a> {
         self.last_combined.replace(Some((measurement.to_owned(), series.clone())));
         Ok(series)
     }
+
+    fn load_units(&self, measurement: &str, devices: BTreeSet<u64>) -> Result<(), QueryError> {
+        let app = &self.app.core;
+        let devices = Vec::from_iter(devices);
+        let all_values = Handle::current().block_on(current_values::get(app, &devices)).map_err(to_query_error)?;
+        let to_units = |(device, mut current): (u64, Vec<CurrentValue>)| {
+            let settings = app.device_settings.of_device(&self.caller.principal.tenant, device).unwrap_or_default();
+            // Each open cursor keeps them.
+            current.retain(|value| measurement_name(&value.fragment) == measurement);
+            current.shrink_to_fit();
+            (device, Rc::new(DeviceUnits { settings, current }))
+        };
+        self.units.replace((measurement.to_owned(), devices.into_iter().zip(all_values).map(to_units).collect()));
+        Ok(())
+    }
+}
+
+/// The devices whose own measurements are among `sources`.
+fn own_devices(sources: &[(u64, PointSource)]) -> impl Iterator<Item = u64> {
+    sources.iter().filter(|(_, source)| matches!(source, PointSource::Measurements(_))).map(|(device, _)| *device)
 }
 
 impl Storage for UserStorage<'_> {
@@ -135,10 +172,25 @@ impl Storage for UserStorage<'_> {
 
     fn scan<'s>(&'s self, request: &ScanRequest<'_>) -> Result<Box<dyn BlockCursor + 's>, QueryError> {
         if !self.includes_own(request.database, request.measurement)? {
-            return source::open(self.reader, &[(request.series.id, PointSource::Written)], request);
+            return source::open(
+                self.reader,
+                &[(request.series.id, PointSource::Written)],
+                &UnitsByDevice::new(),
+                request,
+            );
         }
         let series = self.combined_series(request.database, request.measurement)?;
-        source::open(self.reader, series.get(&request.series.tags).map_or(&[], Vec::as_slice), request)
+        let sources = series.get(&request.series.tags).map_or(&[][..], Vec::as_slice);
+        let is_loaded = |device| {
+            let (measurement, units) = &*self.units.borrow();
+            measurement == request.measurement && units.contains_key(&device)
+        };
+        if !own_devices(sources).all(is_loaded) {
+            // A query over many series usually scans them in order.
+            let following = series.range(request.series.tags.clone()..).take(SERIES_PER_UNIT_READ);
+            self.load_units(request.measurement, following.flat_map(|(_, sources)| own_devices(sources)).collect())?;
+        }
+        source::open(self.reader, sources, &self.units.borrow().1, request)
     }
 
     fn take_warning(&self) -> Option<String> {

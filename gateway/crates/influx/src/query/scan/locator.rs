@@ -1,13 +1,17 @@
 //! Finds the requested fields in the body of a measurement.
 
+use std::rc::Rc;
+
 use memchr::memmem::Finder;
 use tidegate_base::json;
 use tidegate_base::reading::{ValueName, for_each_value};
+use tidegate_base::units::Conversion;
 use tidegate_engine::output::formats::influx::names::{field_name, measurement_name};
-use tidegate_influxql::{FieldKey, ScanRequest};
+use tidegate_influxql::{Column, FieldKey, ScanRequest};
 use tidegate_store::chunk::StoredValue;
 
 use super::points::PointBuffer;
+use super::units::{ConvertedFields, DeviceUnits};
 use crate::point::{self, NANOSECONDS_FIELD, POINT_TYPE, STATE_FIELD};
 
 /// With more fields, one pass over a body is faster than a search for each.
@@ -23,10 +27,13 @@ pub(super) struct FieldLocator {
     own_kind: Option<String>,
     /// Whether a field may be an aggregate of the `window` processor.
     pub(super) may_read_aggregates: bool,
+    /// `None` for written points, which are returned as they were written.
+    units: Option<Rc<DeviceUnits>>,
+    converted: ConvertedFields,
 }
 
 impl FieldLocator {
-    pub(super) fn new(request: &ScanRequest<'_>, own_kind: Option<&str>) -> Self {
+    pub(super) fn new(request: &ScanRequest<'_>, own_kind: Option<&str>, units: Option<Rc<DeviceUnits>>) -> Self {
         let fields = request.fields.to_vec();
         let mut by_name: Vec<usize> = (0..fields.len()).collect();
         by_name.sort_by_key(|index| &fields[*index].name);
@@ -34,7 +41,40 @@ impl FieldLocator {
             if own_kind.is_some() { request.measurement.into() } else { point::fragment_name(request.measurement) };
         let has_suffix = |field: &FieldKey| matches!(field.name.rsplit_once('_'), Some((_, "min" | "max" | "count")));
         let may_read_aggregates = own_kind.is_some() && fields.iter().any(has_suffix);
-        Self { fields, by_name, name: name.into_owned(), own_kind: own_kind.map(str::to_owned), may_read_aggregates }
+        Self {
+            fields,
+            by_name,
+            name: name.into_owned(),
+            own_kind: own_kind.map(str::to_owned),
+            may_read_aggregates,
+            units,
+            converted: ConvertedFields::default(),
+        }
+    }
+
+    /// How to convert a reading with the unit `declared` to the unit of its field.
+    pub(super) fn conversion(&self, value: ValueName<'_>, declared: &str) -> Conversion {
+        self.units.as_ref().map_or(Conversion::Identity, |units| units.conversion(value, declared))
+    }
+
+    /// The index for [`FieldLocator::set`]. A reading that cannot be converted has none, and is left out.
+    fn to_index(&self, field: usize, conversion: Conversion) -> Option<usize> {
+        match conversion {
+            Conversion::Identity => Some(field),
+            Conversion::Linear { .. } => Some(self.fields.len() + 1 + self.converted.index_of(field, conversion)),
+            Conversion::Impossible => None,
+        }
+    }
+
+    /// Sets a value that [`FieldLocator::locate`] has found. The indexes after those of [`PointBuffer::set`] stand for
+    /// numbers that need converting.
+    #[inline]
+    pub(super) fn set(&self, points: &mut PointBuffer, point: usize, index: usize, value: StoredValue<'_>) {
+        let Some(converted) = index.checked_sub(self.fields.len() + 1) else { return points.set(point, index, value) };
+        let (field, conversion) = self.converted.get(converted);
+        if let Column::Float(values) = &mut points.0.columns[field] {
+            values[point] = value.to_f64().map(|number| conversion.apply(number));
+        }
     }
 
     /// The type of the measurements that belong to the series.
@@ -56,7 +96,7 @@ impl FieldLocator {
         Some(self.by_name[rank])
     }
 
-    /// Each value in a JSON object, with its index for [`PointBuffer::set`].
+    /// Each value in a JSON object, with its index for [`FieldLocator::set`].
     pub(super) fn locate<'o>(&self, object: &'o str) -> Vec<(usize, &'o str)> {
         let mut found = Vec::new();
         // Stored bodies are valid, so this fails only on a fragment that is not an object, and that has no fields.
@@ -90,20 +130,30 @@ impl FieldLocator {
     fn locate_own<'o>(&self, object: &'o str, found: &mut Vec<(usize, &'o str)>) -> Result<(), json::InvalidInput> {
         // The parser ties a value's text to the lifetime of its decoded name.
         let in_object = |text: &str| &object[text.as_ptr().addr() - object.as_ptr().addr()..][..text.len()];
+        let mut fields = Vec::new();
         let mut aggregates = Vec::new();
         for_each_value(object, |value| {
-            found.extend(self.field_of(value.name).map(|index| (index, in_object(value.text))));
+            let conversion = || self.conversion(value.name, &value.unit);
+            if let Some(field) = self.field_of(value.name) {
+                if self.may_read_aggregates {
+                    fields.push(field);
+                }
+                found.extend(self.to_index(field, conversion()).map(|index| (index, in_object(value.text))));
+            }
             if self.may_read_aggregates && measurement_name(value.name.fragment) == self.name {
                 for (suffix, text) in value.aggregates() {
-                    let index = self.index_of(&format!("{}_{suffix}", field_name(value.name.series)));
-                    aggregates.extend(index.map(|index| (index, in_object(text))));
+                    if let Some(field) = self.index_of(&format!("{}_{suffix}", field_name(value.name.series))) {
+                        let conversion = if suffix == "count" { Conversion::Identity } else { conversion() };
+                        aggregates.push((field, conversion, in_object(text)));
+                    }
                 }
             }
             Ok(())
         })?;
         // A series that is itself called `T_min` wins over the minimum of `T`.
-        aggregates.retain(|(index, _)| found.iter().all(|(other, _)| other != index));
-        found.extend(aggregates);
+        for (field, conversion, text) in aggregates.into_iter().filter(|(field, ..)| !fields.contains(field)) {
+            found.extend(self.to_index(field, conversion).map(|index| (index, text)));
+        }
         Ok(())
     }
 }
@@ -137,10 +187,11 @@ impl<'a> RowDecoder<'a> {
     /// Returns the length of the values' texts.
     pub(super) fn add(&mut self, time_ms: i64, body: &str, points: &mut PointBuffer) -> usize {
         let point = points.add_times(&[time_ms]);
+        let locator = self.locator;
         let mut bytes = 0;
         let mut set = |field, raw: &str| {
             bytes += raw.len();
-            points.set(point, field, StoredValue::from_json(raw));
+            locator.set(points, point, field, StoredValue::from_json(raw));
         };
         if self.finders.is_empty() {
             self.object.clear();

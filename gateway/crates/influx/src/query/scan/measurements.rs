@@ -15,6 +15,7 @@ use tidegate_store::chunk::{Chunk, ChunkError, MAX_ROWS, Position};
 use super::locator::{FieldLocator, RowDecoder};
 use super::points::{PointBuffer, scan_period};
 use super::summaries::{self, SummaryVerdict};
+use super::units::DeviceUnits;
 use crate::point::NS_PER_MS;
 use crate::query::reader::{QueryReader, STEP_TIME, StepError};
 
@@ -42,12 +43,13 @@ impl<'a> MeasurementCursor<'a> {
         reader: &'a QueryReader<'a>,
         device: u64,
         own_kind: Option<&str>,
+        units: Option<Rc<DeviceUnits>>,
         request: &ScanRequest<'_>,
     ) -> Self {
         Self {
             reader,
             device,
-            locator: FieldLocator::new(request, own_kind),
+            locator: FieldLocator::new(request, own_kind, units),
             range: request.range.clone(),
             remaining: scan_period(request, own_kind.is_none()),
             max_points: request.size_hint.clamp(1, MAX_ROWS),
@@ -125,7 +127,7 @@ impl<'a> MeasurementCursor<'a> {
             let decoded =
                 chunk.project(kind, rows.clone(), &|object| self.locator.locate(object), |row, field, value| {
                     bytes += value.json().map_or(0, str::len);
-                    points.set(first_point + row - rows.start, field, value);
+                    self.locator.set(&mut points, first_point + row - rows.start, field, value);
                 });
             self.intact(entry, decoded)?;
         }

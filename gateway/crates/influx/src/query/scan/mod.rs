@@ -9,3 +9,4 @@ pub(super) mod source;
 mod summaries;
 #[cfg(test)]
 mod tests;
+pub(super) mod units;

@@ -5,6 +5,7 @@ use tidegate_influxql::{BlockCursor, QueryError, ScanRequest};
 use super::measurements::MeasurementCursor;
 use super::merge::MergeCursor;
 use super::records::{RecordCursor, RecordTable};
+use super::units::UnitsByDevice;
 use crate::query::reader::QueryReader;
 
 /// A part of one device's data.
@@ -27,14 +28,17 @@ pub(crate) enum PointSource {
 pub(in crate::query) fn open<'a>(
     reader: &'a QueryReader<'a>,
     sources: &[(u64, PointSource)],
+    units: &UnitsByDevice,
     request: &ScanRequest<'_>,
 ) -> Result<Box<dyn BlockCursor + 'a>, QueryError> {
     let mut cursors: Vec<Box<dyn BlockCursor + 'a>> = Vec::new();
     for (device, source) in sources {
         let records = |table, name| Box::new(RecordCursor::new(reader, *device, table, name, request));
         cursors.push(match source {
-            PointSource::Written => Box::new(MeasurementCursor::new(reader, *device, None, request)),
-            PointSource::Measurements(kind) => Box::new(MeasurementCursor::new(reader, *device, Some(kind), request)),
+            PointSource::Written => Box::new(MeasurementCursor::new(reader, *device, None, None, request)),
+            PointSource::Measurements(kind) => {
+                Box::new(MeasurementCursor::new(reader, *device, Some(kind), units.get(device).cloned(), request))
+            }
             PointSource::Events(kind, part) => records(RecordTable::Events(*part), kind),
             PointSource::Alarms(kind, part) => records(RecordTable::Alarms(*part), kind),
             PointSource::States(name) => records(RecordTable::States, name),

@@ -1,5 +1,6 @@
 //! Decides whether the statistics of a chunk can stand in for its points.
 
+use tidegate_base::units::Conversion;
 use tidegate_influxql::{FieldSummary, FieldType};
 use tidegate_store::chunk::{SeriesStatistics, Summary};
 
@@ -28,6 +29,11 @@ pub(super) fn examine(summary: &Summary, locator: &FieldLocator) -> SummaryVerdi
     let mut times_differ = true;
     for series in &summary.series {
         let Some(index) = locator.field_of(series.name()) else { continue };
+        // An older chunk has only its last unit, which is taken for that of all readings.
+        if series.has_one_unit == Some(false) || locator.conversion(series.name(), &series.unit) != Conversion::Identity
+        {
+            return SummaryVerdict::Unusable;
+        }
         let SeriesStatistics { count, min, max, first, last, .. } = series.statistics;
         let sum = series.statistics.sum();
         let limit =

@@ -88,7 +88,7 @@ impl Fixture {
             &Vec::from_iter(fields.iter().map(|&(name, field_type)| FieldKey { name: name.into(), field_type }));
         let series = &SeriesKey { id: 0, tags: [].into() };
         let request = ScanRequest { database: "", measurement: "value", series, fields, range, direction, size_hint };
-        let mut cursor = source::open(&reader, sources, &request)?;
+        let mut cursor = source::open(&reader, sources, &BTreeMap::new(), &request)?;
         std::iter::from_fn(|| cursor.next_block(Some(&|_, _| self.accepts_summaries)).transpose()).collect()
     }
 
