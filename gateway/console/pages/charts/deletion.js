@@ -88,12 +88,13 @@ function exampleTable({ readings, changes, examples, lastTime }, timeZone, choos
  * @param {object} options
  * @param {Target[]} options.targets
  * @param {(values: Record<string, any>) => Filter} [options.filterOf] Without it, the whole value is removed.
+ * @param {(target: Target) => void} [options.onTarget] Called with the chosen value before each preview.
  * @param {Filter} [options.firstFilter] For the first preview, instead of the form's.
  * @param {string} [options.timeZone]
  * @param {() => unknown} options.onDeleted
  * @param {import("../../lib/dom.js").Child[]} children
  */
-function deletionDialog(title, { targets, filterOf, firstFilter, timeZone, onDeleted }, ...children) {
+function deletionDialog(title, { targets, filterOf, onTarget, firstFilter, timeZone, onDeleted }, ...children) {
   const choice = select("target", targets.map(({ name }, index) => [String(index), name]));
   const status = h("p", { role: "status", tabindex: -1 });
   const details = h("div", { class: "stack" });
@@ -162,6 +163,7 @@ function deletionDialog(title, { targets, filterOf, firstFilter, timeZone, onDel
     update: reset,
     cancel: () => element.close(),
     submit(values) {
+      onTarget?.(targets[Number(choice.value)]);
       const filter = nextFilter ?? filterOf?.(values);
       nextFilter = undefined;
       void preview(filter);
@@ -191,19 +193,22 @@ export function deleteReadings(targets, span, timeZone, onDeleted) {
     oninput: ({ target }) => target.value && (times[name] = fromWall(Date.parse(`${target.value}Z`), timeZone)),
   }));
   const numberInput = (/** @type {string} */ name) => input(name, "", { type: "number", step: "any", max: false });
+  const unitHint = h("span");
   deletionDialog("Delete readings", {
     targets,
     timeZone,
     onDeleted,
     firstFilter: span.end - span.start === 1 ? { at: isoTime(span.start) } : undefined,
-    filterOf({ above, below }) {
+    onTarget: ({ reading }) => fill(unitHint, reading.unit && `Numbers in ${reading.unit}. `),
+    filterOf({ target, above, below }) {
       if (times.to <= times.from) throw new Error("The end must be later than the start.");
-      return { from: isoTime(times.from), to: isoTime(times.to), above, below };
+      const unit = targets[Number(target)].reading.unit ?? "";
+      return { from: isoTime(times.from), to: isoTime(times.to), above, below, unit };
     },
   },
   fields(timeField("From", "from"), timeField("To", "to")),
   fields(field("Only above", numberInput("above")), field("Only below", numberInput("below"))),
-  muted(timeZone && `Times in ${timeZone}. `, "The device's other values stay."));
+  muted(unitHint, timeZone && `Times in ${timeZone}. `, "The device's other values stay."));
 }
 
 /**

@@ -36,7 +36,11 @@ function valueFields(index, stored, current) {
       field("Label", text("label", current.label)),
       field("Class", select(`${index}.class`, [["", announcedClass ? `Announced: ${announcedClass}` : "Not set"],
         ...CLASSES], stored.class)),
-      field("Unit", text("unit", current.unit), "Convertible readings are converted.")),
+      field("Unit", text("unit", current.unit), "Another unit converts the readings and their range.")),
+    fields(
+      field("Assumed unit", text("assumedUnit", stored.unit),
+        "What readings without a unit are in. Enter it to correct a wrong unit, also in the history."),
+      field("Ignored unit", text("ignoredUnit"), "A unit that readings have by mistake. They get the assumed one.")),
     fields(
       field("Minimum", input(`${index}.min`, stored.min, NUMBER), "Lower readings are left out."),
       field("Maximum", input(`${index}.max`, stored.max, NUMBER), "Higher readings are left out."),
@@ -50,13 +54,16 @@ function valueFields(index, stored, current) {
 /**
  * @param {Record<string, any>} entered
  * @param {number} index
+ * @param {any} stored
  */
-function enteredValue(entered, index) {
+function enteredValue(entered, index, stored) {
   const text = (/** @type {string} */ name) => entered[`${index}.${name}`].trim();
   const bound = (/** @type {string} */ name) => text(name) && Number(text(name));
   return withoutBlanks({
     label: text("label"), class: text("class"), unit: text("unit"), min: bound("min"), max: bound("max"),
     maxAge: text("maxAge"), hidden: entered[`${index}.hidden`], fromInflux: entered[`${index}.fromInflux`],
+    // The gateway keeps an assumed unit that is left out, so clearing the field writes its default.
+    assumedUnit: text("assumedUnit") || (stored.assumedUnit ? text("unit") : ""), ignoredUnit: text("ignoredUnit"),
   });
 }
 
@@ -89,11 +96,15 @@ export async function settingsCard(page, device) {
   async function submit(entered) {
     // A value that was never unfolded has no controls.
     const values = Object.fromEntries(names
-      .map((name, index) => [name, `${index}.label` in entered ? enteredValue(entered, index) : stored.get(name) ?? {}])
+      .map((name, index) => {
+        const before = stored.get(name) ?? {};
+        return [name, `${index}.label` in entered ? enteredValue(entered, index, before) : before];
+      })
       .filter(([, value]) => Object.keys(value).length > 0));
     const own = withoutBlanks({ name: entered.name.trim(), area: entered.area.trim(), hidden: entered.hidden });
     if (Object.keys({ ...own, ...values }).length > 0) {
-      savedWarnings = (await request("PUT", target, { json: { ...own, values } })).warnings;
+      const query = { convertRange: true };
+      savedWarnings = (await request("PUT", target, { query, json: { ...own, values } })).warnings;
     } else if (opened.device) {
       await request("DELETE", target);
     }

@@ -11,16 +11,33 @@ import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
 import { INPUTS, PLUGINS, checkIsNew, getAll, missingRoleError, requireChange } from "../../lib/resources.js";
 import { card, pageHeader, toast } from "../../lib/ui.js";
+import { UNITS_HINT, formatUnits, parseUnits } from "../../lib/unit-list.js";
 import { driverEditor } from "./driver-form.js";
 import { canaryNotice, justSaved } from "./summary.js";
 
 /** @typedef {Record<string, any>} Values */
 
-/** @param {any[]} plugins */
-function decoderCard(plugins) {
+/**
+ * Adds the entered units to the settings of the decoder json, which alone has such a setting.
+ * @param {any} decoder
+ * @param {string} text
+ */
+function withUnits(decoder, text) {
+  if (decoder.plugin !== "json") return decoder;
+  const { units, error } = parseUnits(text);
+  if (error) throw new Error(`"Units": ${error}`);
+  return { ...decoder, settings: { ...decoder.settings, units } };
+}
+
+/**
+ * @param {any[]} plugins
+ * @param {HTMLElement} unitsField
+ */
+function decoderCard(plugins, unitsField) {
   const decoders = choicesOf(plugins, ["decoder"]).map(({ name }) => name);
   return card({ title: "Decoder" },
     field("Plugin", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
+    unitsField,
     field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
       'A JSON object. For the decoder json, "device" names the device that a message belongs to.'));
 }
@@ -67,7 +84,10 @@ export async function renderInputForm({ root, query, signal }, name) {
   }
   const topic = input("topic", current.topic);
   const topicField = field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.");
-  const newDecoder = !name && decoderCard(plugins);
+  const storedUnits = formatUnits(current.decoder?.settings?.units);
+  const unitsField = field("Units", input("decoderUnits", storedUnits), UNITS_HINT);
+  const newDecoder = !name && decoderCard(plugins, unitsField);
+  const storedDecoder = name && current.decoder?.plugin === "json" && card({ title: "Decoder" }, unitsField);
   const back = name ? path`#/inputs/${name}` : "#/inputs";
 
   /** @param {Values} values */
@@ -78,7 +98,10 @@ export async function renderInputForm({ root, query, signal }, name) {
       update?.(values, current, group);
     });
     const { needsTopic = false, isWithoutTopic = false, isWithoutDecoder = false } = INPUT_KINDS[values.kind];
-    if (newDecoder) newDecoder.hidden = isWithoutDecoder;
+    if (newDecoder) {
+      newDecoder.hidden = isWithoutDecoder;
+      unitsField.hidden = values.plugin !== "json";
+    }
     driver.element.hidden = driver.element.disabled = values.kind !== "connect";
     driver.sync();
     topicField.hidden = isWithoutTopic && !isSparkplug(values);
@@ -90,9 +113,12 @@ export async function renderInputForm({ root, query, signal }, name) {
   async function readPlugin(values) {
     if (values.kind === "connect") return { driver: driver.read(values.driverPassword) };
     // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
-    if (name) return { decoder: (await load()).decoder };
-    if (INPUT_KINDS[values.kind].isWithoutDecoder) return {};
-    return { decoder: { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) } };
+    if (!name && INPUT_KINDS[values.kind].isWithoutDecoder) return {};
+    const decoder = name
+      ? (await load()).decoder
+      : { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) };
+    const { decoderUnits = storedUnits } = values;
+    return { decoder: decoderUnits === storedUnits ? decoder : withUnits(decoder, decoderUnits) };
   }
 
   /** @param {Values} values */
@@ -124,7 +150,7 @@ export async function renderInputForm({ root, query, signal }, name) {
         field("Read from", select("kind", kinds.map(([key, { choice }]) => [key, choice]), kind)),
         groups,
         topicField),
-      newDecoder,
+      newDecoder || storedDecoder,
       driver.element,
       card({ title: "Faults and limits" }, limitFields(current)))));
 }

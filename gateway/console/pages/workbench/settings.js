@@ -3,8 +3,10 @@
 import { h } from "../../lib/dom.js";
 import { checkbox, field, input, textArea } from "../../lib/form.js";
 import { parseExactly, parseJsonField } from "../../lib/json.js";
+import { UNITS_HINT, formatUnits, parseUnits } from "../../lib/unit-list.js";
 
-/** @typedef {[name: string, label: string, type: "text" | "number" | "list" | "checkbox", hint?: string]} Setting */
+/** @typedef {"text" | "number" | "list" | "units" | "checkbox"} SettingType */
+/** @typedef {[name: string, label: string, type: SettingType, hint?: string]} Setting */
 
 /** @type {Setting} */
 const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {user}, {topic} or {/id}."];
@@ -21,6 +23,7 @@ const FORMS = {
     ["timeZone", "Time zone", "text", "For times without one. Blank uses the site's."],
     ["timeFormat", "Time format", "text", "For ambiguous dates, such as %d/%m/%Y %H:%M:%S."],
     ["exclude", "Exclude", "list", "Names of values or topics to leave out, such as ip_address, uptime."],
+    ["units", "Units", "units", UNITS_HINT],
     ["booleans", "Read on and off as 1 and 0", "checkbox"],
     ["numericStrings", "Also read quoted numbers that may be ids", "checkbox"],
   ],
@@ -83,9 +86,12 @@ export function settingsEditor(builtIn, text, onEdit) {
         values[name] = isNumber ? parseExactly(value) : (type === "checkbox" ? checked : value) || undefined;
         if (isOnByDefault(name, values) && !checked) values[name] = false;
         if (type === "list") values[name] = value.match(/[^\s,]+/g) ?? undefined;
+        if (type === "units") values[name] = parseUnits(value).units;
         onEdit((area.value = formatSettings(values)));
       };
-      const value = type === "list" && Array.isArray(values?.[name]) ? values[name].join(", ") : values?.[name];
+      let value = values?.[name];
+      if (type === "list" && Array.isArray(value)) value = value.join(", ");
+      if (type === "units" && value?.constructor === Object) value = formatUnits(value);
       return type === "checkbox"
         ? checkbox(name, label, (value ?? isOnByDefault(name, values)) === true, { oninput })
         : field(label, input(name, typeof value === "string" ? value : JSON.stringify(value), { oninput }), hint);
