@@ -90,7 +90,9 @@ impl SiteLink {
         let mut bytes = 0;
         while !entries.is_empty() {
             for device in self.next_devices(&mut entries).await?.iter().filter(|device| is_ready(device)) {
-                let mut values = device.values.clone().unwrap_or_default();
+                // Like the queue, this sends the numbers unconverted, or the centre would alternate between two units.
+                let mut values =
+                    current_values::get(&self.app, &[device.id]).await.map_err(local_failure)?.swap_remove(0);
                 values.retain(|value| sends_numbers || matches!(value.data, ValueData::Discrete(_)));
                 // A derived availability follows through the queue, and the device's own value must not replace it.
                 values.retain(|value| !device.is_online_derived || !value.name().is_displayed_as(ONLINE));
