@@ -6,6 +6,7 @@ mod model;
 mod pinned_charts;
 mod settings;
 mod times;
+mod units;
 mod watching;
 
 use serde_json::{Value, json};
