@@ -16,7 +16,9 @@ use super::backlog::{QueueOrigin, TopicKey, TopicRegistry};
 use super::canary::ActiveCanary;
 use super::consumer::slot_of;
 use super::plugin_state::StateTable;
-use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginPosition, SubscriptionExtension};
+use super::subscription_extension::{
+    CanaryRollback, CanarySpec, OnFault, PluginPosition, PluginRef, SubscriptionExtension,
+};
 use super::subscription_state::{StatePool, SubscriptionState};
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
@@ -386,6 +388,13 @@ impl RoutingTable {
             let feeding = routes.by_id.values().filter(|route| *route.topic == *topic);
             feeding.flat_map(|route| &route.extension.transforms).any(|transform| transform.version.is_some())
         })
+    }
+
+    /// The transforms of all subscriptions that feed this topic.
+    pub(crate) fn transforms_of(&self, topic: &TopicKey) -> Vec<PluginRef> {
+        let tenants = self.read();
+        let routes = tenants.get(&topic.tenant).into_iter().flat_map(|routes| routes.by_id.values());
+        routes.filter(|route| *route.topic == *topic).flat_map(|route| &route.extension.transforms).cloned().collect()
     }
 
     /// Whether a subscription feeds this topic.

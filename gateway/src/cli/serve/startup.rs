@@ -334,6 +334,7 @@ pub(super) async fn start_components(
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
     let sites = Sites::load(&core, base_url).await?;
+    core.outputs.set_unit_directory(core.device_settings.clone());
     core.outputs.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
     let home_assistant = HomeAssistantOutputs::load(&core).await?;
     let input_context = InputContext {

@@ -11,6 +11,7 @@ use tidegate_store::ObjectRow;
 
 use super::ingestible::Ingestible;
 use super::object::{Arrival, NewObject, Timing};
+use crate::api::Api;
 use crate::current_values::schedule::schedule_statement;
 use crate::current_values::source_clocks::GatewayClock;
 use crate::error::ApiError;
@@ -170,7 +171,7 @@ pub(crate) fn add_to_request<T: Ingestible>(
     }
     let record = mode.stores().then_some(RecordRef { id, time_ms: new.time_ms });
     let body = T::from_new(id, new, now_ms).to_json(app, caller);
-    let is_measurement = T::KIND.api == Measurement::KIND.api;
+    let is_measurement = T::KIND.api == Api::Measurements;
     let sent =
         if is_measurement { app.device_settings.label_numbers(tenant, source, body.clone()) } else { body.clone() };
     engine_request.messages.push(T::KIND.creation_message(tenant, source, kind, time, sent, record));

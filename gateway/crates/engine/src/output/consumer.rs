@@ -15,7 +15,8 @@ use tidegate_store::Statement;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::formats::influx::points::InfluxPoints;
+use super::formats::influx::InfluxState;
+use super::formats::influx::units::InfluxUnits;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, Rendered, test_frame};
 use super::skips::{SkipCount, SkipCounter, SkipReason};
@@ -57,7 +58,7 @@ pub struct Output {
     pub(super) skipped: SkipCounter,
     pub(super) topics: TopicRegistry,
     pub(super) routes: Arc<RoutingTable>,
-    pub(super) influx_points: InfluxPoints,
+    pub(super) influx: InfluxState,
     /// Replaced together with the target.
     pub(super) loop_guard: Mutex<Arc<OutputLoopGuard>>,
 }
@@ -158,10 +159,10 @@ impl Output {
         stored: &Bytes,
         is_overtaken: bool,
     ) -> Result<Rendered, ClientFailure> {
-        let Self { topic, consumer, sources, influx_points, .. } = self;
+        let Self { topic, consumer, sources, influx, routes, .. } = self;
         let target = &settings.target;
         let loop_guard = &self.loop_guard.lock().clone();
-        let renderer = MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard };
+        let renderer = MessageRenderer { target, topic, consumer, sources: &**sources, influx, routes, loop_guard };
         renderer.render(id, stored, is_overtaken)
     }
 }
@@ -200,6 +201,10 @@ impl OutputNotifier for Output {
     }
 
     fn status_statement(&self) -> Option<Statement> {
-        self.influx_points.save_statement()
+        self.influx.points.save_statement()
+    }
+
+    fn influx_units(&self) -> Option<&InfluxUnits> {
+        Some(&self.influx.units)
     }
 }

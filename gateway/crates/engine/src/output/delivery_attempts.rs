@@ -589,6 +589,9 @@ impl OutputSender<'_> {
         if ids.is_empty() {
             return;
         }
+        if let Some(units) = self.notifier.influx_units() {
+            units.save(self.writer).await;
+        }
         let ids = self.connection.acknowledge_all(ids);
         if !ids.is_empty() {
             let (topic, consumer) = (self.connection.topic().clone(), self.connection.consumer_name().into());

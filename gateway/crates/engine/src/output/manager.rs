@@ -28,7 +28,8 @@ use super::consumer::{ActiveSettings, Output, OutputSettings};
 use super::delivery_attempts::{OutputExit, OutputSender};
 use super::formats::TransportFactory;
 use super::formats::cumulocity::UplinkSpec;
-use super::formats::influx::points::InfluxPoints;
+use super::formats::influx::InfluxState;
+use super::formats::influx::units::UnitDirectory;
 use super::formats::tidegate::LinkSpec;
 use super::kinds::home_assistant::{GatewayIds, check_output_count};
 use super::kinds::http::transport::HttpTransport;
@@ -73,6 +74,7 @@ pub struct OutputManager(Arc<OutputManagerState>);
 struct OutputManagerState {
     services: OutputServices,
     sources: Arc<dyn SourceDirectory>,
+    units: OnceLock<Arc<dyn UnitDirectory>>,
     topics: TopicRegistry,
     routes: Arc<RoutingTable>,
     dead_letters: DeadLetterStore,
@@ -123,6 +125,7 @@ impl OutputManager {
                 links: OnceLock::new(),
             },
             sources,
+            units: OnceLock::new(),
             topics: topics.clone(),
             routes,
             dead_letters: DeadLetterStore::new(
@@ -158,6 +161,11 @@ impl OutputManager {
         self.0.services.links.get_or_init(|| factory);
     }
 
+    /// Like [`OutputManager::set_uplink_factory`], for the units that users have set.
+    pub fn set_unit_directory(&self, directory: Arc<dyn UnitDirectory>) {
+        self.0.units.get_or_init(|| directory);
+    }
+
     /// Restarts the stored outputs. Call this before clients can connect, so that no client attaches to one of
     /// them first.
     pub async fn resume(&self, readers: &SqlitePool) -> anyhow::Result<()> {
@@ -181,10 +189,10 @@ impl OutputManager {
         let settings = OutputSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
         let dead_letters = self.0.dead_letters.load(id, &topic, text("consumer")?, last_delivered, dropped).await?;
-        let influx_points = InfluxPoints::load(&self.0.dead_letters.readers, id).await?;
+        let influx = InfluxState::load(&self.0.dead_letters.readers, row, self.0.units.get().cloned()).await?;
         let connection = self.attach(&topic, text("consumer")?).await?;
         let output = self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters);
-        self.spawn(Output { influx_points, ..output }, connection);
+        self.spawn(Output { influx, ..output }, connection);
         Ok(())
     }
 
@@ -362,7 +370,7 @@ impl OutputManager {
             dead_letters: Arc::new(dead_letters),
             unsubscribed: connection.unsubscribed().clone(),
             sources: self.0.sources.clone(),
-            influx_points: InfluxPoints::new(id),
+            influx: InfluxState::new(id, self.0.units.get().cloned()),
             loop_guard: Mutex::new(self.loop_guard(id, connection.topic().key(), &settings.target)),
             active: Mutex::new(ActiveSettings { settings: Arc::new(settings), options: None }),
             changed: Notify::new(),

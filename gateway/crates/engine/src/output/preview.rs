@@ -7,7 +7,6 @@ use tidegate_base::json::{JsonFields, write_field};
 use tidegate_base::notification_frame::ParsedNotification;
 
 use super::consumer::Output;
-use super::formats::influx::points::InfluxPoints;
 use super::rendering::MessageRenderer;
 use super::skips::SkipReason;
 use super::transport::OutgoingMessage;
@@ -34,14 +33,14 @@ impl Output {
         let loop_guard = self.loop_guard.lock().clone();
         let transport = self.active.lock().options.as_ref().map(|options| options.transport.clone());
         let render = |body: Option<Bytes>| -> Result<OutgoingMessage, SkipReason> {
-            // The output's own points must not learn of a message that is never sent.
-            let influx_points = InfluxPoints::new(self.id);
+            let influx = self.influx.for_preview(self.id);
             let renderer = MessageRenderer {
                 target: &settings.target,
                 topic: &self.topic,
                 consumer: &self.consumer,
                 sources: &*self.sources,
-                influx_points: &influx_points,
+                influx: &influx,
+                routes: &self.routes,
                 loop_guard: &loop_guard,
             };
             let message = renderer.preview(stored, body)?;

@@ -10,7 +10,8 @@ use tidegate_client::failure::ClientFailure;
 use tidegate_plugin::SourceDirectory;
 
 use super::formats::RenderContext;
-use super::formats::influx::points::InfluxPoints;
+use super::formats::influx::InfluxState;
+use super::formats::transforms::OutputTransforms;
 use super::kinds::mqtt::payload::encode_payload;
 use super::loop_detection::OutputLoopGuard;
 use super::placeholders::DeviceLookup;
@@ -21,6 +22,7 @@ use super::transport::{
     text_headers,
 };
 use crate::backlog::TopicKey;
+use crate::routing_table::RoutingTable;
 
 /// The value of `{device}` and `{name}` in a test message.
 const TEST_DEVICE: &str = "tidegate-test";
@@ -36,7 +38,8 @@ pub(super) struct MessageRenderer<'a> {
     pub(crate) topic: &'a TopicKey,
     pub(crate) consumer: &'a str,
     pub(crate) sources: &'a dyn SourceDirectory,
-    pub(crate) influx_points: &'a InfluxPoints,
+    pub(crate) influx: &'a InfluxState,
+    pub(crate) routes: &'a RoutingTable,
     pub(crate) loop_guard: &'a Arc<OutputLoopGuard>,
 }
 
@@ -69,7 +72,7 @@ impl MessageRenderer<'_> {
             };
             message.trace = trace;
         }
-        let context = RenderContext { message_id, devices: self, influx_points: self.influx_points };
+        let context = self.context(message_id);
         let mut message = match format.render(message, &context) {
             Ok(message) => message,
             Err(reason) => return Ok(Err(reason)),
@@ -100,8 +103,12 @@ impl MessageRenderer<'_> {
             message.body = body;
         }
         message.destination = self.destination(&message).ok().flatten();
-        let context = RenderContext { message_id: 0, devices: self, influx_points: self.influx_points };
-        self.target.format.render(message, &context)
+        self.target.format.render(message, &self.context(0))
+    }
+
+    fn context(&self, message_id: u64) -> RenderContext<'_> {
+        let transforms = OutputTransforms { routes: self.routes, topic: self.topic };
+        RenderContext { message_id, devices: self, influx: self.influx, transforms }
     }
 
     fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {

@@ -15,6 +15,7 @@ use tidegate_client::failure::ClientFailure;
 use tidegate_store::Statement;
 use tokio_util::sync::CancellationToken;
 
+use super::formats::influx::units::InfluxUnits;
 use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
 use crate::backlog::Demand;
@@ -216,6 +217,11 @@ pub trait OutputNotifier: Send + Sync {
 
     /// A statement that stores the recorded results. It is committed with the acknowledgement, if there is one.
     fn status_statement(&self) -> Option<Statement> {
+        None
+    }
+
+    /// The units of the series that it writes to InfluxDB. They are stored before an acknowledgement.
+    fn influx_units(&self) -> Option<&InfluxUnits> {
         None
     }
 }

@@ -4,13 +4,14 @@
 //! [`ValueSettings::unit_of`] what that means, so a correction in the settings also applies to the history. Choosing
 //! another unit to show converts numbers, and never relabels them.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use tidegate_base::json::for_each_field;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::for_each_value;
 use tidegate_base::units::{Conversion, normalize};
+use tidegate_engine::output::formats::influx::units::{UnitDirectory, UnitSettings};
 
 use super::index::SettingsIndex;
 use super::spec::{DeviceSettings, ValueSettings};
@@ -95,6 +96,22 @@ impl SettingsIndex {
     /// A copy of the settings of a device's value, which are the defaults if it has none.
     pub fn of_value(&self, tenant: &Tenant, device: u64, name: &str) -> ValueSettings {
         self.of_device(tenant, device).map(|settings| settings.value(name).clone()).unwrap_or_default()
+    }
+}
+
+impl UnitDirectory for SettingsIndex {
+    fn of_source(&self, tenant: &Tenant, source: &str) -> Option<Arc<dyn UnitSettings>> {
+        Some(self.of_device(tenant, source.parse().ok()?)?)
+    }
+}
+
+impl UnitSettings for DeviceSettings {
+    fn unit_of<'a>(&'a self, name: &str, declared: &'a str) -> &'a str {
+        self.value(name).unit_of(declared)
+    }
+
+    fn shown_unit<'a>(&'a self, name: &str, declared: &'a str) -> &'a str {
+        self.value(name).shown_unit(declared)
     }
 }
 

@@ -10,6 +10,7 @@ mod raw;
 mod tags;
 mod template;
 pub mod tidegate;
+pub(super) mod transforms;
 pub mod values;
 
 use std::sync::{Arc, LazyLock};
@@ -27,8 +28,9 @@ use tidegate_client::http::EndpointClient;
 use tidegate_client::http::uri::parse_uri;
 
 use self::cumulocity::UplinkSpec;
-use self::influx::points::InfluxPoints;
+use self::influx::InfluxState;
 use self::tidegate::LinkSpec;
+use self::transforms::OutputTransforms;
 use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
 use super::skips::SkipReason;
@@ -131,7 +133,8 @@ pub(super) trait Format: Send + Sync {
 pub(super) struct RenderContext<'a> {
     pub(crate) message_id: u64,
     pub(crate) devices: &'a dyn DeviceLookup,
-    pub(crate) influx_points: &'a InfluxPoints,
+    pub(crate) influx: &'a InfluxState,
+    pub(crate) transforms: OutputTransforms<'a>,
 }
 
 /// Creates the transports of a format that a higher crate implements.

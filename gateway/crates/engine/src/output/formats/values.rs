@@ -10,6 +10,7 @@ use tidegate_base::message::Action;
 use tidegate_base::reading::{MeasurementFragment, NamedValue};
 
 use super::tags::TagsField;
+use super::transforms::OutputTransforms;
 use super::{Format, FormatConfig, RenderContext};
 use crate::audit::AUDIT;
 use crate::output::skips::SkipReason;
@@ -48,7 +49,8 @@ impl Format for ValuesFormat {
             return Err(SkipReason::Deletion);
         }
         let device = context.devices.external_id(&message);
-        let body = render_body(message.notification_path().api, &device, self.tags.as_deref(), &message.body);
+        let api = message.notification_path().api;
+        let body = render_body(api, &device, self.tags.as_deref(), Some(context.transforms), &message.body);
         let mut body = body.ok_or_else(|| SkipReason::of_empty_result(&message))?;
         if message.is_replayed() {
             body.insert_str(body.len() - "}".len(), r#","replayed":true"#);
@@ -69,7 +71,13 @@ impl Format for ValuesFormat {
 }
 
 /// Returns `None` for a message that has no values, and is neither an event nor an alarm.
-fn render_body(api: &str, device: &str, tags: Option<&str>, body: &[u8]) -> Option<String> {
+fn render_body(
+    api: &str,
+    device: &str,
+    tags: Option<&str>,
+    transforms: Option<OutputTransforms<'_>>,
+    body: &[u8],
+) -> Option<String> {
     let body = body_fields(body)?;
     let mut fields = Vec::new();
     write_string_field("device", device, &mut fields);
@@ -83,6 +91,13 @@ fn render_body(api: &str, device: &str, tags: Option<&str>, body: &[u8]) -> Opti
         "events" => write_field("event", &select(&body, &["type", "text"]), &mut fields),
         "alarms" => write_field("alarm", &select(&body, &["type", "text", "severity", "status"]), &mut fields),
         _ => return None,
+    }
+    let mut rows = Vec::new();
+    for row in transforms.map(|transforms| transforms.rows(&body)).unwrap_or_default() {
+        write_field(&row.name, row.raw, &mut rows);
+    }
+    if !rows.is_empty() {
+        write_field("rows", &to_object(&rows), &mut fields);
     }
     Some(to_object(&fields))
 }
@@ -182,7 +197,7 @@ mod tests {
     use super::*;
 
     fn render(api: &str, body: &str) -> Option<String> {
-        render_body(api, "a\"b", None, body.as_bytes())
+        render_body(api, "a\"b", None, None, body.as_bytes())
     }
 
     #[test]

@@ -12,11 +12,14 @@ use tidegate_base::json;
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::reading::MeasurementFragment;
 use tidegate_base::time::timestamps;
+use tidegate_base::units::Conversion;
 
 use super::names::{self, ALARM_FIELDS, ALARMS, DEVICE_TAG, EVENT_FIELDS, EVENTS, PART_TAG, TYPE_TAG, VALUE_NAME_TAG};
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
+use super::units::DeviceSeries;
 use crate::audit::AUDIT;
+use crate::output::formats::transforms::OutputTransforms;
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, plain_values};
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
@@ -25,6 +28,9 @@ const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, element
 /// The fragment that marks an aggregate of the `window` processor.
 const WINDOW_FRAGMENT: &str = "tidegate_Window";
 
+/// Every line repeats them.
+const MAX_ROW_TAGS: usize = 16;
+
 /// Escaped field keys with their encoded values.
 type FieldSet = BTreeMap<String, String>;
 
@@ -32,6 +38,10 @@ type FieldSet = BTreeMap<String, String>;
 pub(super) struct LineRenderer<'a> {
     pub(crate) precision: Precision,
     pub(crate) points: &'a InfluxPoints,
+    /// `None` to convert no units.
+    pub(crate) series: Option<&'a DeviceSeries<'a>>,
+    /// `None` to write no rows of tables.
+    pub(crate) transforms: Option<OutputTransforms<'a>>,
     pub(crate) message_id: i64,
     pub(crate) api: &'a str,
     pub(crate) device: &'a str,
@@ -46,7 +56,7 @@ impl LineRenderer<'_> {
         let api = self.api.strip_suffix("WithChildren").unwrap_or(self.api);
         let api = if api == AUDIT { "events" } else { api };
         let mut points = match api {
-            "measurements" | "test" => measurement_points(&body),
+            "measurements" | "test" => measurement_points(&body, self.series),
             "events" => vec![(EVENTS.to_owned(), string_fields(&body, &EVENT_FIELDS))],
             "alarms" => vec![(ALARMS.to_owned(), string_fields(&body, &ALARM_FIELDS))],
             STATES => return self.render_states(&body),
@@ -63,6 +73,7 @@ impl LineRenderer<'_> {
         let is_extra = has_window_flag(&body, "late") || (self.is_replayed && has_window_flag(&body, "early"));
         let part = key.map_or(FIRST_PART, |key| self.points.assign_part(key, self.message_id, is_extra));
 
+        let tags = tags + &self.row_tags(&body);
         let mut lines = String::new();
         if let Some(key) = key.filter(|_| api == "alarms") {
             if self.has_outdated_status(&body, key) {
@@ -86,16 +97,33 @@ impl LineRenderer<'_> {
     /// Writes a point for each value.
     fn render_states(&self, body: &JsonFields<'_>) -> Vec<u8> {
         let time_ms = self.time(body, "time");
+        let row_tags = self.row_tags(body);
         let mut lines = String::new();
         for (name, raw) in plain_values(body, VALUES_FIELD) {
             let (key, boolean) = names::state_field(raw);
             // A transform can return a number.
             let value = boolean.map_or_else(|| quote(&json::string(raw, "").unwrap_or(raw.into())), str::to_owned);
-            let tags = tag_set([(DEVICE_TAG, self.device), (VALUE_NAME_TAG, &name)]);
+            let tags = tag_set([(DEVICE_TAG, self.device), (VALUE_NAME_TAG, &name)]) + &row_tags;
             let fields = FieldSet::from([(key.to_owned(), value)]);
             self.write_line(&mut lines, STATES_FRAGMENT, &tags, FIRST_PART, &fields, time_ms);
         }
         lines.into_bytes()
+    }
+
+    /// A tag `TABLE_COLUMN` for each cell of the rows that `lookup` has added.
+    fn row_tags(&self, body: &JsonFields<'_>) -> String {
+        let mut tags = BTreeMap::new();
+        for row in self.transforms.map(|transforms| transforms.rows(body)).unwrap_or_default() {
+            let Ok(cells) = JsonFields::parse(row.raw.as_bytes(), &BODY_LIMITS) else { continue };
+            for cell in cells.iter().filter(|cell| !cell.raw.starts_with(['{', '[']) && !json::is_null(cell.raw)) {
+                let key = format!("{}_{}", row.name, cell.name);
+                if tags.len() < MAX_ROW_TAGS && !names::is_fixed_column(&key) {
+                    let value = json::string(cell.raw, "").unwrap_or(cell.raw.into()).into_owned();
+                    tags.insert(escape_name(&names::tag_value(&key), ", ="), value);
+                }
+            }
+        }
+        tag_set(tags.iter().map(|(key, value)| (key.as_str(), value.as_str())))
     }
 
     fn time(&self, body: &JsonFields<'_>, name: &str) -> Option<i64> {
@@ -175,7 +203,7 @@ impl LineRenderer<'_> {
     }
 }
 
-fn tag_set(tags: [(&str, &str); 2]) -> String {
+fn tag_set<'t>(tags: impl IntoIterator<Item = (&'t str, &'t str)>) -> String {
     let mut text = String::new();
     // InfluxDB refuses an empty tag value.
     for (key, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
@@ -195,27 +223,39 @@ fn has_window_flag(body: &JsonFields<'_>, flag: &str) -> bool {
 }
 
 /// The escaped name and the fields of each fragment.
-fn measurement_points(body: &JsonFields<'_>) -> Vec<(String, FieldSet)> {
+fn measurement_points(body: &JsonFields<'_>, series: Option<&DeviceSeries<'_>>) -> Vec<(String, FieldSet)> {
     let fragments = body.iter().filter_map(|field| MeasurementFragment::from_field(&field.name, field.raw));
     fragments
-        .map(|fragment| (escape_name(&names::measurement_name(fragment.name), ", "), series_fields(fragment)))
+        .map(|fragment| (escape_name(&names::measurement_name(fragment.name), ", "), series_fields(fragment, series)))
         .collect()
 }
 
-/// Numbers keep their digits. Without a suffix they are all floats, so `21` and `21.5` cause no type conflict.
-fn series_fields(fragment: MeasurementFragment<'_>) -> FieldSet {
+/// Numbers keep their digits unless they are converted. Without a suffix they are all floats, so `21` and `21.5` cause no
+/// type conflict.
+fn series_fields(fragment: MeasurementFragment<'_>, series: Option<&DeviceSeries<'_>>) -> FieldSet {
     let mut fields = FieldSet::new();
     // This fails only for text that is not a valid object, which the caller has excluded.
     let _ = fragment.for_each_value(|value| {
-        let key = escape_name(&names::field_name(value.name.series), ", =");
-        for (suffix, number) in value.aggregates() {
-            // A series that is itself called `T_min` wins over the minimum of `T`.
-            fields.entry(format!("{key}_{suffix}")).or_insert_with(|| number.to_owned());
+        let conversion = series.map(|series| series.conversion(value.name, &value.unit)).unwrap_or_default();
+        let mut key = escape_name(&names::field_name(value.name.series), ", =");
+        if conversion == Conversion::Impossible {
+            key = format!("{key}_{}", escape_name(&names::tag_value(&value.unit), ", ="));
         }
-        fields.insert(key, value.text.to_owned());
+        for (suffix, number) in value.aggregates() {
+            let conversion = if suffix == "count" { Conversion::Identity } else { conversion };
+            // A series that is itself called `T_min` wins over the minimum of `T`.
+            fields.entry(format!("{key}_{suffix}")).or_insert_with(|| convert(number, conversion));
+        }
+        fields.insert(key, convert(value.text, conversion));
         Ok(())
     });
     fields
+}
+
+fn convert(number: &str, conversion: Conversion) -> String {
+    let is_converted = matches!(conversion, Conversion::Linear { .. });
+    let parsed = Some(number).filter(|_| is_converted).and_then(|number| number.parse().ok());
+    parsed.map_or_else(|| number.to_owned(), |parsed| conversion.apply(parsed).to_string())
 }
 
 fn string_fields(body: &JsonFields<'_>, names: &[&str]) -> FieldSet {
@@ -266,6 +306,8 @@ mod tests {
         LineRenderer {
             precision,
             points: &InfluxPoints::new(1),
+            series: None,
+            transforms: None,
             message_id: 1,
             api,
             device,
@@ -287,6 +329,8 @@ mod tests {
             let renderer = LineRenderer {
                 precision: Precision::Seconds,
                 points: &points,
+                series: None,
+                transforms: None,
                 message_id,
                 api: "alarms",
                 device: "",
@@ -309,6 +353,8 @@ mod tests {
             let renderer = LineRenderer {
                 precision: Precision::Seconds,
                 points: &points,
+                series: None,
+                transforms: None,
                 message_id,
                 api,
                 device: "",

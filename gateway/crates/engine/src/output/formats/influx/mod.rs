@@ -5,6 +5,7 @@ mod line_protocol;
 pub mod names;
 pub(crate) mod points;
 mod precision;
+pub mod units;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,12 +13,17 @@ use std::sync::Arc;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use sqlx::sqlite::SqliteRow;
+use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Action;
+use tidegate_store::StoreError;
 
 use self::constant_tags::ConstantTags;
 use self::line_protocol::LineRenderer;
+use self::points::InfluxPoints;
 use self::precision::Precision;
+use self::units::{DeviceSeries, InfluxUnits, UnitDirectory};
 use super::tags::TagsField;
 use super::{Format, FormatConfig, RenderContext, http_uri};
 use crate::output::kinds::http::batch::BatchEncoding;
@@ -49,6 +55,43 @@ impl FormatConfig for InfluxConfig {
     }
 }
 
+/// What an output remembers of its writes to InfluxDB.
+pub(crate) struct InfluxState {
+    pub(crate) points: InfluxPoints,
+    pub(crate) units: InfluxUnits,
+    directory: Option<Arc<dyn UnitDirectory>>,
+    /// These keep the series of an output that version 0.5.0 has created.
+    keeps_sent_units: bool,
+    omits_row_tags: bool,
+}
+
+impl InfluxState {
+    pub(crate) fn new(output_id: u64, directory: Option<Arc<dyn UnitDirectory>>) -> Self {
+        let points = InfluxPoints::new(output_id);
+        let units = InfluxUnits::new(output_id);
+        Self { points, units, directory, keeps_sent_units: false, omits_row_tags: false }
+    }
+
+    /// `row` is the output's in the table `push`.
+    pub(crate) async fn load(
+        readers: &SqlitePool,
+        row: &SqliteRow,
+        directory: Option<Arc<dyn UnitDirectory>>,
+    ) -> Result<Self, StoreError> {
+        let output_id = row.try_get("id")?;
+        let keeps_sent_units = row.try_get("keeps_sent_units")?;
+        let omits_row_tags = row.try_get("omits_row_tags")?;
+        let points = InfluxPoints::load(readers, output_id).await?;
+        let units = InfluxUnits::load(readers, output_id).await?;
+        Ok(Self { points, units, directory, keeps_sent_units, omits_row_tags })
+    }
+
+    /// A state for a message that is never sent, and that this one must not learn of.
+    pub(crate) fn for_preview(&self, output_id: u64) -> Self {
+        Self { omits_row_tags: self.omits_row_tags, ..Self::new(output_id, None) }
+    }
+}
+
 struct InfluxFormat {
     precision: Precision,
     tags: ConstantTags,
@@ -75,14 +118,22 @@ impl Format for InfluxFormat {
             }
             return Ok(self.add_tags(message));
         }
+        let RenderContext { influx, transforms, .. } = *context;
+        let device = &context.devices.external_id(&message);
+        let source = message.notification_path().source;
+        let settings = influx.directory.as_ref().and_then(|units| units.of_source(&transforms.topic.tenant, source));
+        let follows_page = &|| !influx.keeps_sent_units && !transforms.may_convert();
+        let series = DeviceSeries { units: &influx.units, device, settings: settings.as_deref(), follows_page };
         let renderer = LineRenderer {
             precision: self.precision,
-            points: context.influx_points,
+            points: &influx.points,
+            series: Some(&series),
+            transforms: (!influx.omits_row_tags).then_some(transforms),
             message_id: context.message_id.cast_signed(),
             is_replayed: message.is_replayed(),
             is_overtaken: message.is_overtaken,
             api: message.notification_path().api,
-            device: &context.devices.external_id(&message),
+            device,
         };
         let lines = renderer.render(&message.body);
         if lines.is_empty() {
